@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
-use super::plumtree::{Link, MissingMessage, Plumtree, PlumtreeTimer};
+use super::link::Link;
+use super::plumtree::{MissingMessage, Plumtree, PlumtreeTimer};
 use super::runs::{gather, is_sane};
 use super::uplink::Mode;
 use crate::proto::base::bound::Bound;

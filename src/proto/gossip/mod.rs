@@ -2,6 +2,7 @@
 //!
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
 //!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
+//! - `publishing` and `receiving` are where messages enter. `link` has the state of each link.
 //! - `offers` passes on the messages in `owed` when `uplink` has room: large ones, and all over a slow
 //!   link. `answers` requests them, and `downlink` follows them on their way. `missed` reports the
 //!   messages that a slow or absent peer did not get (docs/design/slow-links.md). `hand_over` passes on a
@@ -29,6 +30,7 @@ mod downlink;
 pub(crate) mod hand_over;
 pub mod index;
 mod lazy_push;
+mod link;
 pub mod list;
 mod logged;
 mod message_log;
@@ -38,6 +40,8 @@ pub(crate) mod origins;
 mod owed;
 mod parent_watch;
 pub mod plumtree;
+mod publishing;
+mod receiving;
 pub mod reconcile;
 pub mod runs;
 pub(crate) mod uplink;

@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
+use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
 use super::owed::{MAX_OFFERED, fits_offer};
-use super::plumtree::{Link, Plumtree};
+use super::plumtree::Plumtree;
 use super::uplink::Lane;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;

@@ -24,25 +24,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
+use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
 use super::delivered::{Arrival, Deliveries};
 use super::downlink::{DownlinkRate, Inflow};
-use super::list::{MessageList, Offer, Rejection};
+use super::link::{Announcement, Backpressure, Edge, Link};
+use super::list::MessageList;
 use super::logged::Logged;
-use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages, Unprovable};
-use super::origins::OriginState;
+use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
 use super::owed::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
 use super::uplink::{LARGE, Mode, Payloads, Uplink};
-use super::{Counters, MAX_PAYLOAD, Paths};
+use super::{Counters, Paths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
@@ -54,21 +53,21 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::config::{Overlay, PeerConfig};
-use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::burst::{Burst, MAX_BURST, Stamp, stamp};
 use crate::proto::message::id::{MessageId, message_id, tag};
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Breach, Broadcast, Envelope, Gossip, Message, Tag};
+use crate::proto::message::{Broadcast, Envelope, Gossip, Message, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
 /// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
 /// once. So saving bytes matters more than this wait. At 100 messages a second, ten announcements
 /// share one frame.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Number of announcements for one link after which all announcements are sent early.
+pub(super) const ANNOUNCE_BATCH: usize = 4_096;
 
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
@@ -103,135 +102,6 @@ pub(super) enum PlumtreeTimer {
     Unprovable,
 }
 
-/// The state of gossip over one link.
-#[derive(Debug)]
-pub(super) struct Link {
-    pub peer: Addr,
-    /// Log positions of the messages that were sent over this link.
-    pub sent: BitWindow,
-    /// Log positions of the messages that the other side is known to have.
-    pub known: BitWindow,
-    /// Log positions of the messages that the other side has declined lately. It may have dropped them
-    /// since. They are offered again later, because it also declines what it expects from elsewhere.
-    pub declined: BitWindow,
-    /// Time at which the link came up.
-    pub since: Time,
-    /// The link is open for one comparison only. Nothing is pushed or announced over it.
-    pub guest: bool,
-    pub comparison: Comparison,
-    /// Whether messages are pushed over the link, in each direction.
-    pub edge: Edge,
-    /// Log positions of the messages queued for the next batched push over this link.
-    pub gathered: Vec<u64>,
-    /// Messages to announce.
-    pub announce: Vec<Announcement>,
-    pub backpressure: Backpressure,
-    pub owed: Owed,
-    pub inflow: Inflow,
-    /// Messages received over the link that their origins did not sign.
-    pub forged: u32,
-    /// Messages of earlier incarnations that no known identity has signed. Their origins may have
-    /// had another identity then.
-    pub former: u32,
-    /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good faith. From protocol
-    /// version 13 on, a peer reports if it does not.
-    pub is_checked: bool,
-    /// Number of missing messages that this link announced first.
-    pub missing: usize,
-    /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
-    pub takes_bursts: bool,
-    /// The last burst that was received, and the last one that was sent.
-    pub bursts: [Option<Arc<Burst>>; 2],
-    pub round_trip: Option<Duration>,
-    /// Time of the last answer to a ping, and of that ping.
-    pub answered: Time,
-    pub answered_ping: Time,
-}
-
-/// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
-#[derive(Debug)]
-pub(super) struct Backpressure {
-    pub congested: bool,
-    /// Payload bytes of own messages that may still be pushed while the link is congested.
-    pub own_push_budget: usize,
-    /// Log positions of the messages that were only announced because the link was congested.
-    pub withheld: BitWindow,
-    /// The other side had every message before this log position, according to the last matching
-    /// digest.
-    pub synced_before: u64,
-}
-
-impl Link {
-    /// Whether the other side is of an earlier release, and might refuse the messages of an origin
-    /// because of their rate. It takes offers at its own pace.
-    pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
-        !self.takes_bursts
-            && origin.is_some_and(|origin| origin.is_too_fast_for_earlier(now, takes_offers))
-    }
-
-    /// Records that the other side has every message before this log position.
-    pub fn mark_synced(&mut self, before: u64) {
-        self.backpressure.synced_before = self.backpressure.synced_before.max(before);
-    }
-
-    /// Records that a message is sent over this link.
-    pub fn mark_sent(&mut self, position: u64) {
-        self.sent.set(position);
-        self.known.set(position);
-        self.comparison.record_sent(position);
-    }
-
-    /// Whether a message has to be announced and not pushed, because the other side reads slowly.
-    /// Own messages are pushed until their budget is used.
-    pub fn must_withhold(&mut self, is_own: bool, bytes: usize) -> bool {
-        if self.backpressure.congested && is_own && bytes <= self.backpressure.own_push_budget {
-            self.backpressure.own_push_budget -= bytes;
-            return false;
-        }
-        self.backpressure.congested
-    }
-
-    /// Whether the other side lacks an owed message.
-    pub fn owes(&self, position: u64) -> bool {
-        self.owed.contains(position) && !self.known.get(position)
-    }
-
-    /// Whether the other side lacks an owed message that arrived while the link was up.
-    pub fn is_due(&self, position: u64) -> bool {
-        self.owed.is_due(position) && !self.known.get(position)
-    }
-
-    /// Whether offered messages are on their way over this link.
-    pub fn is_fetching(&self, now: Time) -> bool {
-        self.inflow.is_fetching(now, self.edge.last_push, self.round_trip.unwrap_or_default())
-    }
-
-    /// Whether offered or streamed payloads are on their way over this link.
-    pub fn is_receiving(&self, now: Time) -> bool {
-        self.is_fetching(now) || self.inflow.is_streaming(now, self.round_trip.unwrap_or_default())
-    }
-
-    /// Whether a message was not pushed, and the other side may still lack it.
-    pub fn has_not_fetched(&self, position: u64) -> bool {
-        let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
-        (is_withheld || self.is_due(position)) && position >= self.backpressure.synced_before
-    }
-}
-
-/// Whether messages are pushed over a link, in each direction.
-#[derive(Debug)]
-pub(super) struct Edge {
-    /// Whether the other side has requested messages to be pushed.
-    pub eager: bool,
-    /// Whether this peer's last request was `Graft` rather than `Prune`. Initially true, because
-    /// links start eager.
-    pub wants_push: bool,
-    /// Time until which the other side pushes in place of a silent parent.
-    pub grafted_until: Option<Time>,
-    /// Time at which the other side last sent a message.
-    pub last_push: Time,
-}
-
 /// This peer's position in the tree along which messages are pushed.
 #[derive(Debug, Default)]
 pub(super) struct TreePosition {
@@ -241,14 +111,6 @@ pub(super) struct TreePosition {
     pub watch: ParentWatch,
     /// The link to a stalled parent, until `take_hanging_parent` collects it.
     pub hanging: Option<Conn>,
-}
-
-/// A message to announce, unless the other side gets it first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Announcement {
-    pub origin: usize,
-    pub number: u64,
-    pub position: u64,
 }
 
 /// A message that was announced and has not arrived.
@@ -304,10 +166,10 @@ pub struct Plumtree {
     pub(super) missed: MissedMessages,
     pub(super) handed: Custody,
     /// The past of this peer's next messages.
-    own_past: VersionVector,
+    pub(super) own_past: VersionVector,
     pub(super) arrivals: VecDeque<Arrival>,
     pub(super) deliveries: Deliveries,
-    burst: OpenBurst,
+    pub(super) burst: OpenBurst,
     logged: Logged,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
@@ -624,122 +486,9 @@ impl Plumtree {
     pub fn is_gathering(&self) -> bool {
         self.links.values().any(|link| !link.gathered.is_empty())
     }
-}
-
-/// Number of announcements for one link after which all announcements are sent early.
-pub(super) const ANNOUNCE_BATCH: usize = 4_096;
-/// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
-/// few when an address changes owner and only one end of the link has the new record.
-const MAX_FORGED: u32 = 64;
-
-/// Counts a message that is refused because of a limit.
-fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Addr>) {
-    match refusal {
-        Rejection::Crowded => turn.over_limit(Limit::Origins, origin),
-        Rejection::Flood => turn.over_limit(Limit::Flood, origin),
-        _ => {}
-    }
-}
-
-impl Plumtree {
-    /// Whether this peer has published as fast as other peers allow. A neighbour that takes no offers cannot make
-    /// it wait, so it keeps to the rate of earlier releases then.
-    pub(crate) fn is_over_rate(&self, now: Time) -> bool {
-        let is_unpaced = |(conn, link): (&Conn, &Link)| {
-            !link.guest && !link.takes_bursts && !self.uplink.has(*conn)
-        };
-        let own = self.list.by_tag(&self.author.tag()).and_then(|own| self.list.origin(own));
-        self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
-            || own.is_some_and(|own| own.is_at_earlier_rate(now))
-                && self.links.iter().any(is_unpaced)
-    }
-
-    /// Sets the past of the messages that this peer publishes from now on.
-    pub(crate) fn set_own_past(&mut self, past: VersionVector) {
-        self.own_past = past;
-    }
-
-    /// Publishes a message of this peer.
-    pub(crate) fn publish(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        payload: Bytes,
-    ) -> Result<MessageId, PublishError> {
-        if payload.len() > MAX_PAYLOAD {
-            return Err(PublishError::TooLong(payload.len()));
-        }
-        if self.is_over_rate(turn.now) {
-            turn.over_limit(Limit::Flood, None);
-            return Err(PublishError::Busy);
-        }
-        let gossip = self.author.next_message(turn.now, payload);
-        match self.list.offer(turn.now, &gossip, |_, _| true) {
-            Offer::New(position) => {
-                self.author.record_published(position);
-                self.handed.add_own(position);
-                let id = self.arrived(turn, None, (&gossip, self.own_past.clone()), position);
-                if self.author.is_checking() {
-                    let is_large = gossip.payload.len() >= LARGE;
-                    let is_full = self.burst.add(turn.now, position, gossip);
-                    if is_large || is_full {
-                        self.send_burst(turn);
-                    }
-                } else {
-                    // Members that check nothing pass no burst on, so the others check each signature.
-                    if gossip.signature.is_some() {
-                        self.list.count_check(turn.now, &gossip, None);
-                    }
-                    self.pass_on(turn, None, gossip, position);
-                }
-                Ok(id)
-            }
-            // A new message of this peer has a new number and no age, so it can only be refused
-            // because the list of origins is full.
-            Offer::Refused(refusal) => {
-                count_refused(turn, refusal, None);
-                Err(PublishError::Busy)
-            }
-            Offer::Known(_) => Err(PublishError::Busy),
-        }
-    }
-
-    /// Sends the own messages that have waited for others, if their time has come.
-    pub(crate) fn send_due_burst(&mut self, turn: &mut PeerTurn<'_>) {
-        if self.burst.due().is_some_and(|due| due <= turn.now) {
-            self.send_burst(turn);
-        }
-    }
-
-    fn send_burst(&mut self, turn: &mut PeerTurn<'_>) {
-        let messages = self.burst.take();
-        let Some((_, first)) = messages.first() else { return };
-        let stamp = |(position, gossip): &(u64, Gossip)| {
-            Some(stamp(self.list.entry(*position)?.id, gossip.signature.as_deref()))
-        };
-        let stamps = messages
-            .iter()
-            .map(stamp)
-            .collect::<Option<Vec<_>>>()
-            .filter(|stamps| stamps.len() > 1);
-        let burst = stamps.and_then(|stamps| self.author.sign_burst(first.number, stamps));
-        // The receivers count this check too.
-        self.list.count_check(turn.now, first, burst.map(Arc::new));
-        messages
-            .into_iter()
-            .for_each(|(position, gossip)| self.pass_on(turn, None, gossip, position));
-    }
-
-    /// Notes the burst of the messages that follow over a link. It is checked with the first new one.
-    pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
-        if burst.stamps.len() > MAX_BURST {
-            return Err(Breach);
-        }
-        self.links.entry(conn).and_modify(|link| link.bursts[0] = Some(burst));
-        Ok(())
-    }
 
     /// Notes a new message for its delivery.
-    fn arrived(
+    pub(super) fn arrived(
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Remote>,
@@ -759,7 +508,7 @@ impl Plumtree {
     }
 
     /// Pushes, offers or announces a new message.
-    fn pass_on(
+    pub(super) fn pass_on(
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Conn>,
@@ -880,214 +629,6 @@ impl Plumtree {
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
         }
         push
-    }
-
-    /// Handles a message that arrived over a link.
-    ///
-    /// # Errors
-    ///
-    /// If too many messages from this link were not signed by their origins. A peer checks the
-    /// messages that it forwards, so such a neighbour has forged them.
-    pub(crate) fn on_gossip(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        (gossip, past): (Gossip, VersionVector),
-        census: &impl KnownMembers,
-    ) -> Result<(), Breach> {
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        link.edge.last_push = turn.now;
-        if link.inflow.is_stream && gossip.payload.len() >= LARGE {
-            link.inflow.arriving = turn.now;
-        }
-        let from = Remote { conn, addr: link.peer };
-        if self.watches_parent
-            && gossip.payload.len() < LARGE
-            && self.tree.parent == Some(conn)
-            && let Some(at) = self.tree.watch.pushed(turn.now)
-        {
-            self.timers.set(PlumtreeTimer::WatchParent, at);
-        }
-        if self.author.is_origin_of(&gossip) {
-            // The message gives this peer's present incarnation as its origin. This peer has
-            // already seen all of its own messages, so this is a duplicate or a forgery.
-            self.counters.duplicates += 1;
-            return Ok(());
-        }
-        self.receive(turn, from, (gossip, past), census)
-    }
-
-    /// Processes a message from a neighbour. The link may be gone if the message had to wait for
-    /// its origin's member record.
-    fn receive(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        Remote { conn, addr: peer }: Remote,
-        (mut gossip, past): (Gossip, VersionVector),
-        census: &impl KnownMembers,
-    ) -> Result<(), Breach> {
-        self.list.add_delay(turn.now, &mut gossip);
-        let (author, early) = (&self.author, &self.unverified);
-        let link = self.links.get(&conn);
-        let (former, burst) =
-            (link.map_or(0, |link| link.former), link.and_then(|link| link.bursts[0].as_ref()));
-        let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
-        // Set once a signature is checked, to the burst if that had it.
-        let (mut checked, mut has_known_burst) = (None, false);
-        let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
-            let identity = origin.and_then(|origin| origin.identity);
-            let is_former =
-                identity.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
-            if origin.is_some_and(|origin| origin.burst_of(id, &gossip).is_some()) {
-                has_known_burst = true;
-                return Ok(identity);
-            }
-            // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
-            // so one neighbour could otherwise get all the others throttled.
-            if is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
-                return Err(Rejection::Flood);
-            }
-            let has_it = |listed: &Stamp| *listed == stamp(id, gossip.signature.as_deref());
-            let burst = burst.filter(|burst| burst.stamp_of(gossip.number).is_some_and(has_it));
-            checked = author.is_checking().then(|| burst.cloned());
-            author.check((&gossip, burst.map(|burst| &**burst)), id, identity, census)
-        });
-        if let (Offer::New(position) | Offer::Known(position), Some(link)) =
-            (offer, self.links.get_mut(&conn))
-        {
-            link.known.set(position);
-        }
-        match offer {
-            Offer::New(position) => {
-                self.clear_missing(&gossip, position);
-                self.counters.received += 1;
-                if has_known_burst || matches!(checked, Some(Some(_))) {
-                    self.list.mark_checked_only_by_burst(position);
-                }
-                if let Some(burst) = checked {
-                    self.list.count_check(turn.now, &gossip, burst);
-                }
-                self.arrived(turn, Some(Remote { conn, addr: peer }), (&gossip, past), position);
-                self.pass_on(turn, Some(conn), gossip, position);
-            }
-            Offer::Known(_) => self.counters.duplicates += 1,
-            Offer::Refused(Rejection::Unknown) => {
-                self.hold_unverified(turn, Remote { conn, addr: peer }, gossip, past)
-            }
-            Offer::Refused(refusal) => return self.on_refused(turn, conn, &gossip, refusal),
-        }
-        Ok(())
-    }
-
-    /// Forgets that a message was missing, now that it has arrived.
-    fn clear_missing(&mut self, gossip: &Gossip, position: u64) {
-        if !self.missing.is_empty()
-            && let Some(entry) = self.list.entry(position)
-        {
-            let name = (entry.origin.tag, gossip.number);
-            if self.forget_missing(&name) {
-                self.timers.cancel(&PlumtreeTimer::Request(name.0, name.1));
-            }
-        }
-    }
-
-    fn on_refused(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        gossip: &Gossip,
-        refusal: Rejection,
-    ) -> Result<(), Breach> {
-        let is_unsigned = refusal == Rejection::Forged
-            && gossip.signature.is_none()
-            && !self.links.get(&conn).is_some_and(|link| link.is_checked);
-        let is_forged = refusal == Rejection::Forged && !is_unsigned;
-        let counter =
-            if is_forged { &mut self.counters.forged } else { &mut self.counters.refused };
-        *counter += 1;
-        if is_unsigned {
-            self.record_unprovable(turn, conn, gossip, Unprovable::Unsigned);
-        } else if refusal == Rejection::Former {
-            self.record_unprovable(turn, conn, gossip, Unprovable::LostIdentity);
-        }
-        count_refused(turn, refusal, Some(gossip.origin));
-        // Do not log these refusals, or a message flood would flood the log too.
-        if !matches!(refusal, Rejection::Dropped | Rejection::Flood) {
-            let keys = vec![
-                ("origin", gossip.origin.to_string()),
-                ("number", gossip.number.to_string()),
-                ("reason", format!("{refusal:?}").to_lowercase()),
-            ];
-            turn.note(Severity::Debug, "gossip refused", keys);
-        }
-        if is_forged && let Some(link) = self.links.get_mut(&conn) {
-            link.forged += 1;
-            if link.forged > MAX_FORGED {
-                return Err(Breach);
-            }
-        }
-        Ok(())
-    }
-
-    /// Records a message that may be genuine, and that this peer will never be able to check. Comparisons then count
-    /// it as held, and the program learns that it has missed one.
-    fn record_unprovable(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        gossip: &Gossip,
-        cause: Unprovable,
-    ) {
-        let now = turn.now;
-        self.unverified.charge_refusal(now);
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.former += 1;
-        }
-        let id = message_id(gossip);
-        if self.list.add_placeholder(id) {
-            let published = Time::from_millis(now.millis().saturating_sub(gossip.age));
-            if self.missed.note_unprovable(published, gossip.origin, cause) {
-                self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
-            }
-            if let Some(forgotten) = self.unverified.remember_refused(published, id) {
-                self.list.remove_placeholder(&forgotten);
-            }
-        }
-    }
-
-    /// Keeps a message until its origin is known. Comparisons count it as held, so that no
-    /// neighbour sends it again.
-    fn hold_unverified(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        from: Remote,
-        gossip: Gossip,
-        past: VersionVector,
-    ) {
-        let id = message_id(&gossip);
-        self.list.add_placeholder(id);
-        self.unverified.push(turn.now, id, from, gossip, past);
-        self.drop_unverified(turn);
-    }
-
-    /// Drops waiting messages that are too old or too many.
-    fn drop_unverified(&mut self, turn: &mut PeerTurn<'_>) {
-        for id in self.unverified.drop_surplus(turn.now) {
-            self.list.remove_placeholder(&id);
-            turn.over_limit(Limit::Early, None);
-        }
-    }
-
-    /// Processes the waiting messages whose origins have become members.
-    pub(crate) fn members_changed(&mut self, turn: &mut PeerTurn<'_>, census: &impl KnownMembers) {
-        if self.unverified.is_empty() {
-            return;
-        }
-        for (id, from, gossip, past) in self.unverified.take_waiting(turn.now) {
-            self.list.remove_placeholder(&id);
-            // Ignore a violation here. The next badly signed message will close the link.
-            let _ = self.receive(turn, from, (gossip, past), census);
-        }
     }
 
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {

@@ -7,6 +7,8 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::signature::{Signature, Signer, Statement};
+use crate::proto::gossip::authenticity::KnownMembers;
+use crate::proto::message::burst::{Stamp, stamp};
 
 /// A link to a peer of this release, and one to a peer of 0.1.1.
 const NEW: Conn = 5;

@@ -1,0 +1,150 @@
+//! The state of gossip over one link: what the other side has, and whether messages are pushed to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::downlink::Inflow;
+use super::origins::OriginState;
+use super::owed::Owed;
+use super::reconcile::Comparison;
+use super::runs::BitWindow;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::message::burst::Burst;
+
+/// The state of gossip over one link.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub peer: Addr,
+    /// Log positions of the messages that were sent over this link.
+    pub sent: BitWindow,
+    /// Log positions of the messages that the other side is known to have.
+    pub known: BitWindow,
+    /// Log positions of the messages that the other side has declined lately. It may have dropped them
+    /// since. They are offered again later, because it also declines what it expects from elsewhere.
+    pub declined: BitWindow,
+    /// Time at which the link came up.
+    pub since: Time,
+    /// The link is open for one comparison only. Nothing is pushed or announced over it.
+    pub guest: bool,
+    pub comparison: Comparison,
+    /// Whether messages are pushed over the link, in each direction.
+    pub edge: Edge,
+    /// Log positions of the messages queued for the next batched push over this link.
+    pub gathered: Vec<u64>,
+    /// Messages to announce.
+    pub announce: Vec<Announcement>,
+    pub backpressure: Backpressure,
+    pub owed: Owed,
+    pub inflow: Inflow,
+    /// Messages received over the link that their origins did not sign.
+    pub forged: u32,
+    /// Messages of earlier incarnations that no known identity has signed. Their origins may have
+    /// had another identity then.
+    pub former: u32,
+    /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good faith. From protocol
+    /// version 13 on, a peer reports if it does not.
+    pub is_checked: bool,
+    /// Number of missing messages that this link announced first.
+    pub missing: usize,
+    /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
+    pub takes_bursts: bool,
+    /// The last burst that was received, and the last one that was sent.
+    pub bursts: [Option<Arc<Burst>>; 2],
+    pub round_trip: Option<Duration>,
+    /// Time of the last answer to a ping, and of that ping.
+    pub answered: Time,
+    pub answered_ping: Time,
+}
+
+/// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
+#[derive(Debug)]
+pub(super) struct Backpressure {
+    pub congested: bool,
+    /// Payload bytes of own messages that may still be pushed while the link is congested.
+    pub own_push_budget: usize,
+    /// Log positions of the messages that were only announced because the link was congested.
+    pub withheld: BitWindow,
+    /// The other side had every message before this log position, according to the last matching
+    /// digest.
+    pub synced_before: u64,
+}
+
+impl Link {
+    /// Whether the other side is of an earlier release, and might refuse the messages of an origin
+    /// because of their rate. It takes offers at its own pace.
+    pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
+        !self.takes_bursts
+            && origin.is_some_and(|origin| origin.is_too_fast_for_earlier(now, takes_offers))
+    }
+
+    /// Records that the other side has every message before this log position.
+    pub fn mark_synced(&mut self, before: u64) {
+        self.backpressure.synced_before = self.backpressure.synced_before.max(before);
+    }
+
+    /// Records that a message is sent over this link.
+    pub fn mark_sent(&mut self, position: u64) {
+        self.sent.set(position);
+        self.known.set(position);
+        self.comparison.record_sent(position);
+    }
+
+    /// Whether a message has to be announced and not pushed, because the other side reads slowly.
+    /// Own messages are pushed until their budget is used.
+    pub fn must_withhold(&mut self, is_own: bool, bytes: usize) -> bool {
+        if self.backpressure.congested && is_own && bytes <= self.backpressure.own_push_budget {
+            self.backpressure.own_push_budget -= bytes;
+            return false;
+        }
+        self.backpressure.congested
+    }
+
+    /// Whether the other side lacks an owed message.
+    pub fn owes(&self, position: u64) -> bool {
+        self.owed.contains(position) && !self.known.get(position)
+    }
+
+    /// Whether the other side lacks an owed message that arrived while the link was up.
+    pub fn is_due(&self, position: u64) -> bool {
+        self.owed.is_due(position) && !self.known.get(position)
+    }
+
+    /// Whether offered messages are on their way over this link.
+    pub fn is_fetching(&self, now: Time) -> bool {
+        self.inflow.is_fetching(now, self.edge.last_push, self.round_trip.unwrap_or_default())
+    }
+
+    /// Whether offered or streamed payloads are on their way over this link.
+    pub fn is_receiving(&self, now: Time) -> bool {
+        self.is_fetching(now) || self.inflow.is_streaming(now, self.round_trip.unwrap_or_default())
+    }
+
+    /// Whether a message was not pushed, and the other side may still lack it.
+    pub fn has_not_fetched(&self, position: u64) -> bool {
+        let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
+        (is_withheld || self.is_due(position)) && position >= self.backpressure.synced_before
+    }
+}
+
+/// Whether messages are pushed over a link, in each direction.
+#[derive(Debug)]
+pub(super) struct Edge {
+    /// Whether the other side has requested messages to be pushed.
+    pub eager: bool,
+    /// Whether this peer's last request was `Graft` rather than `Prune`. Initially true, because
+    /// links start eager.
+    pub wants_push: bool,
+    /// Time until which the other side pushes in place of a silent parent.
+    pub grafted_until: Option<Time>,
+    /// Time at which the other side last sent a message.
+    pub last_push: Time,
+}
+
+/// A message to announce, unless the other side gets it first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Announcement {
+    pub origin: usize,
+    pub number: u64,
+    pub position: u64,
+}
