@@ -580,6 +580,10 @@ fn a_seed_that_reports_ever_new_addresses_of_another_does_not_prevent_the_connec
     let peer = PeerMachine::new(PeerConfig::new(addr(5), network).gossip_count(0), 1);
     let mut stage = Stage { peer, now: NOW, effects: Vec::new(), incoming: 1 };
     stage.give(Input::Start);
+    while stage.dialled(seed(0)).is_none() || stage.dialled(named).is_none() {
+        stage.pass(Duration::from_millis(100));
+        assert!(stage.now.since(NOW) < Duration::from_secs(10), "a starting peer tries each seed");
+    }
     let reporter = stage.dialled(seed(0)).unwrap();
     stage.welcome(reporter, seed(0), Role::Seed, 0);
     let mut dials = vec![stage.dialled(named).unwrap()];
