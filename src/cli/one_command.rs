@@ -48,7 +48,7 @@ fn input(is_text: bool) -> Result<String, Failure> {
     }
     let text = str::from_utf8(bytes).map_err(|_| {
         Failure::mistake(
-            "cannot read the value: it is not valid UTF-8; encode binary data, as with base64"
+            "cannot read the value: it is not valid UTF-8; save UTF-16 text as UTF-8, and encode binary data, as with base64"
                 .to_owned(),
         )
     })?;

@@ -55,7 +55,8 @@ pub(super) async fn find(
             Host::Ip(_) => return Ok(advertise.address(listen)),
             Host::Auto if !listen.ip().is_unspecified() => Ok(listen.ip()),
             Host::Auto => of_routes(listen.ip(), port, contacts).await.ok_or_else(|| {
-                let family = if listen.is_ipv4() { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
+                let may_need_ipv6 = listen.is_ipv4() && contacts.iter().any(|to| to.socket().is_none_or(|at| at.is_ipv6()));
+                let family = if may_need_ipv6 { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
                 format!("no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise")
             }),
             Host::Name(name) => {
