@@ -487,7 +487,7 @@ async fn seed(
             name = corrected => name,
         };
         port = startup.moves(name, "DNS has corrected the name of this address")?;
-        seed.halt(|_| ()).await.map_err(ExitReason::running)?;
+        seed.halt().await.map_err(ExitReason::running)?;
         config = options.resolve().unwrap_or(config);
         config.me = name;
         startup.known_as(name, dir.is_some());
@@ -589,10 +589,25 @@ async fn peer(
             let left = api.before(peer.leave_checked());
             return signals.stopped(&log, &voice, left, handle.leave_now()).await;
         };
-        port = startup.moves(to, "this machine has lost the address of the peer")?;
+        let is_deprecated = own_address::is_on_interface(me.ip());
+        let reason = if is_deprecated {
+            "the address of the peer is deprecated"
+        } else {
+            "this machine has lost the address of the peer"
+        };
+        port = startup.moves(to, reason)?;
         let has_dir = dir.is_some();
-        let taken = peer.halt(move |machine| (!has_dir).then(|| Belongings::of(machine, me))).await;
-        belongings = taken.map_err(ExitReason::running)?.flatten().unwrap_or_default();
+        let before = peer
+            .look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)))
+            .await
+            .ok()
+            .flatten();
+        let taken =
+            peer.look_at_end(|machine| before.map(|before| before.with_store_of(machine))).await;
+        // A deprecated address usually still works. Its neighbours would take closed links for a death.
+        let ended = if is_deprecated { peer.leave_checked().await } else { peer.halt().await };
+        ended.map_err(ExitReason::running)?;
+        belongings = taken.await.ok().flatten().unwrap_or_default();
         config = options.resolve().unwrap_or(config);
         config.me = to;
         startup.known_as(to, has_dir);

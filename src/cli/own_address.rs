@@ -123,7 +123,12 @@ pub(super) async fn changed(
 /// got another prefix.
 fn is_of_machine(ip: IpAddr) -> bool {
     let is_deprecated = os::ipv6_addresses().iter().any(|own| own.ip == ip && own.is_deprecated);
-    !ip.is_loopback() && !is_deprecated && interfaces::is_own((ip, ANYWHERE.port()).into())
+    !ip.is_loopback() && !is_deprecated && is_on_interface(ip)
+}
+
+/// Whether this machine has an address, which may be deprecated.
+pub(super) fn is_on_interface(ip: IpAddr) -> bool {
+    interfaces::is_own((ip, ANYWHERE.port()).into())
 }
 
 fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {

@@ -479,18 +479,23 @@ impl<M: Hosted> Node<M> {
         async { task.await.unwrap_or_else(|_| Err(ENDED.to_owned())) }
     }
 
-    /// Ends the node without notice to others, but with all its writes on disk. Returns what `look` reads
-    /// from its last state, or None if it had ended by itself.
+    /// Ends the node without notice to others, but with all its writes on disk.
     #[cfg(feature = "programs")]
-    pub(crate) async fn halt<T: Send + 'static>(
-        mut self,
+    pub(crate) async fn halt(mut self) -> Result<(), String> {
+        let _ = self.handle.inbox.send(Inbound::Halt).await;
+        self.ended().await
+    }
+
+    /// Reads the machine after its last input. The receiver gets nothing if the node has ended already.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn look_at_end<T: Send + 'static>(
+        &self,
         look: impl FnOnce(&M) -> T + Send + 'static,
-    ) -> Result<Option<T>, String> {
-        let seen = |answer: oneshot::Sender<T>| {
-            Inbound::Halt(Box::new(|machine, _| _ = answer.send(look(machine))))
-        };
-        let seen = self.handle.call(seen).await.ok();
-        self.ended().await.map(|()| seen)
+    ) -> oneshot::Receiver<T> {
+        let (answer, seen) = oneshot::channel();
+        let input = Inbound::LastLook(Box::new(|machine, _| _ = answer.send(look(machine))));
+        let _ = self.handle.inbox.send(input).await;
+        seen
     }
 
     /// Ends the node at once, as a crash would. Other processes are not notified.

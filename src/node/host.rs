@@ -404,10 +404,8 @@ impl<M: Hosted> Host<M> {
                 visit(&self.machine, &mut self.waiters, now);
             }
             Inbound::Until(is_over) => self.awaited.push(is_over),
-            Inbound::Halt(look) => {
-                self.last_look = Some(look);
-                self.ended.get_or_insert(Ok(()));
-            }
+            Inbound::LastLook(look) => self.last_look = Some(look),
+            Inbound::Halt => _ = self.ended.get_or_insert(Ok(())),
             Inbound::Waiting(answer) => {
                 let _ = answer.send(self.conns.waiting());
             }

@@ -51,9 +51,12 @@ pub enum Inbound<M: Hosted> {
     Visit(VisitFn<M>),
     /// A function that reads the machine after each turn, until it returns true.
     Until(UntilFn<M>),
-    /// Ends the node without notice to others. The function reads the machine after its last input.
+    /// A function that reads the machine after its last input.
     #[cfg_attr(not(feature = "programs"), allow(dead_code))]
-    Halt(LookFn<M>),
+    LastLook(LookFn<M>),
+    /// Ends the node without notice to others.
+    #[cfg_attr(not(feature = "programs"), allow(dead_code))]
+    Halt,
     /// A request for the size in bytes of each connection's send queue.
     #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the HTTP API sends this
     Waiting(oneshot::Sender<SortedMap<Conn, usize>>),

@@ -71,14 +71,20 @@ pub(crate) struct Belongings {
 
 #[cfg(feature = "programs")]
 impl Belongings {
+    /// All but the store. They are read before the peer ends, because its tags and links end with a leave.
     pub fn of(machine: &PeerMachine, me: Addr) -> Self {
         Self {
-            store: Some(machine.replica().store().clone()),
+            store: None,
             tags: machine.tags_of(&me).cloned(),
             lineage: machine.lineage(),
             neighbours: machine.neighbours(),
             notes: Some(machine.network().notes()),
         }
+    }
+
+    /// Adds the store of the peer that has ended, so that it has each confirmed write.
+    pub fn with_store_of(self, machine: &PeerMachine) -> Self {
+        Self { store: Some(machine.replica().store().clone()), ..self }
     }
 }
 

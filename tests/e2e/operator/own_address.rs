@@ -1,6 +1,7 @@
 //! `--advertise auto` on a machine whose addresses change. Each test has a network namespace with one interface.
 
 use std::fs;
+use std::process::Stdio;
 
 use crate::harness::{Running, Sandbox};
 use crate::support::process::{PEER, SEED};
@@ -16,10 +17,16 @@ fn start(sandbox: &Sandbox, addresses: &[&str], line: &str) -> Running {
     sandbox.start(&format!("exec unshare -n sh -c '{script}; {line}'"))
 }
 
+/// Runs a command in the namespace of a process, and returns its output if it succeeds.
+fn inside(sandbox: &Sandbox, process: &Running, command: &str) -> Option<String> {
+    let mut command = sandbox.sh(&format!("nsenter -t {} -n {command}", process.0.id()));
+    let output = command.stdout(Stdio::piped()).output().unwrap();
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+}
+
 /// Runs `ip address ...` in the namespace of a process.
 fn change(sandbox: &Sandbox, process: &Running, words: &str) {
-    let line = format!("nsenter -t {} -n ip address {words}", process.0.id());
-    assert!(sandbox.sh(&line).status().unwrap().success(), "{line}");
+    inside(sandbox, process, &format!("ip address {words}")).expect(words);
 }
 
 fn wait_for_line(sandbox: &Sandbox, text: &str) {
@@ -43,6 +50,38 @@ fn nodes_on_all_ipv4_addresses_find_their_ipv6_address_and_leave_a_deprecated_on
     change(&sandbox, &peer, "add fd00::3/64 dev v0 nodad");
     change(&sandbox, &peer, "change fd00::2/64 dev v0 nodad preferred_lft 0");
     wait_for_line(&sandbox, "peer [fd00::3]:6000 listening");
+}
+
+#[test]
+fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
+    require!(Namespaces);
+    let sandbox = Sandbox::new();
+    let options = format!("--peers [fd00::1]:6000 --http 127.0.0.1:8000 {OPTIONS}");
+    let other =
+        start(&sandbox, &["fd00::1/64 nodad"], &format!("exec {PEER} fd00::1 6000 {options}"));
+    wait_for_line(&sandbox, "peer [fd00::1]:6000 listening");
+    let peer = start(&sandbox, &[], &format!("exec {PEER} 0.0.0.0 6000 {options}"));
+    wait_for_line(&sandbox, "waiting for an address to advertise");
+    inside(&sandbox, &other, &format!("ip link set v1 netns {} name w1", peer.0.id())).unwrap();
+    inside(&sandbox, &peer, "ip link set w1 up").unwrap();
+    change(&sandbox, &peer, "add fd00::2/64 dev w1 nodad");
+    let ask = |at, command: &str| {
+        inside(&sandbox, at, &format!("{PEER} --attach 127.0.0.1:8000 {command}"))
+    };
+    until("the peer is ready", || ask(&peer, "ready"));
+    ask(&peer, "put colour 1").unwrap();
+    ask(&peer, "tag set role=web").unwrap();
+
+    change(&sandbox, &peer, "add fd00::3/64 dev w1 nodad");
+    change(&sandbox, &peer, "change fd00::2/64 dev w1 nodad preferred_lft 0");
+    let has_row = |address: &str, text: &str| {
+        let members = ask(&other, "members")?;
+        members.lines().any(|row| row.starts_with(address) && row.contains(text)).then_some(())
+    };
+    until("the tag has moved", || has_row("[fd00::3]:6000", "web"));
+    until("the peer has left", || has_row("[fd00::2]:6000", "left"));
+    until("the key has moved", || ask(&peer, "get colour"));
+    assert!(!sandbox.log().contains("suspected"), "{}", sandbox.log());
 }
 
 #[test]
