@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::MAX_PAYLOAD;
+use super::link::Link;
 use super::list::Offer;
+use super::plumtree::Plumtree;
+use super::receiving::count_refused;
 use super::uplink::LARGE;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
@@ -16,10 +19,6 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Gossip;
 use crate::proto::message::burst::stamp;
 use crate::proto::message::id::MessageId;
-
-use super::link::Link;
-use super::plumtree::Plumtree;
-use super::receiving::count_refused;
 
 impl Plumtree {
     /// Whether this peer has published as fast as other peers allow. A neighbour that takes no offers cannot make

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::authenticity::KnownMembers;
 use super::list::{Offer, Rejection};
 use super::missed::Unprovable;
+use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::uplink::LARGE;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
@@ -16,8 +17,6 @@ use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::burst::{Burst, MAX_BURST, Stamp, stamp};
 use crate::proto::message::id::message_id;
 use crate::proto::message::{Breach, Gossip};
-
-use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
 
 /// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
 /// few when an address changes owner and only one end of the link has the new record.
