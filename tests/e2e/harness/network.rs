@@ -186,10 +186,11 @@ impl Network {
         self.running[&addr].0.id()
     }
 
-    /// Memory of a process in bytes.
+    /// Memory of a process in bytes, without the pages of its program. The system loads and drops those at any time.
     pub fn resident(&self, addr: SocketAddr) -> u64 {
         let statm = fs::read_to_string(format!("/proc/{}/statm", self.pid(addr))).unwrap();
-        statm.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * PAGE
+        let pages = |column| statm.split(' ').nth(column).unwrap().parse::<u64>().unwrap();
+        (pages(1) - pages(2)) * PAGE
     }
 
     /// The HTTP address of a process.
