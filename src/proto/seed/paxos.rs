@@ -364,7 +364,7 @@ mod tests {
         // The clock was set back while the seed was down.
         let mut next_incarnation = Paxos::new(7);
         next_incarnation.recover(state);
-        assert!(propose(&mut next_incarnation, NOW, list(2, &[1, 2])) > round);
+        assert!(propose(&mut next_incarnation, Time::default(), list(2, &[1, 2])) > round);
     }
 
     #[test]
