@@ -41,10 +41,10 @@ impl PeerMachine {
             }
             Input::Opened { conn, welcome, version } => {
                 let handshake = Handshake { version, identity: welcome.identity };
-                self.dial_ended(conn, Ok(welcome), Some(version));
+                self.dial_ended(conn, Ok((welcome, version)));
                 self.cx.connections.set_handshake(conn, handshake);
             }
-            Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error), None),
+            Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
             Input::Received { conn, message } => self.received(conn, message),
             Input::Arriving { conn } => self.part_arrived(conn),
             Input::Closed { conn } => self.connection_lost(conn, true),
@@ -207,13 +207,7 @@ impl PeerMachine {
             && self.cx.members.alive(member).is_none_or(|record| record.can_be(identity))
     }
 
-    /// Handles the result of a dial. `version` is that of the connection, if it has opened.
-    fn dial_ended(
-        &mut self,
-        conn: Conn,
-        result: Result<Welcome, OpenFailure>,
-        version: Option<ProtocolVersion>,
-    ) {
+    fn dial_ended(&mut self, conn: Conn, result: Result<(Welcome, ProtocolVersion), OpenFailure>) {
         let error = result.clone().err().map(OpenFailure::into_error);
         self.cx.limits.end_dial(self.cx.now(), conn, error.as_ref());
         let Some(dial) = self.cx.connections.end_dial(conn) else {
@@ -223,12 +217,14 @@ impl PeerMachine {
             return;
         };
         let (to, _) = dial.to();
-        let result = match result {
-            Ok(welcome) if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) => {
+        let opened = match result {
+            Ok((welcome, version))
+                if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) =>
+            {
                 let (mut turn, clocks) = self.cx.turn_with_clocks();
                 clocks.observe(&mut turn, to, welcome.clock);
                 self.seedless.reached(&mut self.cx, &welcome);
-                Ok(welcome)
+                Ok((welcome, version))
             }
             Ok(_) => {
                 self.cx.turn().close(conn);
@@ -239,6 +235,10 @@ impl PeerMachine {
             }
             Err(failure) => Err(failure.into_error()),
         };
+        if let (Dial::Lists(to), Ok((_, version))) = (dial, &opened) {
+            list_lookup::request(&mut self.cx, Remote { conn, addr: to }, *version);
+        }
+        let result = opened.map(|(welcome, _)| welcome);
         self.data.dial_ended(&self.cx, dial, &result);
         if let (Dial::Question { to, .. }, Err(error)) = (dial, &result)
             && error.shows_absence()
@@ -283,9 +283,6 @@ impl PeerMachine {
             ),
             Dial::Question { to, command } => {
                 self.inspector.dial_ended(cx, conn, to, command, result);
-            }
-            Dial::Lists(to) if result.is_ok() => {
-                list_lookup::request(cx, Remote { conn, addr: to }, version)
             }
             Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),

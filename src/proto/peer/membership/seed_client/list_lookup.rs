@@ -35,12 +35,8 @@ pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
 }
 
 /// Sends the request over a connection that has just opened. A member of an earlier release would never answer.
-pub fn request(
-    cx: &mut Context,
-    Remote { conn, addr: to }: Remote,
-    version: Option<ProtocolVersion>,
-) {
-    if version < Some(VERSION_13) {
+pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote, version: ProtocolVersion) {
+    if version < VERSION_13 {
         cx.turn().close(conn);
         return;
     }
