@@ -596,23 +596,28 @@ async fn peer(
             "this machine has lost the address of the peer"
         };
         port = startup.moves(to, reason)?;
-        let has_dir = dir.is_some();
-        let before = peer
-            .look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)))
-            .await
-            .ok()
-            .flatten();
-        let taken =
-            peer.look_at_end(|machine| before.map(|before| before.with_store_of(machine))).await;
-        // A deprecated address usually still works. Its neighbours would take closed links for a death.
-        let ended = if is_deprecated { peer.leave_checked().await } else { peer.halt().await };
-        ended.map_err(ExitReason::running)?;
-        belongings = taken.await.ok().flatten().unwrap_or_default();
+        belongings = end_for_move(peer, me, is_deprecated, dir.is_some()).await?;
         config = options.resolve().unwrap_or(config);
         config.me = to;
-        startup.known_as(to, has_dir);
+        startup.known_as(to, dir.is_some());
         replica = dir.as_deref().map(OpenReplica::open).transpose()?;
     }
+}
+
+/// Ends a peer that gives up the address `me`. Returns its state, unless its data directory keeps that.
+async fn end_for_move(
+    peer: node::Peer,
+    me: Addr,
+    is_deprecated: bool,
+    has_dir: bool,
+) -> Result<Belongings, ExitReason> {
+    let read = peer.look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)));
+    let before = read.await.ok().flatten();
+    let taken = peer.look_at_end(|machine| Some(before?.with_store_of(machine))).await;
+    // A deprecated address usually still works. Its neighbours would take closed links for a death.
+    let ended = if is_deprecated { peer.leave_checked().await } else { peer.halt().await };
+    ended.map_err(ExitReason::running)?;
+    Ok(taken.await.ok().flatten().unwrap_or_default())
 }
 
 fn not_started(error: StartError) -> ExitReason {
