@@ -69,7 +69,6 @@ fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
         inside(&sandbox, at, &format!("{PEER} --attach 127.0.0.1:8000 {command}"))
     };
     until("the peer is ready", || ask(&peer, "ready"));
-    ask(&peer, "put colour 1").unwrap();
     ask(&peer, "tag set role=web").unwrap();
 
     change(&sandbox, &peer, "add fd00::3/64 dev w1 nodad");
@@ -80,8 +79,15 @@ fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
     };
     until("the tag has moved", || has_row("[fd00::3]:6000", "web"));
     until("the peer has left", || has_row("[fd00::2]:6000", "left"));
-    until("the key has moved", || ask(&peer, "get colour"));
     assert!(!sandbox.log().contains("suspected"), "{}", sandbox.log());
+
+    // The other peer is frozen, so it cannot give the key back after the second move.
+    other.signal("STOP");
+    ask(&peer, "put colour 1").unwrap();
+    change(&sandbox, &peer, "add fd00::4/64 dev w1 nodad");
+    change(&sandbox, &peer, "change fd00::3/64 dev w1 nodad preferred_lft 0");
+    wait_for_line(&sandbox, "peer [fd00::4]:6000 listening");
+    until("the key has moved", || ask(&peer, "get colour"));
 }
 
 #[test]
