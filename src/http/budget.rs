@@ -5,6 +5,7 @@
 //!
 //! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do not read their answers
 //! are disconnected. The last quarter is for work that has begun, so that this work can end and free its share.
+//! Beyond the budget that work waits too, but only for unsent answers: they are freed without its help.
 
 use crate::proto::base::mutex::lock;
 use std::collections::HashMap;
@@ -44,6 +45,8 @@ type Place = (usize, usize);
 pub struct Budget {
     most: usize,
     used: AtomicUsize,
+    /// The part of `used` that is text of answers. It is freed when the clients read it, or are disconnected.
+    unsent: AtomicUsize,
     /// Wakes the first of each line when bytes are freed.
     freed: Notify,
     /// The lines in which new work and begun work wait for room.
@@ -56,8 +59,8 @@ pub struct Budget {
 
 impl Budget {
     fn new(most: usize) -> Self {
-        let (used, freed, new_work, begun_work, shared, refused) = Default::default();
-        Self { most, used, freed, new_work, begun_work, shared, refused }
+        let (used, unsent, freed, new_work, begun_work, shared, refused) = Default::default();
+        Self { most, used, unsent, freed, new_work, begun_work, shared, refused }
     }
 
     pub fn used(&self) -> usize {
@@ -73,9 +76,9 @@ impl Budget {
         self.used() >= self.short_from()
     }
 
-    /// Whether begun work has to wait, too.
-    pub fn is_exhausted(&self) -> bool {
-        self.used() >= self.most
+    /// Whether begun work has to wait. It may itself hold the whole budget, so it always has some room for its answers.
+    fn is_blocked(&self) -> bool {
+        self.used() >= self.most && self.unsent.load(Ordering::SeqCst) >= self.most / 16
     }
 
     /// Charges bytes that are in use already, or about to be.
@@ -94,31 +97,36 @@ impl Budget {
     /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel safe.
     pub async fn reserve(&'static self, bytes: usize) -> Charge {
         let _turn = self.new_work.lock().await;
-        self.wait_until_below(self.short_from()).await;
+        self.wait_while(Self::is_short).await;
         self.charge(bytes)
     }
 
     /// Waits until begun work may go on. The caller has to charge its next bytes before it awaits anything else.
     pub async fn wait_for_room(&self) {
-        if self.is_exhausted() {
+        if self.is_blocked() {
             let _turn = self.begun_work.lock().await;
-            self.wait_until_below(self.most).await;
+            self.wait_while(Self::is_blocked).await;
         }
     }
 
-    async fn wait_until_below(&self, limit: usize) {
-        while self.used() >= limit {
+    async fn wait_while(&self, lacks_room: fn(&Self) -> bool) {
+        while lacks_room(self) {
             // The future is made before the second check, so that no notification between the two is lost.
             let freed = self.freed.notified();
-            if self.used() >= limit {
+            if lacks_room(self) {
                 freed.await;
             }
         }
     }
 
+    fn charge_text(&'static self, bytes: usize) -> TextCharge {
+        self.unsent.fetch_add(bytes, Ordering::SeqCst);
+        TextCharge(self.charge(bytes))
+    }
+
     /// Charges a part of an answer until it has been sent.
     pub fn own(&'static self, text: Vec<u8>) -> Bytes {
-        Bytes::from_owner(OwnText { _charge: self.charge(text.capacity()), text })
+        Bytes::from_owner(OwnText { _charge: self.charge_text(text.capacity()), text })
     }
 
     /// Charges a text that other answers may show too, until all of them have sent it. The store may have
@@ -128,7 +136,7 @@ impl Budget {
         let entry = texts.entry(place_of(text)).or_default();
         let shared = entry.upgrade().unwrap_or_else(|| {
             let shared =
-                Arc::new(SharedText { text: text.clone(), charge: self.charge(text.len()) });
+                Arc::new(SharedText { text: text.clone(), charge: self.charge_text(text.len()) });
             *entry = Arc::downgrade(&shared);
             shared
         });
@@ -169,9 +177,20 @@ impl Drop for Charge {
     }
 }
 
+/// The charge of unsent text.
+#[derive(Debug)]
+struct TextCharge(Charge);
+
+impl Drop for TextCharge {
+    /// Runs before the drop of the inner charge, which wakes those that wait.
+    fn drop(&mut self) {
+        self.0.budget.unsent.fetch_sub(self.0.bytes, Ordering::SeqCst);
+    }
+}
+
 struct OwnText {
     text: Vec<u8>,
-    _charge: Charge,
+    _charge: TextCharge,
 }
 
 impl AsRef<[u8]> for OwnText {
@@ -183,12 +202,12 @@ impl AsRef<[u8]> for OwnText {
 #[derive(Debug)]
 struct SharedText {
     text: Bytes,
-    charge: Charge,
+    charge: TextCharge,
 }
 
 impl Drop for SharedText {
     fn drop(&mut self) {
-        let (mut texts, place) = (self.charge.budget.shared(), place_of(&self.text));
+        let (mut texts, place) = (self.charge.0.budget.shared(), place_of(&self.text));
         // Another answer may have begun to share the same text meanwhile.
         if texts.get(&place).is_some_and(|entry| entry.strong_count() == 0) {
             texts.remove(&place);
@@ -235,12 +254,24 @@ mod tests {
         assert!(new.as_mut().poll(cx).is_pending());
         assert!(pin!(budget.wait_for_room()).poll(cx).is_ready());
         assert!(budget.try_charge(21).is_none());
-        let second = budget.try_charge(20).unwrap();
+        let second = budget.own(vec![0; 20]);
         let mut begun = pin!(budget.wait_for_room());
         assert!(begun.as_mut().poll(cx).is_pending());
         drop(second);
         assert!(begun.poll(cx).is_ready() && new.as_mut().poll(cx).is_pending());
         drop(first);
         assert!(new.poll(cx).is_ready());
+    }
+
+    #[test]
+    fn work_that_holds_the_whole_budget_goes_on_as_its_answers_are_read() {
+        let (budget, cx) = (budget(), &mut Context::from_waker(Waker::noop()));
+        let _copies = budget.try_charge(100).unwrap();
+        assert!(pin!(budget.wait_for_room()).poll(cx).is_ready());
+        let piece = budget.own(vec![0; 10]);
+        let mut next = pin!(budget.wait_for_room());
+        assert!(next.as_mut().poll(cx).is_pending());
+        drop(piece);
+        assert!(next.poll(cx).is_ready());
     }
 }

@@ -106,7 +106,9 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
             changes += 1;
         }
         if !matches!(manner, Waits) {
-            until("a client is served", || (crowd.served() > 0).then_some(()));
+            // Clients that repeat their request have to make progress also now.
+            let before = if matches!(manner, Repeats) { crowd.served() } else { 0 };
+            until("a client is served", || (crowd.served() > before).then_some(()));
         }
         let peak = peak_memory(cluster.network.pid(peer));
         println!(
