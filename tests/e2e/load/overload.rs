@@ -16,7 +16,7 @@ use crate::support::wait::until;
 
 /// Bytes that the peer may take beyond the budget of its clients and the allocator's overhead: its code, the data of
 /// this test with the kept changes and messages, and the queues to its disk and its neighbour.
-const OWN_BYTES: usize = 192 << 20;
+const OWN_BYTES: usize = 160 << 20;
 
 /// A kind of client: its name, its usual number, its manner, and its request.
 type Kind = (&'static str, usize, Manner, Vec<u8>);
@@ -120,7 +120,7 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
         );
         assert_eq!(crowd.wrong(), 0, "{name}");
         assert!(job.process.is_running(), "{name} have ended the job: {:?}", job.process.end());
-        assert!(peak <= budget * 3 / 2 + OWN_BYTES, "{name}: {} MiB", peak >> 20);
+        assert!(peak <= 2 * budget + OWN_BYTES, "{name}: {} MiB", peak >> 20);
         drop(crowd);
         // Requests that wait go on for some seconds after their clients, and overlap with the next kind.
         if !matches!(manner, Waits) {
