@@ -95,6 +95,8 @@ fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
     let key = fresh_key();
     // On a busy machine a flooded process may need more than the usual second for a handshake.
     network.env.push(("RUMORMILL_PROBE_TIMEOUT", NEVER.to_owned()));
+    // glibc would keep freed memory for each thread, so the growth would depend on which threads have served.
+    network.env.push(("MALLOC_ARENA_MAX", "1".to_owned()));
     network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let options = ["--gossip-count", "20", "--gossip-interval", "50ms"];
