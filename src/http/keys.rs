@@ -105,16 +105,17 @@ pub async fn read(
 async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option<u64>) -> Served {
     let StoreRoutes { peer, long_requests, views } = routes;
     let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
+    let watched = Some(prefix.as_str().into());
     let show =
         move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_text(change));
     if !initial || last.is_some_and(|id| id != UNSYNCED) {
-        let follower = peer.store().changes(last).await?;
+        let follower = peer.store().changes_showing(watched, last).await?;
         return long_requests.stream(|client| async move {
             client.send_all(opening(&follower)).await?;
             pass_on(follower, show, client).await
         });
     }
-    let follower = peer.store().changes(None).await?;
+    let follower = peer.store().changes_showing(watched, None).await?;
     let open = views.open(peer, None).await?;
     let seen = Store::seen_with(&open.view, &listing, None).await?;
     long_requests.stream(|client| async move {

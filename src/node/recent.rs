@@ -138,7 +138,7 @@ impl<T> Recent<T> {
 
     fn follow_from(&self, next: u64, is_lost: bool) -> Follower<T> {
         let (kept, newest) = (self.kept.clone(), self.newest.subscribe());
-        Follower { kept, newest, next, is_lost }
+        Follower { kept, newest, next, is_lost, _guard: None }
     }
 }
 
@@ -180,9 +180,18 @@ pub struct Follower<T> {
     newest: latest::Receiver<u64>,
     next: u64,
     is_lost: bool,
+    _guard: Option<Guard>,
 }
 
+/// A value that is dropped with a follower. The lock keeps the follower `Sync` and safe to unwind.
+type Guard = Mutex<Box<dyn std::fmt::Debug + Send>>;
+
 impl<T> Follower<T> {
+    /// The same follower, whose end drops `guard`.
+    pub(super) fn owning(self, guard: impl std::fmt::Debug + Send + 'static) -> Self {
+        Self { _guard: Some(Mutex::new(Box::new(guard))), ..self }
+    }
+
     /// The number of the next item.
     pub fn number(&self) -> u64 {
         self.next

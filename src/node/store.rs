@@ -65,6 +65,21 @@ pub struct Store {
 /// The number of replicas that need a write before it is answered, and the time to wait for them.
 type Copies = Option<(usize, Duration)>;
 
+/// Ends the watch of a prefix when its follower is dropped.
+#[derive(Debug)]
+struct Watcher {
+    peer: PeerHandle,
+    prefix: Option<Arc<str>>,
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        if let Some(prefix) = self.prefix.take() {
+            self.peer.post(|_| Some(ToPeerMachine::Unwatch(prefix)));
+        }
+    }
+}
+
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
@@ -404,14 +419,24 @@ impl Store {
     ///
     /// If the peer has stopped.
     pub async fn changes(&self, last: Option<u64>) -> Result<Follower<KeyChange>, Stopped> {
-        let random = self.peer.platform().random();
+        self.changes_showing(Some("".into()), last).await
+    }
+
+    /// As [`Store::changes`], for a caller that shows its client only the keys with this prefix, or no change at all.
+    /// The next holder of a name waits for no other change (docs/design/order.md).
+    pub(crate) async fn changes_showing(
+        &self,
+        prefix: Option<Arc<str>>,
+        last: Option<u64>,
+    ) -> Result<Follower<KeyChange>, Stopped> {
+        let (random, peer) = (self.peer.platform().random(), self.peer.clone());
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
-            let is_first = waiting.changes.is_none();
             let (most, bytes) = MAX_CHANGES;
             let changes =
                 waiting.changes.get_or_insert_with(|| Recent::numbered_by(random, most, bytes));
-            let _ = answer.send(changes.follow(last));
-            is_first.then_some(PeerCommand::Follow.into())
+            let watcher = Watcher { peer, prefix: prefix.clone() };
+            let _ = answer.send(changes.follow(last).owning(watcher));
+            Some(ToPeerMachine::Watch { prefix, resumes: last.is_some() })
         };
         self.peer.ask(follow).await
     }

@@ -118,7 +118,8 @@ impl Store {
         name: Arc<str>,
         is_prefix: bool,
     ) -> Result<mpsc::Receiver<Result<Current, StoreError>>, StoreError> {
-        let changes = self.changes(None).await.map_err(|_| StoreError::Stopped)?;
+        // The watch reads each value anew, and that shows it.
+        let changes = self.changes_showing(None, None).await.map_err(|_| StoreError::Stopped)?;
         let (items, receiver) = mpsc::channel(1);
         let (store, stale, shown) = (self.clone(), SortedSet::new(), SortedMap::new());
         let watch = Watch { store, name, is_prefix, changes, is_lost: true, stale, shown };

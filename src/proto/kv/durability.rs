@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::request::{KeyChange, Reply, StoreChange, StoreError};
+use super::shown::Shown;
 use super::write::Write;
 use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::uplink::Payloads;
@@ -66,6 +67,8 @@ pub(super) struct DurableQueue {
     pub room: Option<DiskRoom>,
     /// The payloads of the present turn.
     pub sent: Payloads,
+    /// The writes in the answers and changes that have left this queue.
+    pub shown: Shown,
     is_stalled: bool,
 }
 
@@ -190,9 +193,15 @@ impl DurableQueue {
             DeferredAction::Send(conns, message) => self.send(turn, conns, message),
             DeferredAction::EndOffer(conn) => self.sent.send_end(turn, conn),
             DeferredAction::Close(conn) => turn.close(conn),
-            DeferredAction::Answer(token, reply) => turn.stored(token, reply),
+            DeferredAction::Answer(token, reply) => {
+                self.shown.add_answer(&reply);
+                turn.stored(token, reply);
+            }
             DeferredAction::Operated(token, outcome) => turn.operated(token, outcome),
-            DeferredAction::NotifyFollower(changes, missed) => turn.changed(changes, missed),
+            DeferredAction::NotifyFollower(changes, missed) => {
+                self.shown.add_changes(&changes);
+                turn.changed(changes, missed);
+            }
         }
         None
     }

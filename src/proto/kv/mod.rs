@@ -40,6 +40,7 @@ pub mod replica;
 pub mod request;
 pub mod seal;
 mod session;
+mod shown;
 pub mod snapshot;
 pub mod store;
 mod summary;

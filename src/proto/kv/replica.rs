@@ -259,6 +259,8 @@ impl Replication {
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
         self.rename(turn, fresh_name);
+        // The clients of the last run may have read them.
+        self.mark_all_shown();
         self.schedule_compaction(turn);
         self.date_recovered(turn);
         self.schedule_expiry();
@@ -294,18 +296,23 @@ impl Replication {
 
     /// Dots that stand for all writes of this peer that it has confirmed.
     pub(crate) fn own_past(&self) -> VersionVector {
-        let (mut past, me) = (self.earlier_runs.clone(), self.store.name());
-        let unconfirmed = self.durability.unpushed().find(|dot| dot.replica == *me);
-        let count = unconfirmed.map_or_else(|| self.store.count(me), |dot| dot.count - 1);
-        if count > 0 {
-            past.raise(me, count);
+        let mut past = self.earlier_runs.clone();
+        if let Some(last) =
+            self.durability.shown.confirmed().filter(|dot| dot.replica == *self.store.name())
+        {
+            past.add(last);
         }
         past
     }
 
     /// Dots that stand for all writes that this replica has confirmed or shown.
-    pub(crate) fn shown(&self) -> &VersionVector {
-        self.store.cover()
+    pub(crate) fn shown(&mut self) -> &VersionVector {
+        self.durability.shown.writes(&self.store)
+    }
+
+    /// Counts all writes of this replica as shown, because a client may have got any of them.
+    pub(crate) fn mark_all_shown(&mut self) {
+        self.durability.shown.add(self.store.cover());
     }
 
     /// A number that changes whenever the store gets writes.

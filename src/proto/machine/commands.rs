@@ -63,6 +63,14 @@ pub enum ToPeerMachine {
         request: Request,
         seen: Option<Seen>,
     },
+    /// As [`PeerCommand::Follow`], but a client is shown only the changes of keys with this prefix, or none. A client
+    /// that `resumes` also gets earlier ones.
+    Watch {
+        prefix: Option<Arc<str>>,
+        resumes: bool,
+    },
+    /// One watcher of this prefix has ended.
+    Unwatch(Arc<str>),
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,
     Seeds(AboutSeeds),

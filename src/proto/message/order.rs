@@ -10,6 +10,8 @@ use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// Maximum number of entries in the past of a grant.
 pub(crate) const MAX_PAST: usize = 64;
+/// Number of entries above which the heads of a replica take the place of a past. Two such pasts fit into a release.
+pub(crate) const SHORT_PAST: usize = MAX_PAST / 2;
 /// Maximum number of entries in any other past. It has one for each of its sender's last runs.
 pub(crate) const MAX_OWN_PAST: usize = 6;
 

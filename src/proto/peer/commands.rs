@@ -9,7 +9,7 @@ use crate::proto::machine::commands::{
 };
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Event;
-use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
 
 impl PeerMachine {
     pub(super) fn start(&mut self) {
@@ -83,6 +83,13 @@ impl PeerMachine {
             ToPeerMachine::Resolved { name, addresses } => {
                 self.seedless.resolved(&mut self.cx, name, addresses);
             }
+            ToPeerMachine::Watch { prefix, resumes } => {
+                self.replica.watch(prefix);
+                if resumes {
+                    self.replica.mark_all_shown();
+                }
+            }
+            ToPeerMachine::Unwatch(prefix) => self.replica.unwatch(&prefix),
             ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
         }
     }
@@ -104,7 +111,7 @@ impl PeerMachine {
                 }
                 self.cx.turn().reply(PeerReply::Published { token, result });
             }
-            PeerCommand::Follow => self.replica.follow(),
+            PeerCommand::Follow => self.replica.watch(Some("".into())),
             PeerCommand::Tag(tags) => {
                 let links = self.cx.links();
                 self.tags.set_own_past(&self.cx, self.replica.own_past());
@@ -129,6 +136,9 @@ impl PeerMachine {
         let has_peers_decide = self.cx.authority() == Authority::Peers;
         let outcome = match order {
             OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
+                if matches!(topic, Topic::Key(_) | Topic::Keys) {
+                    self.replica.mark_all_shown();
+                }
                 let list = self.gossip.list();
                 let holding = inspect::holding(self.cx.now(), topic, &self.replica, list);
                 self.replica.operated(

@@ -254,6 +254,7 @@ impl Replication {
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
             self.push_own(turn, vec![write]);
         }
+        self.durability.shown.add(clock);
         Ok(Done::default())
     }
 
@@ -273,9 +274,16 @@ impl Replication {
 pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
-    /// Reports each change from now on.
-    pub(crate) fn follow(&mut self) {
+    /// Reports each change from now on. Those of keys with this prefix count as shown, until `unwatch`.
+    pub(crate) fn watch(&mut self, prefix: Option<Arc<str>>) {
         self.is_followed = true;
+        if let Some(prefix) = prefix {
+            self.durability.shown.watch(prefix);
+        }
+    }
+
+    pub(crate) fn unwatch(&mut self, prefix: &str) {
+        self.durability.shown.unwatch(prefix);
     }
 
     /// Reports that these keys have just changed, once the change is on disk. `earlier` is the

@@ -124,7 +124,7 @@ fn changes_are_reported_once_durable_and_only_while_watched() {
     let mut stage = TestReplica::new();
     stage.put("before", value(json!(0)));
     assert!(stage.told().is_empty());
-    stage.replica.follow();
+    stage.replica.watch(None);
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
     stage.replica.on_request(
         turn,
@@ -148,7 +148,7 @@ fn changes_are_reported_once_durable_and_only_while_watched() {
 fn a_large_change_reports_its_last_keys_and_the_number_missed() {
     let mut stage = TestReplica::new();
     stage.replica.store.rename("127.0.0.1:9@7".into());
-    stage.replica.follow();
+    stage.replica.watch(None);
     let mut theirs = TestReplica::new();
     (0..2_000).for_each(|n| theirs.put(&format!("k{n:04}"), value(json!(n))));
     stage.is_offered();

@@ -1,0 +1,86 @@
+//! The writes that the programs at this peer may depend on (docs/design/order.md).
+//!
+//! A replica also has the writes of strangers, which no program here has read. Those are in no past, so no other
+//! program waits for them.
+
+use std::sync::Arc;
+
+use super::request::{KeyChange, Reply, seen_of};
+use super::store::StoreState;
+use super::write::Edited;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
+use crate::proto::message::order::SHORT_PAST;
+
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    /// Dots that stand for the writes in all answers and watched changes so far.
+    writes: VersionVector,
+    /// The last write that was confirmed to a client. Barriers and deletes of expired values have no client.
+    confirmed: Option<Dot>,
+    /// The prefixes of the watched keys, each with its number of watchers.
+    watched: SortedMap<Arc<str>, usize>,
+}
+
+impl Shown {
+    pub fn confirmed(&self) -> Option<&Dot> {
+        self.confirmed.as_ref()
+    }
+
+    /// Dots that stand for all confirmed and shown writes. The heads of the store take the place of many.
+    pub fn writes(&mut self, store: &StoreState) -> &VersionVector {
+        if self.writes.len() > SHORT_PAST && store.cover().len() < self.writes.len() {
+            self.writes = store.cover().clone();
+        }
+        &self.writes
+    }
+
+    pub fn add(&mut self, writes: &VersionVector) {
+        self.writes.merge(writes);
+    }
+
+    fn add_seen(&mut self, Seen { clock, extra, floor }: &Seen) {
+        self.writes.merge(clock);
+        self.writes.merge(floor);
+        for dot in extra {
+            self.writes.add(dot);
+        }
+    }
+
+    /// Notes an answer that a client gets now.
+    pub fn add_answer(&mut self, reply: &Reply) {
+        if let Some(seen) = seen_of(reply) {
+            self.add_seen(seen);
+        }
+        let edited = reply.iter().flat_map(|done| &done.edited);
+        if let Some(dot) = edited.rev().find_map(Edited::dot) {
+            self.confirmed = Some(dot.clone());
+        }
+    }
+
+    /// Notes changes that the host gets now. It shows only those of watched keys.
+    pub fn add_changes(&mut self, changes: &[KeyChange]) {
+        for change in changes {
+            if self.is_watched(&change.key) {
+                self.add_seen(&change.seen);
+            }
+        }
+    }
+
+    fn is_watched(&self, key: &str) -> bool {
+        let ends = key.char_indices().map(|(at, _)| at).chain([key.len()]);
+        !self.watched.is_empty()
+            && ends.into_iter().any(|end| self.watched.contains_key(&key[..end]))
+    }
+
+    pub fn watch(&mut self, prefix: Arc<str>) {
+        *self.watched.entry(prefix).or_default() += 1;
+    }
+
+    pub fn unwatch(&mut self, prefix: &str) {
+        match self.watched.get_mut(prefix) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.watched.remove(prefix)),
+        }
+    }
+}
