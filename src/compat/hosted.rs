@@ -10,7 +10,7 @@ use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::calls::{CallCommand, CallError, CallReply};
-use crate::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimTerm};
+use crate::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimTerm, DataWait};
 use crate::proto::machine::commands::{
     PeerCommand, PeerReply, SeedChange, SeedCommand, SeedWrite, ToHost, ToPeerMachine,
     ToSeedMachine,
@@ -39,7 +39,7 @@ impl From<PeerCommand> for ToPeerMachine {
         match command {
             PeerCommand::Claim { token, request: claim } => {
                 let (request, term) = (RequestId(token), ClaimTerm::Program);
-                ClaimCommand::Claim { request, claim, term }.into()
+                ClaimCommand::Claim { request, claim, term, data: Some(DataWait::default()) }.into()
             }
             PeerCommand::Release { name, token } => {
                 ClaimCommand::Release { name, token: FencingToken(token) }.into()
@@ -126,7 +126,7 @@ fn input_of<C, D: From<C>>(
 fn released_change(write: SeedWrite) -> Option<SeedChange> {
     match write {
         SeedWrite::Base(change) => Some(change),
-        SeedWrite::LastHolders(..) => None,
+        SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => None,
     }
 }
 

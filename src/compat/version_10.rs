@@ -292,7 +292,9 @@ fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
             Claims::Request { name, token, lease, list, sent, waits, holds }
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
-        ToVoter::Try(_) | ToVoter::ReleaseAfter { .. } => return None,
+        ToVoter::Try(_) | ToVoter::ReleaseAfter { .. } | ToVoter::ReleaseWith { .. } => {
+            return None;
+        }
     })
 }
 
@@ -313,7 +315,9 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
             let vote = match state {
                 LineState::Turn { least } => ClaimVote::Low(least),
                 LineState::Behind { by } => ClaimVote::Held { by, token: NO_TOKEN },
-                LineState::Voted { by, token } => ClaimVote::Held { by, token: token.0 },
+                LineState::Voted { by, token } | LineState::Candidate { by, token } => {
+                    ClaimVote::Held { by, token: token.0 }
+                }
                 LineState::Opening => ClaimVote::Low(OPENING),
                 LineState::Full => ClaimVote::Low(FULL),
                 LineState::Unready => ClaimVote::Unready,
@@ -329,7 +333,9 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
         ToClaimant::Free { name, place } => Claims::Free { name, place },
         ToClaimant::NoRival { name, number } => answer(name, number << 1, ClaimVote::Low(1)),
         ToClaimant::Unready { name, number } => answer(name, number << 1, ClaimVote::Unready),
-        ToClaimant::NotFree { .. } | ToClaimant::VoteAfter { .. } => return None,
+        ToClaimant::NotFree { .. } | ToClaimant::VoteAfter { .. } | ToClaimant::VoteWith { .. } => {
+            return None;
+        }
     })
 }
 

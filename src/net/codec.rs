@@ -33,6 +33,7 @@ use crate::compat::version_10;
 use crate::proto::base::address::Addr;
 pub use crate::proto::base::protocol_version::{
     HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
+    VERSION_14,
 };
 use crate::proto::message::call::Call;
 use crate::proto::message::progress::Progress;
@@ -186,6 +187,11 @@ fn put_envelope(
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
+    if version < VERSION_14
+        && let Some(earlier) = envelope.in_version_13()
+    {
+        return put_envelope(&earlier, version, buffer);
+    }
     if version < VERSION_13
         && let Some(earlier) = envelope.without_pasts()
     {

@@ -165,7 +165,15 @@ impl Seed {
         security: Option<&Security>,
         Disk { dir, state, start_writer }: Disk<RegistryState, SeedWrite>,
     ) -> Result<Loaded<SeedMachine>, StartError> {
-        let RegistryState { standing, founders, records, lists, claims, last_holders } = state;
+        let RegistryState {
+            standing,
+            founders,
+            records,
+            lists,
+            claims,
+            last_holders,
+            missed_holders,
+        } = state;
         // A seed that CONFIG no longer lists is needed to agree on its own removal.
         let last = if config.forces_new_network { None } else { lists.lists.last() };
         match config.check() {
@@ -177,7 +185,7 @@ impl Seed {
         let machine = machine(config, platform, security, notes)
             .recovered(standing, founders, records)
             .with_claims(claims)
-            .with_last_holders(last_holders)
+            .with_last_holders(last_holders, missed_holders)
             .with_lists(lists);
         Ok(Box::new(move |port| {
             Ok(Self::run_durable(machine, port, me, network, Some(file), start_writer)?)

@@ -6,23 +6,24 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
-use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::{Backend, FileFormat, META, OpenDatabase, StorageError, Writer, open_of, put_in_place};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::{IDENTITY, Identity};
 use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::sorted::sort_by_key;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Batch;
-use crate::proto::machine::claims::{StoredClaim, forgotten_claims};
+use crate::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
 use crate::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::{Facts, Record, Status};
-use crate::proto::message::claims::LastHolders;
-use serde::de::DeserializeOwned;
-use std::sync::Arc;
+use crate::proto::message::last_holders::{LastHolders, LastHolders13};
 
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";
@@ -35,7 +36,7 @@ const LISTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lists");
 /// The seed's votes on claims, as JSON, keyed by the claimed name. Files of earlier releases do not
 /// have this table.
 const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
-/// The last holders of each name in `CLAIMS`, as JSON. Releases up to 0.1.2 ignore this table.
+/// The last holders of names, each a `HoldersRow` as JSON. Releases up to 0.1.2 ignore this table.
 const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("last holders");
 /// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;
@@ -57,6 +58,9 @@ pub(super) const FORMAT: FileFormat = FileFormat {
 const STANDING_KEY: &str = "standing";
 /// Key in `META` for the modification time of the last CONFIG read, in Unix milliseconds.
 const CONFIG_KEY: &str = "config";
+/// The two fields of [`MissedHolders`].
+const MISSED_TOKEN_KEY: &str = "missed holders: token";
+const MISSED_UNTIL_KEY: &str = "missed holders: until";
 
 /// The handle for the writer of the registry.
 pub type RegistryStore = Writer<SeedChange>;
@@ -80,6 +84,29 @@ pub(crate) struct RegistryState {
     pub lists: KeptLists,
     pub claims: Vec<StoredClaim>,
     pub last_holders: Vec<(Arc<str>, LastHolders)>,
+    pub missed_holders: MissedHolders,
+}
+
+/// The last holders of a name, in a form that release 0.1.3 reads too.
+#[derive(Serialize, Deserialize)]
+struct HoldersRow {
+    #[serde(flatten)]
+    earlier: LastHolders13,
+    /// The whole record, unless `earlier` has all of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    exact: Option<LastHolders>,
+}
+
+impl HoldersRow {
+    fn of(holders: &LastHolders) -> Self {
+        let earlier = LastHolders13::of(holders, None);
+        let exact = (earlier.clone().read().0 != *holders).then(|| holders.clone());
+        Self { earlier, exact }
+    }
+
+    fn read(self) -> LastHolders {
+        self.exact.unwrap_or_else(|| self.earlier.read().0)
+    }
 }
 
 impl OpenStore {
@@ -218,8 +245,17 @@ pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), r
         for change in changes {
             let change = match change {
                 SeedWrite::Base(change) => change,
-                SeedWrite::LastHolders(name, holders) => {
-                    last_holders.insert(&**name, json(holders).as_slice())?;
+                SeedWrite::LastHolders(name, Some(holders)) => {
+                    last_holders.insert(&**name, json(&HoldersRow::of(holders)).as_slice())?;
+                    continue;
+                }
+                SeedWrite::LastHolders(name, None) => {
+                    last_holders.remove(&**name)?;
+                    continue;
+                }
+                SeedWrite::HoldersMissed(MissedHolders { token, until }) => {
+                    meta.insert(MISSED_TOKEN_KEY, token)?;
+                    meta.insert(MISSED_UNTIL_KEY, until.micros())?;
                     continue;
                 }
             };
@@ -245,7 +281,9 @@ pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), r
                     meta.insert(CONFIG_KEY, written)?;
                 }
                 SeedChange::Retire => {
-                    meta.remove(STANDING_KEY)?;
+                    for key in [STANDING_KEY, MISSED_TOKEN_KEY, MISSED_UNTIL_KEY] {
+                        meta.remove(key)?;
+                    }
                     founders.retain(|_, ()| false)?;
                     table.retain(|_, _| false)?;
                     lists.retain(|_, _| false)?;
@@ -257,7 +295,6 @@ pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), r
                 }
                 SeedChange::ForgetClaim { name, floor } => {
                     claims.remove(&**name)?;
-                    last_holders.remove(&**name)?;
                     let row = forgotten_claims(*floor);
                     claims.insert(&*row.name, json(&row).as_slice())?;
                 }
@@ -413,8 +450,17 @@ pub(super) fn read_all(database: &Database, file: &Path) -> Result<RegistryState
     }
     let claims = read_by_name(&transaction, CLAIMS).map_err(damaged)?;
     let claims = claims.into_iter().map(|(_, claim)| claim).collect();
-    let last_holders = read_by_name(&transaction, LAST_HOLDERS).map_err(damaged)?;
-    Ok(RegistryState { standing, founders, records, lists, claims, last_holders })
+    let rows = read_by_name(&transaction, LAST_HOLDERS).map_err(damaged)?;
+    let last_holders = rows.into_iter().map(|(name, row)| (name, HoldersRow::read(row))).collect();
+    let number = |key| match meta.get(key) {
+        Ok(kept) => Ok(kept.map_or(0, |kept| kept.value())),
+        Err(error) => Err(damaged(error.to_string())),
+    };
+    let missed_holders = MissedHolders {
+        token: number(MISSED_TOKEN_KEY)?,
+        until: Time::from_micros(number(MISSED_UNTIL_KEY)?),
+    };
+    Ok(RegistryState { standing, founders, records, lists, claims, last_holders, missed_holders })
 }
 
 fn encode_standing(standing: BootstrapStage) -> u64 {

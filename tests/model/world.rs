@@ -244,7 +244,7 @@ impl World {
                 // The model has no store, so the pasts of holders do not matter.
                 let base = changes.into_iter().filter_map(|write| match write {
                     SeedWrite::Base(change) => Some(change),
-                    SeedWrite::LastHolders(..) => None,
+                    SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => None,
                 });
                 unsynced.push_back((batch, base.collect()));
                 if nothing {

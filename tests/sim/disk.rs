@@ -9,11 +9,11 @@ use rand::rngs::SmallRng;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::claims::{StoredClaim, forgotten_claims};
+use rumormill::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
 use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
 use rumormill::proto::membership::change::BootstrapStage;
 use rumormill::proto::membership::registry::{Record, Registry, Status};
-use rumormill::proto::message::claims::LastHolders;
+use rumormill::proto::message::last_holders::LastHolders;
 
 /// The content of a disk and how a change applies to it.
 pub trait Content: Default {
@@ -77,6 +77,7 @@ pub struct SeedState {
     pub lists: KeptLists,
     pub claims: SortedMap<Arc<str>, StoredClaim>,
     pub last_holders: SortedMap<Arc<str>, LastHolders>,
+    pub missed_holders: MissedHolders,
 }
 
 impl Content for SeedState {
@@ -85,9 +86,11 @@ impl Content for SeedState {
     fn keep(&mut self, write: SeedWrite) {
         let change = match write {
             SeedWrite::Base(change) => change,
-            SeedWrite::LastHolders(name, holders) => {
+            SeedWrite::LastHolders(name, Some(holders)) => {
                 return drop(self.last_holders.insert(name, holders));
             }
+            SeedWrite::LastHolders(name, None) => return drop(self.last_holders.remove(&name)),
+            SeedWrite::HoldersMissed(missed) => return self.missed_holders = missed,
         };
         self.lists.keep(&change);
         match change {
@@ -103,11 +106,11 @@ impl Content for SeedState {
                 self.registry = Registry::new();
                 self.claims.clear();
                 self.last_holders.clear();
+                self.missed_holders = MissedHolders::default();
             }
             SeedChange::Claim(claim) => drop(self.claims.insert(Arc::clone(&claim.name), claim)),
             SeedChange::ForgetClaim { name, floor } => {
                 self.claims.remove(&name);
-                self.last_holders.remove(&name);
                 let floor = forgotten_claims(floor);
                 self.claims.insert(Arc::clone(&floor.name), floor);
             }

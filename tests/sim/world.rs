@@ -257,7 +257,8 @@ impl World {
                 let founders = disk.kept.founders.iter().copied();
                 let seed = seed.recovered(disk.kept.standing, founders, kept);
                 let seed = seed.with_claims(disk.kept.claims.values().cloned());
-                let seed = seed.with_last_holders(disk.kept.last_holders.clone());
+                let seed = seed
+                    .with_last_holders(disk.kept.last_holders.clone(), disk.kept.missed_holders);
                 Body::Seed(Box::new(seed.with_lists(disk.kept.lists.clone())))
             }
             Kind::Peer(mut config) => {

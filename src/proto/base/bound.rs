@@ -66,6 +66,7 @@ bounds! {
     Polled, 1, "members that are asked at a time for the writes of a lost holder";
     WaitingBytes, 1_024, "bytes of the deliveries that wait";
     Names, 2, "names that a seed remembers";
+    FormerNames, 256, "bytes of the last holders of further names";
     Asked, 1, "members that a starting replica asks at a time";
 }
 

@@ -11,11 +11,13 @@ pub const VERSION_11: ProtocolVersion = ProtocolVersion(11);
 pub const VERSION_12: ProtocolVersion = ProtocolVersion(12);
 /// Adds the needs of members, and the anchors of a large store.
 pub const VERSION_13: ProtocolVersion = ProtocolVersion(13);
+/// Adds deliveries without an order, and names the writes that a lost holder may have left.
+pub const VERSION_14: ProtocolVersion = ProtocolVersion(14);
 
 /// Lowest version that this build speaks.
 pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_13;
+pub const HIGHEST: ProtocolVersion = VERSION_14;
 
 /// A protocol version that this process speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
-use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, HeldName, StoredClaim};
+use super::claims::{
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, HeldName, MissedHolders, StoredClaim,
+};
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
@@ -24,8 +26,9 @@ use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Gossip;
-use crate::proto::message::claims::{LastHolders, NamedClaim};
+use crate::proto::message::claims::NamedClaim;
 use crate::proto::message::id::MessageId;
+use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::seed::AcceptorState;
 
 /// A command to a peer. Unlike [`PeerCommand`] it may gain variants.
@@ -335,10 +338,11 @@ pub enum SeedChange {
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SeedWrite {
-    /// `ForgetClaim` and `Retire` also delete the last holders.
+    /// `Retire` also deletes what the other variants have stored.
     Base(SeedChange),
-    /// Store the last holders of a name. The entry without a name has the pasts of the forgotten names.
-    LastHolders(Arc<str>, LastHolders),
+    /// Store the last holders of a name, or delete them.
+    LastHolders(Arc<str>, Option<LastHolders>),
+    HoldersMissed(MissedHolders),
 }
 
 /// Why a payload could not be published.

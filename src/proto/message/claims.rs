@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::last_holders::{Gap, LastHolders, LastHolders13, Release, Release13};
 use super::order::is_past;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
@@ -120,49 +120,10 @@ pub struct VoteRequest {
     pub lease: Duration,
     /// The time of the request by the peer's clock. The answer repeats it.
     pub sent: Time,
-    /// Whether a quorum has confirmed the claim.
+    /// Whether a program has the name. Before protocol version 14: whether a quorum has confirmed the claim.
     pub holds: bool,
     /// Whether the peer wants [`ToClaimant::Free`]. Only peers that take no tickets set it.
     pub waits: bool,
-}
-
-/// How a holder has given a name up.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Release {
-    pub token: FencingToken,
-    /// The writes that the next holder needs.
-    pub past: VersionVector,
-    /// Whether those are all. Otherwise the next holder also asks the members for theirs.
-    pub is_whole: bool,
-    /// Whether the holder has ended the claim itself. Otherwise it has lost the name, perhaps in the middle of its work.
-    pub is_finished: bool,
-}
-
-/// One seed's record of the last holders of a name.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct LastHolders {
-    /// The release with the greatest token.
-    pub release: Option<Release>,
-    /// The greatest token of a vote that has ended with its lease.
-    pub lost: u64,
-    /// The greatest token of a vote that is over, and whose release has not arrived here.
-    pub unknown: u64,
-    /// The pasts of the names that the seed has forgotten, if this may be one of them.
-    pub forgotten: VersionVector,
-    /// Whether the seed is so new that it may have missed a holder.
-    pub is_partial: bool,
-}
-
-impl LastHolders {
-    pub(crate) fn released_token(&self) -> u64 {
-        self.release.as_ref().map_or(0, |release| release.token.0)
-    }
-
-    pub(crate) fn is_sane(&self) -> bool {
-        is_past(&self.forgotten) && self.release.iter().all(|release| is_past(&release.past))
-    }
 }
 
 /// A message of a peer to a seed.
@@ -185,7 +146,7 @@ pub enum ToVoter {
         stands: bool,
     },
     Request(VoteRequest),
-    /// Ends a vote. `held` is false if no quorum had confirmed the claim.
+    /// Ends a vote. `held` is false if no program had the name.
     Release {
         name: Arc<str>,
         token: FencingToken,
@@ -193,10 +154,15 @@ pub enum ToVoter {
     },
     /// A `Request` without a turn. The seed votes only if the name is free and no other peer waits for it.
     Try(VoteRequest),
-    /// A `Release` of a claim that a quorum had confirmed. Since protocol version 13.
+    /// The form of `ReleaseWith` in protocol version 13.
     ReleaseAfter {
         name: Arc<str>,
-        release: Release,
+        release: Release13,
+    },
+    /// A `Release` of a name that a program had. Since protocol version 14.
+    ReleaseWith {
+        name: Arc<str>,
+        release: Box<Release>,
     },
 }
 
@@ -214,6 +180,7 @@ impl ToVoter {
                     && (1..u64::MAX - 1).contains(&token.0)
             }
             Self::ReleaseAfter { release, .. } => is_past(&release.past),
+            Self::ReleaseWith { release, .. } => release.needed.is_sane(),
             Self::List { .. } | Self::Release { .. } => true,
         }
     }
@@ -234,6 +201,9 @@ pub enum LineState {
     Full,
     /// The seed cannot vote for this peer now.
     Unready,
+    /// As `Voted`, but no program at `by` has the name yet, and that peer may still let others pass. Since protocol
+    /// version 14.
+    Candidate { by: Addr, token: FencingToken },
 }
 
 /// A vote in a [`Report`].
@@ -318,11 +288,20 @@ pub enum ToClaimant {
         name: Arc<str>,
         token: FencingToken,
     },
-    /// A `Vote` that grants a candidate a name which others have held. Since protocol version 13.
+    /// The form of `VoteWith` in protocol version 13.
     VoteAfter {
         name: Arc<str>,
         token: FencingToken,
         sent: Time,
+        last: Box<LastHolders13>,
+    },
+    /// A `Vote` that grants a name to a candidate. It has a `gap` if the seed may have missed the last holder. Since
+    /// protocol version 14.
+    VoteWith {
+        name: Arc<str>,
+        token: FencingToken,
+        sent: Time,
         last: Box<LastHolders>,
+        gap: Option<Gap>,
     },
 }

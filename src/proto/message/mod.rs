@@ -17,6 +17,8 @@ pub mod id;
 #[doc(hidden)]
 pub mod inquiry;
 #[doc(hidden)]
+pub mod last_holders;
+#[doc(hidden)]
 pub mod lineage;
 #[doc(hidden)]
 pub mod needs;
@@ -42,7 +44,7 @@ pub use self::breach::Breach;
 use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
-use self::claims::{ToClaimant, ToVoter};
+use self::claims::{LineState, ToClaimant, ToVoter};
 use self::custody::Custody;
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
@@ -51,6 +53,7 @@ pub use self::hello::{
     Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
 };
 use self::inquiry::Inquiry;
+use self::last_holders::LastHolders13;
 use self::lineage::Founding;
 use self::needs::NeedyMember;
 use self::order::Ordered;
@@ -211,6 +214,30 @@ impl From<Ordered> for Envelope {
 }
 
 impl Envelope {
+    /// The form of this message in protocol version 13. None if that is the same, or if it has none.
+    pub(crate) fn in_version_13(&self) -> Option<Self> {
+        Some(match self {
+            Self::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
+                let (name, release) = (name.clone(), (&**release).into());
+                Self::ToVoter { list: *list, message: ToVoter::ReleaseAfter { name, release } }
+            }
+            Self::ToClaimant(ToClaimant::VoteWith { name, token, sent, last, gap }) => {
+                let last = Box::new(LastHolders13::of(last, *gap));
+                ToClaimant::VoteAfter { name: name.clone(), token: *token, sent: *sent, last }
+                    .into()
+            }
+            Self::ToClaimant(ToClaimant::Line {
+                name,
+                ticket,
+                state: LineState::Candidate { by, token },
+            }) => {
+                let state = LineState::Voted { by: *by, token: *token };
+                ToClaimant::Line { name: name.clone(), ticket: *ticket, state }.into()
+            }
+            _ => return None,
+        })
+    }
+
     /// This message without its pasts, for a protocol version before 13. None if it has none.
     pub(crate) fn without_pasts(&self) -> Option<Self> {
         Some(match self {

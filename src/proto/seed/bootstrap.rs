@@ -401,9 +401,13 @@ impl Bootstrap {
 
     /// Whether this seed's network was founded less than a day ago, or it does not vote yet.
     pub fn is_young(&self, cx: &SeedContext<'_>) -> bool {
-        let founded = self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR));
         cx.voting.stage != BootstrapStage::Voting
-            || founded.is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG)
+            || self.founded().is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG)
+    }
+
+    /// The time of the last founding, by the wall clock of a founder.
+    pub fn founded(&self) -> Option<Time> {
+        self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR))
     }
 
     /// Lets a test set the founding of this seed's registry.

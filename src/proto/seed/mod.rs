@@ -83,7 +83,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
-use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::claims::{MissedHolders, StoredClaim};
 use crate::proto::machine::commands::{
     AboutSeeds, KeptLists, SeedCommand, SeedWrite, ToSeedMachine,
 };
@@ -97,8 +97,8 @@ use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Envelope::{self, Base};
-use crate::proto::message::claims::LastHolders;
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::seed_lists::ListNews;
 
 /// A timer that fires this late means that the process was suspended.
@@ -233,8 +233,9 @@ impl SeedMachine {
     pub fn with_last_holders(
         mut self,
         holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>,
+        missed: MissedHolders,
     ) -> Self {
-        self.parts.claims.recover_holders(holders);
+        self.parts.claims.recover_holders(holders, missed);
         self
     }
 
@@ -283,7 +284,7 @@ impl SeedParts {
         let now = cx.turn.now;
         self.proposals.start(now);
         self.history.start(now);
-        self.claims.start(now);
+        self.claims.start(cx);
         let (quorum, of) = (cx.electorate.network().quorum(), cx.electorate.count());
         cx.turn.log(Event::SeedListening { quorum, of });
         warn_of_even_number(cx);
@@ -558,9 +559,9 @@ impl SeedParts {
                     }
                     Envelope::ToVoter { list, message } => self.claims.peer_message(
                         cx,
-                        conn,
-                        session.peer,
+                        Remote { conn, addr: session.peer },
                         session.is_member(cx.registry),
+                        self.bootstrap.founded(),
                         list,
                         message,
                     ),
@@ -795,6 +796,7 @@ impl SeedParts {
             | PendingWrite::SetAside(_)
             | PendingWrite::Config(_)
             | PendingWrite::LastHolders(..)
+            | PendingWrite::HoldersMissed(_)
             | PendingWrite::ForgetClaim { .. } => {}
             PendingWrite::Lists(lists) => self.lists.lists_persisted(cx, lists),
             PendingWrite::Acceptor { to, answer, .. } => self.lists.answer(cx, to, *answer),

@@ -6,7 +6,7 @@ use super::ballot::BallotId;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::machine::Conn;
-use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::claims::{MissedHolders, StoredClaim};
 use crate::proto::machine::commands::SeedChange;
 use crate::proto::machine::commands::SeedWrite;
 use crate::proto::machine::turn::SeedTurn;
@@ -14,15 +14,20 @@ use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
-use crate::proto::message::claims::LastHolders;
 use crate::proto::message::claims::ToClaimant;
+use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::seed::AcceptorState;
 
 /// A pending disk write, with the data needed to continue once it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
-    Record { peer: Addr, record: Record, ballot: Option<BallotId>, decision: Option<Box<Decision>> },
+    Record {
+        peer: Addr,
+        record: Record,
+        ballot: Option<BallotId>,
+        decision: Option<Box<Decision>>,
+    },
     /// This seed's bootstrap stage.
     Stage(BootstrapStage),
     /// Founder marks: unique numbers from the seeds that founded this network.
@@ -32,25 +37,47 @@ pub(super) enum PendingWrite {
     /// Seed lists that are or were in force.
     Lists(Vec<SeedList>),
     /// This seed's promise or accept of the next seed list, and the answer to send afterwards.
-    Acceptor { state: Box<AcceptorState>, to: Addr, answer: Box<Reconfiguration> },
+    Acceptor {
+        state: Box<AcceptorState>,
+        to: Addr,
+        answer: Box<Reconfiguration>,
+    },
     /// The modification time of the CONFIG that was read last.
     Config(u64),
     /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
-    Retire { stop: bool },
+    Retire {
+        stop: bool,
+    },
     /// A barrier that writes nothing. Once it completes, every record received from `seed` is
     /// durable. `seed` has reported `stage`.
-    Compared { seed: Addr, stage: BootstrapStage },
+    Compared {
+        seed: Addr,
+        stage: BootstrapStage,
+    },
     /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
     /// acknowledged.
-    Expired { seed: Addr, round: u64 },
+    Expired {
+        seed: Addr,
+        round: u64,
+    },
     /// This seed's vote on which member holds a claim, and the answers to send afterwards.
-    Claim { claim: StoredClaim, answers: Vec<(Conn, ToClaimant)> },
-    /// The last holders of a name. Without a name, the pasts of the forgotten ones.
-    LastHolders(Arc<str>, LastHolders),
+    Claim {
+        claim: StoredClaim,
+        answers: Vec<(Conn, ToClaimant)>,
+    },
+    /// The last holders of a name, or their deletion.
+    LastHolders(Arc<str>, Option<LastHolders>),
+    HoldersMissed(MissedHolders),
     /// Deletes an unheld claim. `token_bound` is the highest fencing token of all deleted claims.
-    ForgetClaim { name: Arc<str>, token_bound: u64 },
+    ForgetClaim {
+        name: Arc<str>,
+        token_bound: u64,
+    },
     /// The removal of the record of a member that left or died long ago.
-    Forget { peer: Addr, incarnation: Incarnation },
+    Forget {
+        peer: Addr,
+        incarnation: Incarnation,
+    },
 }
 
 impl PendingWrite {
@@ -65,6 +92,7 @@ impl PendingWrite {
             PendingWrite::LastHolders(name, holders) => {
                 return Some(SeedWrite::LastHolders(Arc::clone(name), holders.clone()));
             }
+            PendingWrite::HoldersMissed(missed) => return Some(SeedWrite::HoldersMissed(*missed)),
             PendingWrite::Record { peer, record, .. } => {
                 Some(SeedChange::Record(*peer, record.clone()))
             }

@@ -171,7 +171,7 @@ impl Lines {
             let before = std::mem::replace(&mut line.called, called);
             // A waiter that has got the vote knows that its turn is over.
             let has_vote =
-                |rank: &Rank| matches!(state, LineState::Voted { by, .. } if by == rank.1);
+                |rank: &Rank| matches!(state, LineState::Voted { by, .. } | LineState::Candidate { by, .. } if by == rank.1);
             let ended = before.filter(|rank| line.order.contains_key(rank) && !has_vote(rank));
             let changed = if before == called { [None, None] } else { [ended, called] };
             for rank in

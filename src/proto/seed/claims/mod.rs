@@ -8,9 +8,9 @@
 //! times the vote of one seed does not bind another. So a minority cannot block a name.
 //!
 //! This file handles peers and other seeds, and writes the votes to disk. `name_votes` has the votes
-//! for one name, and `lines` its waiters and watchers. `last_holders` covers the names that it does not remember.
+//! for one name, and `lines` its waiters and watchers. `former_names` has the last holders of further names.
 
-mod last_holders;
+mod former_names;
 mod lines;
 mod name_votes;
 
@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::last_holders::OtherHolders;
+use self::former_names::FormerNames;
 use self::lines::Lines;
 use self::name_votes::{Decision, NameVotes};
 use super::context::SeedContext;
@@ -30,15 +30,15 @@ use crate::proto::base::planted::{ClaimFlaw, Flaw};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::base::version_vector::VersionVector;
-use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::claims::{MissedHolders, StoredClaim};
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{
-    ClaimVote, Claims, FencingToken, LEASES, LastHolders, LineState, MAX_NAME, MAX_NAMES, Release,
-    Report, TableRow, Ticket, ToClaimant, ToVoter, VoteRequest,
+    ClaimVote, Claims, FencingToken, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow,
+    Ticket, ToClaimant, ToVoter, VoteRequest,
 };
+use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 
 /// Time for which a release is not written while peers wait. The vote for the next one then takes
 /// its place, so a change of holder costs one write.
@@ -73,7 +73,8 @@ pub(super) struct ClaimVotes {
     /// The votes in the last table of each other seed. A table can arrive just before the seed list
     /// under which it has to be adopted.
     foreign: SortedMap<Addr, Vec<ForeignVote>>,
-    other_holders: OtherHolders,
+    former: FormerNames,
+    missed: MissedHolders,
     lines: Lines,
     /// Time before which no waiter gets its turn.
     opens: Time,
@@ -99,18 +100,28 @@ impl ClaimVotes {
     }
 
     /// Restores the last holders that were on disk, after the votes.
-    pub fn recover_holders(&mut self, holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>) {
+    pub fn recover_holders(
+        &mut self,
+        holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>,
+        missed: MissedHolders,
+    ) {
+        self.missed = missed;
         for (name, holders) in holders {
             match self.names.get_mut(&name) {
                 Some(votes) => votes.last_holders = holders,
-                None => self.other_holders.add_past(Time::default(), &holders.forgotten),
+                None => self.former.insert(name, holders),
             }
         }
     }
 
     /// Begins all leases anew.
-    pub fn start(&mut self, now: Time) {
-        self.other_holders.restart(now);
+    pub fn start(&mut self, cx: &mut SeedContext<'_>) {
+        let now = cx.turn.now;
+        // Release 0.1.3 has merged the pasts of forgotten names into a record without a name.
+        if self.former.take("").is_some() {
+            let missed = self.note_missed(cx, self.greatest);
+            cx.persist(vec![missed, PendingWrite::LastHolders("".into(), None)]);
+        }
         for (name, votes) in &mut self.names {
             votes.restart(now);
             self.greatest = self.greatest.max(votes.last);
@@ -136,13 +147,14 @@ impl ClaimVotes {
 
     // Peers.
 
-    /// Handles a message of a peer. `is_member` is whether the peer is the member at its address.
+    /// Handles a message of a peer. `is_member` is whether the peer is the member at its address, and `founded` the
+    /// time at which the seeds have founded the network.
     pub fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
-        conn: Conn,
-        peer: Addr,
+        Remote { conn, addr: peer }: Remote,
         is_member: bool,
+        founded: Option<Time>,
         list: u64,
         message: ToVoter,
     ) -> Result<(), Breach> {
@@ -193,20 +205,25 @@ impl ClaimVotes {
                     }
                     _ => Decision::Answer(ClaimVote::Unready),
                 };
-                self.answer(cx, conn, request, decision);
+                self.answer(cx, conn, request, decision, founded);
             }
             ToVoter::Release { name, token, held } => {
                 // A peer before protocol version 13 names no past.
-                let release = held.then_some(Release {
-                    token,
-                    past: VersionVector::new(),
-                    is_whole: false,
-                    is_finished: true,
-                });
+                let needed = NeededWrites { all: true, ..NeededWrites::default() };
+                let release = held.then_some(Release { token, needed, is_finished: Some(true) });
                 self.release(cx, Remote { conn, addr: peer }, name, token, release);
             }
             ToVoter::ReleaseAfter { name, release } => {
-                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(release));
+                self.release(
+                    cx,
+                    Remote { conn, addr: peer },
+                    name,
+                    release.token,
+                    Some(release.into()),
+                );
+            }
+            ToVoter::ReleaseWith { name, release } => {
+                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(*release));
             }
         }
         Ok(())
@@ -271,16 +288,21 @@ impl ClaimVotes {
         conn: Conn,
         VoteRequest { name, token, sent, holds, waits, .. }: VoteRequest,
         decision: Decision,
+        founded: Option<Time>,
     ) {
         let is_granted = matches!(decision, Decision::Write | Decision::Answer(ClaimVote::Granted));
         let votes = if is_granted && !holds { self.names.get(&name) } else { None };
         let last = votes.map(|votes| {
-            self.other_holders.complete(cx.turn.now, &name, votes.last_holders.clone())
+            (votes.last_holders.clone(), self.gap_before(cx, &votes.last_holders, founded))
         });
-        let answer = |vote| match last.filter(|last| *last != LastHolders::default()) {
-            Some(last) => {
-                ToClaimant::VoteAfter { name: Arc::clone(&name), token, sent, last: Box::new(last) }
-            }
+        let answer = |vote| match last {
+            Some((last, gap)) => ToClaimant::VoteWith {
+                name: Arc::clone(&name),
+                token,
+                sent,
+                last: Box::new(last),
+                gap,
+            },
             None => ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote },
         };
         match decision {
@@ -292,6 +314,27 @@ impl ClaimVotes {
             }
             Decision::Write => self.write(cx, &name, Some((conn, answer(ClaimVote::Granted)))),
         }
+    }
+
+    /// The time before which this seed knows no holder of a name. None if it has a release from after that time.
+    fn gap_before(
+        &self,
+        cx: &SeedContext<'_>,
+        last: &LastHolders,
+        founded: Option<Time>,
+    ) -> Option<Gap> {
+        let had_holders = self.missed.token > 0;
+        let until = if had_holders { Some(self.missed.until) } else { founded };
+        if last.released_token() > self.missed.token {
+            return None;
+        }
+        Some(Gap { age: cx.turn.wall().since(until?), had_holders })
+    }
+
+    /// Notes that this seed may lack the releases up to a token. Returns the write of that.
+    fn note_missed(&mut self, cx: &SeedContext<'_>, token: u64) -> PendingWrite {
+        self.missed = MissedHolders { token: self.missed.token.max(token), until: cx.turn.wall() };
+        PendingWrite::HoldersMissed(self.missed)
     }
 
     /// Ends a claim, and acknowledges that once a restart cannot undo it.
@@ -357,7 +400,8 @@ impl ClaimVotes {
         change: impl FnOnce(&mut NameVotes) -> T,
     ) -> T {
         let now = cx.turn.now;
-        let votes = self.names.entry(Arc::clone(name)).or_default();
+        let recalled = || NameVotes::after(self.former.take(name).unwrap_or_default());
+        let votes = self.names.entry(Arc::clone(name)).or_insert_with(recalled);
         let reported = |votes: &NameVotes| {
             votes.reported(now, name).map(|vote| (vote.claim.token, vote.is_renewed))
         };
@@ -398,6 +442,11 @@ impl ClaimVotes {
             {
                 LineState::Turn { least: token.0 + 1 }
             }
+            (LineState::Voted { by, token }, _)
+                if self.names.get(name).is_some_and(|votes| votes.has_candidate(cx.turn.now)) =>
+            {
+                LineState::Candidate { by, token }
+            }
             (state, _) => state,
         };
         let times = [
@@ -424,19 +473,31 @@ impl ClaimVotes {
         }
         let Some((last, name)) = self.free.pop_first() else { return !self.is_full() };
         self.token_bound = self.token_bound.max(last);
-        let holders = self.names.remove(&name).map(|votes| votes.last_holders).unwrap_or_default();
-        let had_past = self.other_holders.forget(cx.turn.now, &name, last, &holders);
         let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
-        let mut before = vec![PendingWrite::ForgetClaim { name, token_bound: self.token_bound }];
-        if had_past {
-            let forgotten = self.other_holders.forgotten(cx.turn.now);
-            before.push(PendingWrite::LastHolders(
-                "".into(),
-                LastHolders { forgotten, ..LastHolders::default() },
-            ));
-        }
+        let mut before = self.keep_last_holders(cx, &name);
+        before.push(PendingWrite::ForgetClaim { name, token_bound: self.token_bound });
         self.persist(cx, before, self.stored_bound(), answers);
         true
+    }
+
+    /// Forgets the votes of a name, and keeps its last holders if the next one needs any writes. Returns the changes
+    /// for the disk.
+    fn keep_last_holders(&mut self, cx: &SeedContext<'_>, name: &Arc<str>) -> Vec<PendingWrite> {
+        let NameVotes { last_holders, has_news, .. } = self.names.remove(name).unwrap_or_default();
+        if !last_holders.has_needs() {
+            return vec![PendingWrite::LastHolders(Arc::clone(name), None)];
+        }
+        let mut writes = Vec::new();
+        if has_news {
+            writes.push(PendingWrite::LastHolders(Arc::clone(name), Some(last_holders.clone())));
+        }
+        self.former.insert(Arc::clone(name), last_holders);
+        let dropped = self.former.drop_oldest();
+        if let Some((token, _)) = dropped.last() {
+            writes.push(self.note_missed(cx, *token));
+        }
+        writes.extend(dropped.into_iter().map(|(_, name)| PendingWrite::LastHolders(name, None)));
+        writes
     }
 
     // The disk.
@@ -451,7 +512,10 @@ impl ClaimVotes {
         let Some(votes) = self.names.get_mut(name) else { return };
         let (claim, mut before) = (votes.to_stored(name), Vec::new());
         if std::mem::take(&mut votes.has_news) {
-            before.push(PendingWrite::LastHolders(Arc::clone(name), votes.last_holders.clone()));
+            before.push(PendingWrite::LastHolders(
+                Arc::clone(name),
+                Some(votes.last_holders.clone()),
+            ));
         }
         let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
         self.persist(cx, before, claim, answer.into_iter().chain(delayed).collect());
@@ -574,9 +638,9 @@ impl ClaimVotes {
         let in_force = cx.electorate.network().told_number();
         if self.adopted_under != in_force && is_in_quorum(cx) {
             self.adopted_under = in_force;
-            self.other_holders.note_gap(cx.turn.now, self.greatest);
             if self.greatest > 0 {
-                self.persist(cx, Vec::new(), self.stored_bound(), Vec::new());
+                let missed = self.note_missed(cx, self.greatest);
+                self.persist(cx, vec![missed], self.stored_bound(), Vec::new());
             }
         }
         self.adopted_under == in_force && cx.voting.stage == BootstrapStage::Voting

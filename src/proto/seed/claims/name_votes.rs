@@ -9,9 +9,12 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, LastHolders, NamedClaim, Release, ReportedVote, TableRow,
-    VoteRequest, millis,
+    ClaimVote, FencingToken, LEASES, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
 };
+use crate::proto::message::last_holders::{LastHolders, Release};
+
+/// Silence after which a candidate counts as a holder that has crashed. It covers three repetitions of its request.
+const CANDIDATE_SILENCE: Duration = Duration::from_millis(700);
 
 /// A vote for one holder of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,11 +31,22 @@ struct Vote {
     is_renewed: bool,
     /// The connection of the last request. Another one may be of another process at that address.
     conn: Option<Conn>,
+    /// The time of that request.
+    requested: Time,
 }
 
 impl Vote {
     fn new(holder: Addr, token: u64, lease: Duration, expires: Time) -> Self {
-        Self { holder, token, lease, expires, written: lease, is_renewed: false, conn: None }
+        Self {
+            holder,
+            token,
+            lease,
+            expires,
+            written: lease,
+            is_renewed: false,
+            conn: None,
+            requested: Time::default(),
+        }
     }
 
     fn is_for(&self, holder: Addr, token: u64) -> bool {
@@ -65,6 +79,11 @@ pub(super) struct NameVotes {
 }
 
 impl NameVotes {
+    /// The votes of a name whose earlier votes were forgotten.
+    pub fn after(last_holders: LastHolders) -> Self {
+        Self { last_holders, ..Self::default() }
+    }
+
     /// Restores the votes. `restart` has to follow.
     pub fn recover(StoredClaim { token, holder, lease, others, .. }: StoredClaim) -> Self {
         let vote = |(holder, token, lease)| {
@@ -107,6 +126,13 @@ impl NameVotes {
         self.votes().next().map(|vote| (vote.holder, vote.token))
     }
 
+    /// Whether this seed's vote is for a peer that runs, and has not given the name to a program yet.
+    pub fn has_candidate(&self, now: Time) -> bool {
+        self.own.is_some_and(|own| {
+            !own.is_renewed && own.conn.is_some() && now.since(own.requested) < CANDIDATE_SILENCE
+        })
+    }
+
     pub fn next_expiry(&self) -> Option<Time> {
         self.votes().map(|vote| vote.expires).min()
     }
@@ -114,23 +140,16 @@ impl NameVotes {
     /// Drops the votes that have expired or ended. Returns whether there were any.
     pub fn drop_over(&mut self, now: Time) -> bool {
         let ended = self.ended;
-        let greatest = |is: &dyn Fn(&Vote) -> bool| {
-            self.votes().filter(|vote| is(vote)).map(|vote| vote.token).max()
-        };
-        let (lost, unknown) = (
-            greatest(&|vote| vote.expires <= now && vote.token > ended),
-            greatest(&|vote| vote.token <= ended),
-        );
-        self.note_unreleased(lost, unknown);
-        self.drop_votes(|vote| vote.expires <= now || vote.token <= ended)
-    }
-
-    /// Notes the tokens of votes that end without a release: with their lease, or in another way.
-    fn note_unreleased(&mut self, lost: Option<u64>, unknown: Option<u64>) {
-        let holders = &mut self.last_holders;
-        holders.lost = holders.lost.max(lost.unwrap_or(0));
-        holders.unknown = holders.unknown.max(unknown.unwrap_or(0));
-        self.has_news |= lost.or(unknown).is_some();
+        let is_over = |vote: &Vote| vote.expires <= now || vote.token <= ended;
+        for vote in self.own.iter().chain(&self.adopted).filter(|vote| is_over(vote)) {
+            if vote.token > ended {
+                self.last_holders.add_lost(vote.holder, vote.token);
+            } else {
+                self.last_holders.unknown = self.last_holders.unknown.max(vote.token);
+            }
+            self.has_news = true;
+        }
+        self.drop_votes(is_over)
     }
 
     fn drop_votes(&mut self, is_dropped: impl Fn(&Vote) -> bool) -> bool {
@@ -149,8 +168,12 @@ impl NameVotes {
         if held && (is_holder || has_expired) {
             (self.ended, self.last) = (self.ended.max(token), self.last.max(token));
         }
-        if held && self.last_holders.released_token() < token && token <= self.last {
-            (self.last_holders.release, self.has_news) = (release, true);
+        if let Some(release) = release
+            && self.last_holders.released_token() < token
+            && token <= self.last
+        {
+            self.last_holders.set_release(release);
+            self.has_news = true;
         }
         // A holder never withdraws. So that would be another process at its address.
         let ended = self.ended;
@@ -180,7 +203,7 @@ impl NameVotes {
         }
         if let Some(own) = self.own.as_mut().filter(|own| own.token == token && is_callers(own)) {
             own.expires = own.expires.max(now + lease);
-            (own.conn, own.is_renewed) = (Some(conn), own.is_renewed || holds);
+            (own.conn, own.requested, own.is_renewed) = (Some(conn), now, own.is_renewed || holds);
             if lease > own.lease {
                 own.lease = whole_seconds(lease);
             }
@@ -209,10 +232,18 @@ impl NameVotes {
         );
         self.last = self.last.max(token);
         // The release of the caller's earlier claim has not arrived.
-        self.note_unreleased(None, self.own.map(|own| own.token));
+        if let Some(earlier) = self.own {
+            self.last_holders.unknown = self.last_holders.unknown.max(earlier.token);
+            self.has_news = true;
+        }
         let vote = Vote::new(peer, token, lease, now + lease);
-        self.own =
-            Some(Vote { written: Duration::ZERO, is_renewed: holds, conn: Some(conn), ..vote });
+        self.own = Some(Vote {
+            written: Duration::ZERO,
+            is_renewed: holds,
+            conn: Some(conn),
+            requested: now,
+            ..vote
+        });
         Decision::Write
     }
 

@@ -72,7 +72,7 @@ impl Stage {
                         SeedWrite::Base(SeedChange::ForgetClaim { name, .. }) => {
                             drop(self.disk.remove(&name))
                         }
-                        SeedWrite::LastHolders(..) => {}
+                        SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => {}
                         other => panic!("{other:?}"),
                     })
                 }

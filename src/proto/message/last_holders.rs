@@ -1,0 +1,185 @@
+//! What the holders of a name leave to the next one: in a release, and in a seed's vote (docs/design/order.md).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::claims::FencingToken;
+use super::order::is_past;
+use crate::proto::base::address::Addr;
+use crate::proto::base::version_vector::VersionVector;
+
+/// Maximum number of lost holders that are named. Beyond it, the next holder needs the writes of all members.
+pub(crate) const MAX_LOST_HOLDERS: usize = 8;
+/// Time for which a peer of protocol version 13 is told that a seed may have missed holders. Such a peer asks all
+/// members at each grant meanwhile.
+const PARTIAL_IN_13: Duration = Duration::from_secs(600);
+
+/// The writes that the next holder of a name needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NeededWrites {
+    /// The grant is incomplete without these writes.
+    pub past: VersionVector,
+    /// An earlier holder has run without these writes. They are needed only if a member may still have them.
+    pub given_up: VersionVector,
+    /// These holders have left no release, so each of their writes that a member has is needed.
+    pub lost_holders: Vec<Addr>,
+    /// Whether some holder is unknown, so that each write of each member is needed.
+    pub all: bool,
+}
+
+impl NeededWrites {
+    /// Whether `past` is all that is needed. Otherwise the members may have to be asked.
+    pub fn is_whole(&self) -> bool {
+        self.given_up.is_empty() && self.lost_holders.is_empty() && !self.all
+    }
+
+    pub(crate) fn add_lost_holder(&mut self, holder: Addr) {
+        if self.lost_holders.len() >= MAX_LOST_HOLDERS {
+            (self.lost_holders, self.all) = (Vec::new(), true);
+        }
+        if !self.all && !self.lost_holders.contains(&holder) {
+            self.lost_holders.push(holder);
+        }
+    }
+
+    pub(crate) fn is_sane(&self) -> bool {
+        is_past(&self.past)
+            && is_past(&self.given_up)
+            && self.lost_holders.len() <= MAX_LOST_HOLDERS
+    }
+}
+
+/// How a holder has given a name up.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Release {
+    pub token: FencingToken,
+    pub needed: NeededWrites,
+    /// Whether the last holder that has done any work has ended its claim itself. Otherwise it has lost the name,
+    /// perhaps in the middle of its work. None if no such holder is known.
+    pub is_finished: Option<bool>,
+}
+
+/// One seed's record of the last holders of a name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LastHolders {
+    /// The release with the greatest token.
+    pub release: Option<Release>,
+    /// The greatest token of a vote that has ended with its lease.
+    pub lost: u64,
+    /// The holders of such votes since that release, each with its greatest token.
+    pub lost_holders: Vec<(Addr, u64)>,
+    /// The greatest token of a holder that is not named here, and whose release has not arrived.
+    pub unknown: u64,
+}
+
+impl LastHolders {
+    pub(crate) fn released_token(&self) -> u64 {
+        self.release.as_ref().map_or(0, |release| release.token.0)
+    }
+
+    /// The greatest token in this record.
+    pub(crate) fn last_token(&self) -> u64 {
+        self.released_token().max(self.lost).max(self.unknown)
+    }
+
+    /// Notes a vote that has ended with its lease.
+    pub(crate) fn add_lost(&mut self, holder: Addr, token: u64) {
+        self.lost = self.lost.max(token);
+        let earlier = self.lost_holders.iter().position(|(known, _)| *known == holder);
+        let token = earlier.map_or(token, |at| self.lost_holders.remove(at).1.max(token));
+        self.lost_holders.push((holder, token));
+        if self.lost_holders.len() > MAX_LOST_HOLDERS {
+            self.unknown = self.unknown.max(self.lost_holders.remove(0).1);
+        }
+    }
+
+    /// Notes a release. It passes on all that the earlier holders have left.
+    pub(crate) fn set_release(&mut self, release: Release) {
+        self.lost_holders.retain(|(_, token)| *token > release.token.0);
+        self.release = Some(release);
+    }
+
+    /// Whether the next holder needs any writes.
+    pub(crate) fn has_needs(&self) -> bool {
+        self.last_token() > self.released_token()
+            || self.release.as_ref().is_some_and(|last| last.needed != NeededWrites::default())
+    }
+
+    pub(crate) fn is_sane(&self) -> bool {
+        self.lost_holders.len() <= MAX_LOST_HOLDERS
+            && self.release.iter().all(|release| release.needed.is_sane())
+    }
+}
+
+/// Says that a seed knows no holder of a name from before some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Gap {
+    /// The time since then.
+    pub age: Duration,
+    /// Whether names were held before that time. Otherwise the network was founded then, and only a peer that is older
+    /// than the network can have known earlier holders.
+    pub had_holders: bool,
+}
+
+/// A [`Release`] in protocol version 13, and in the registry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Release13 {
+    pub token: FencingToken,
+    pub past: VersionVector,
+    /// Whether `past` is all that is needed. Otherwise each write of each member is.
+    pub is_whole: bool,
+    pub is_finished: bool,
+}
+
+/// [`LastHolders`] with a [`Gap`] in protocol version 13, and in the registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LastHolders13 {
+    pub release: Option<Release13>,
+    pub lost: u64,
+    pub unknown: u64,
+    /// The pasts of the names that the seed has forgotten, if this may be one of them.
+    pub forgotten: VersionVector,
+    /// Whether the seed is so new that it may have missed a holder.
+    pub is_partial: bool,
+}
+
+impl From<Release13> for Release {
+    fn from(Release13 { token, past, is_whole, is_finished }: Release13) -> Self {
+        let needed = NeededWrites { past, all: !is_whole, ..NeededWrites::default() };
+        Self { token, needed, is_finished: Some(is_finished) }
+    }
+}
+
+impl From<&Release> for Release13 {
+    fn from(Release { token, needed, is_finished }: &Release) -> Self {
+        let (past, is_whole) = (needed.past.clone(), needed.is_whole());
+        Self { token: *token, past, is_whole, is_finished: *is_finished != Some(false) }
+    }
+}
+
+impl LastHolders13 {
+    pub(crate) fn of(holders: &LastHolders, gap: Option<Gap>) -> Self {
+        Self {
+            release: holders.release.as_ref().map(Release13::from),
+            lost: holders.lost,
+            unknown: holders.unknown,
+            forgotten: VersionVector::new(),
+            is_partial: gap.is_some_and(|gap| gap.had_holders && gap.age < PARTIAL_IN_13),
+        }
+    }
+
+    /// The present form. The pasts of forgotten names become a release without a token.
+    pub(crate) fn read(self) -> (LastHolders, Option<Gap>) {
+        let Self { release, lost, unknown, forgotten, is_partial } = self;
+        let forgotten = (!forgotten.is_empty()).then(|| Release {
+            token: FencingToken(0),
+            needed: NeededWrites { past: forgotten, ..NeededWrites::default() },
+            is_finished: None,
+        });
+        let release = release.map(Release::from).or(forgotten);
+        let holders =
+            LastHolders { release, lost, lost_holders: Vec::new(), unknown: unknown.max(lost) };
+        (holders, is_partial.then_some(Gap { age: Duration::ZERO, had_holders: true }))
+    }
+}
