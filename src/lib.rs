@@ -81,7 +81,7 @@ pub use self::{
     proto::kv::request::StoreError,
     proto::kv::value::Value,
     proto::kv::write::Edit,
-    proto::machine::claims::{ClaimError, ClaimRequest, LastHolder},
+    proto::machine::claims::{ClaimError, ClaimRequest, DataWait, LastHolder, MissingWrites},
     proto::machine::commands::Delivery,
     proto::machine::config::PeerConfig,
     proto::membership::tags::TagMap,

@@ -16,7 +16,8 @@ use super::waiters::PeerWaiters;
 use crate::proto::base::mutex::lock;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, HeldName, LastHolder,
+    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, HeldName,
+    LastHolder, Work,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 use crate::task;
@@ -61,6 +62,8 @@ struct CancelOnDrop {
     peer: PeerHandle,
     /// The number that the host has given to the command. None once it is cancelled, or is to be kept.
     command: Mutex<Option<Arc<OnceLock<RequestId>>>>,
+    /// Whether the program has got its grant.
+    is_granted: bool,
 }
 
 impl CancelOnDrop {
@@ -68,7 +71,7 @@ impl CancelOnDrop {
     fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<RequestId>>) {
         let number = Arc::new(OnceLock::new());
         let command = Mutex::new(Some(Arc::clone(&number)));
-        (Self { peer: peer.clone(), command }, number)
+        (Self { peer: peer.clone(), command, is_granted: false }, number)
     }
 
     fn disarm(&self) -> Option<Arc<OnceLock<RequestId>>> {
@@ -81,10 +84,18 @@ impl CancelOnDrop {
 
     fn cancel(&self) {
         let Some(command) = self.disarm() else { return };
+        let is_granted = self.is_granted;
         self.peer.post(move |waiting| {
-            let id = *command.get()?;
-            waiting.claims.lookups.remove(&id);
-            Some(ClaimCommand::Cancel { request: id }.into())
+            let request = *command.get()?;
+            waiting.claims.lookups.remove(&request);
+            Some(
+                if is_granted {
+                    ClaimCommand::Cancel { request }
+                } else {
+                    ClaimCommand::Abandon { request }
+                }
+                .into(),
+            )
         });
     }
 }
@@ -94,7 +105,7 @@ impl Drop for Claim {
         // A task that panics has not finished its work.
         if std::thread::panicking() {
             let held = HeldName { name: Arc::clone(&self.name), token: self.token };
-            let finish = ClaimCommand::Finish { held, is_finished: false };
+            let finish = ClaimCommand::Finish { held, work: Work::Unfinished };
             self.guard.peer.post(|_| Some(finish.into()));
         }
     }
@@ -128,6 +139,15 @@ impl Claim {
     /// for those until they stopped arriving ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
     pub fn is_incomplete(&self) -> bool {
         self.inherited.is_incomplete
+    }
+
+    /// Gives the name up without having done any work. The next holder gets the same [`last_holder`](Self::last_holder),
+    /// and [is incomplete](Self::is_incomplete) if it lacks the same writes.
+    ///
+    /// Dropping an incomplete claim accepts the mark instead: later holders go on without the writes that no member has.
+    /// That does not hold if [`Claim::store`] has refused the holder's last request.
+    pub fn decline(mut self) {
+        self.guard.is_granted = false;
     }
 
     /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`](crate::StoreError::Behind)
@@ -233,7 +253,32 @@ also_on_node!(
         ///
         /// If somebody else holds the name for the whole wait, or no quorum of seeds answers.
         pub async fn claim_with(&self, request: ClaimRequest) -> Result<Claim, ClaimError> {
-            self.claim_for(request, ClaimTerm::Program).await
+            self.claim_with_data(request, DataWait::default()).await
+        }
+
+        /// As [`Peer::claim_with`], with a rule for the wait for the writes of the last holders. Other claims may get the
+        /// name during that wait.
+        ///
+        /// ```
+        #[doc = include_str!("../example_setup.txt")]
+        /// use std::time::Duration;
+        /// use rumormill::{ClaimRequest, DataWait};
+        ///
+        /// let request = ClaimRequest { name: "ledger".into(), lease: Duration::from_secs(5), wait: Duration::from_secs(60) };
+        /// let claim = peer.claim_with_data(request, DataWait::default().required()).await?;
+        /// assert!(!claim.is_incomplete());
+        /// # Ok(()) }
+        /// ```
+        ///
+        /// # Errors
+        ///
+        /// As [`Peer::claim_with`], and [`ClaimError::Behind`] with the writes that are missing.
+        pub async fn claim_with_data(
+            &self,
+            request: ClaimRequest,
+            data: DataWait,
+        ) -> Result<Claim, ClaimError> {
+            self.claim_for(request, ClaimTerm::Program, data).await
         }
 
         /// The names that are held in the network, in order.
@@ -264,14 +309,17 @@ impl PeerHandle {
         &self,
         request: ClaimRequest,
         term: ClaimTerm,
+        data: DataWait,
     ) -> Result<Claim, ClaimError> {
-        let (name, (guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
+        let data = self.is_ordered().then_some(data);
+        let (name, (mut guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
         let granted = self.command_claims(move |waiting, answer| {
             let id = *number.get_or_init(|| waiting.next_request());
             waiting.claims.granted.insert(id, (Arc::clone(&request.name), answer));
-            ClaimCommand::Claim { request: id, claim: request, term }
+            ClaimCommand::Claim { request: id, claim: request, term, data }
         });
         let Grant { token, validity, inherited } = granted.await??;
+        guard.is_granted = true;
         Ok(Claim { name, token, validity, inherited, guard })
     }
 
@@ -310,16 +358,16 @@ impl PeerHandle {
         renewed.await?.map(drop)
     }
 
-    /// Sets whether the next holder of a name is told that this grant was released, or lost.
+    /// Sets what the next holder of a name is told about this grant.
     #[cfg(feature = "http")]
     pub(crate) async fn finish(
         &self,
         name: Arc<str>,
         token: u64,
-        is_finished: bool,
+        work: Work,
     ) -> Result<(), Stopped> {
         let held = HeldName { name, token: FencingToken(token) };
-        self.tell(move |_| Some(ClaimCommand::Finish { held, is_finished }.into())).await
+        self.tell(move |_| Some(ClaimCommand::Finish { held, work }.into())).await
     }
 
     /// Gives up the name that was granted with this token. Without a token, it takes the name from

@@ -100,6 +100,8 @@ pub struct Handle<M: Hosted> {
     /// The one of `inboxes` that this handle uses.
     pub(super) inbox: mpsc::Sender<Inbound<M>>,
     shared: Arc<Shared<M>>,
+    /// Whether its claims, messages, requests and changes of tags wait for earlier writes.
+    pub(super) is_ordered: bool,
 }
 
 /// The parts that all handles of a node have in common.
@@ -122,7 +124,12 @@ struct Shared<M: Hosted> {
 
 impl<M: Hosted> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        Self { address: self.address, inbox: self.inbox.clone(), shared: Arc::clone(&self.shared) }
+        Self {
+            address: self.address,
+            inbox: self.inbox.clone(),
+            shared: Arc::clone(&self.shared),
+            is_ordered: self.is_ordered,
+        }
     }
 }
 
@@ -398,7 +405,7 @@ impl<M: Hosted> Node<M> {
             platform,
             runtime,
         };
-        (host, Handle { address, inbox, shared: Arc::new(shared) })
+        (host, Handle { address, inbox, shared: Arc::new(shared), is_ordered: true })
     }
 
     /// Like [`Node::run`], but each change is written to disk before the machine is notified that

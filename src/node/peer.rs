@@ -265,6 +265,46 @@ impl Peer {
     }
 }
 
+impl Peer {
+    /// As [`PeerHandle::unordered`].
+    pub fn unordered(&self) -> PeerHandle {
+        self.handle.unordered()
+    }
+}
+
+impl PeerHandle {
+    /// A handle whose claims, messages, requests and changes of tags have nothing to do with the store. They wait for no
+    /// writes, so a transfer of other programs does not delay them.
+    ///
+    /// - A message also passes the earlier ones of this peer.
+    /// - The reply to a request waits for no writes either.
+    /// - A claim passes on what earlier holders have written, but not the writes at this peer. It
+    ///   [is incomplete](crate::Claim::is_incomplete) while this peer may lack the former.
+    ///
+    /// ```
+    #[doc = include_str!("../example_setup.txt")]
+    /// let prompt = peer.unordered();
+    /// prompt.set_tag("state", "drained").await?;
+    /// prompt.publish_to("alarms", "disk full").await?;
+    /// let leader = prompt.claim("leader").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn unordered(&self) -> Self {
+        self.with_order(false)
+    }
+
+    pub(crate) fn with_order(&self, is_ordered: bool) -> Self {
+        let mut handle = self.clone();
+        handle.is_ordered = is_ordered;
+        handle
+    }
+
+    pub(super) fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+}
+
 #[cfg(feature = "programs")]
 impl PeerHandle {
     /// Ends a hand-over at once, and waits until its warnings are logged.

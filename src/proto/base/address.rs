@@ -23,6 +23,10 @@ use crate::proto::base::sorted::SortedMap;
 /// node already has a higher incarnation on record.
 pub type Incarnation = u64;
 
+/// Rise of a member's incarnation above which it has restarted. A start sets the incarnation to the
+/// time in milliseconds, and a running member raises it only in steps of one.
+pub(crate) const RESTART_RISE: Incarnation = 16;
+
 /// One incarnation of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct MemberId {

@@ -54,6 +54,10 @@ pub enum ClaimFlaw {
     ListsCandidates,
     /// A release names no past.
     ForgetsPast,
+    /// A release names all writes of the replica.
+    NamesStrangers,
+    /// A waiter keeps the votes while it fetches writes.
+    BlocksTheLine,
 }
 
 /// A defect in the metadata of the store.
@@ -88,6 +92,8 @@ pub enum OrderFlaw {
     IgnoresNumbers,
     /// After the loss of a name, no member is asked for its writes.
     SkipsPoll,
+    /// After the loss of a name, the next holder waits for all writes of all members.
+    AwaitsStrangers,
     /// An incomplete delivery has no mark.
     HidesMark,
 }

@@ -44,6 +44,11 @@ impl Time {
         Self(self.0.saturating_add_signed(by))
     }
 
+    /// The time that is earlier by `duration`, or else the earliest one.
+    pub(crate) fn saturating_sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+    }
+
     /// Time elapsed since `earlier`. Zero if `earlier` is in the future.
     pub const fn since(self, earlier: Time) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))

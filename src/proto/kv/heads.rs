@@ -31,7 +31,7 @@ impl StoreState {
     }
 
     /// Writes that stand for the whole context.
-    pub(super) fn cover(&self) -> &VersionVector {
+    pub(crate) fn cover(&self) -> &VersionVector {
         if self.is_large() || !self.bounds.fits_floor(&self.context) {
             &self.heads
         } else {

@@ -1,12 +1,14 @@
 //! The commands about claims, their errors, and the votes that a seed persists. A claim is a name that
 //! has at most one holder at any time (docs/design/claims.md).
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::RequestId;
+use super::config::MAX_WAIT;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClaim};
@@ -35,6 +37,83 @@ pub enum LastHolder {
     Lost,
 }
 
+/// How a claim waits for the writes of the name's last holders ([`Peer::claim_with_data`](crate::Peer::claim_with_data)).
+///
+/// By default it waits while those writes keep arriving. If they stop, it gets the name, and
+/// [is incomplete](crate::Claim::is_incomplete).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct DataWait {
+    pub(crate) is_required: bool,
+    pub(crate) limit: Option<Duration>,
+}
+
+impl DataWait {
+    /// The claim is never incomplete. It keeps trying for its whole wait, and then fails with [`ClaimError::Behind`].
+    #[must_use]
+    pub fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// The claim fails with [`ClaimError::Behind`] if the writes take longer than this.
+    #[must_use]
+    pub fn at_most(self, limit: Duration) -> Self {
+        Self { limit: Some(limit.min(MAX_WAIT)), ..self }
+    }
+}
+
+/// The writes of a name's last holders that a peer lacks, or may lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct MissingWrites {
+    /// Number of writes that are known to be missing. Writes that these depend on may be missing too.
+    pub count: u64,
+    /// The addresses at which those writes were made.
+    pub writers: Vec<Addr>,
+    /// The members that may have further writes, and have not answered.
+    pub silent: Vec<Addr>,
+}
+
+impl fmt::Display for MissingWrites {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        /// Number of addresses that the text names.
+        const NAMED: usize = 3;
+        let list = |all: &[Addr]| {
+            let named: Vec<String> = all.iter().take(NAMED).map(Addr::to_string).collect();
+            let more = all.len() - named.len();
+            named.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+        };
+        let of = if self.writers.is_empty() {
+            String::new()
+        } else {
+            format!(" of {}", list(&self.writers))
+        };
+        let missing = match self.count {
+            0 => None,
+            1 => Some(format!("1 write{of} has not arrived")),
+            count => Some(format!("{count} writes{of} have not arrived")),
+        };
+        let silent =
+            (!self.silent.is_empty()).then(|| format!("no answer from {}", list(&self.silent)));
+        let parts: Vec<String> = missing.into_iter().chain(silent).collect();
+        f.write_str(&if parts.is_empty() {
+            "the members are not known yet".to_owned()
+        } else {
+            parts.join("; ")
+        })
+    }
+}
+
+/// The state of a holder's work at the end of its claim.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Work {
+    Finished,
+    /// The next holder is told that the name was lost.
+    Unfinished,
+    /// The next holder is told all that this one was.
+    NotBegun,
+}
+
 /// One grant of a name.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,8 +140,8 @@ pub enum ClaimTerm {
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClaimCommand {
-    /// Claim a name. Answered with [`ClaimReply::Claimed`].
-    Claim { request: RequestId, claim: ClaimRequest, term: ClaimTerm },
+    /// Claim a name. Without `data` the claim does without the order. Answered with [`ClaimReply::Claimed`].
+    Claim { request: RequestId, claim: ClaimRequest, term: ClaimTerm, data: Option<DataWait> },
     /// Let the claim with this token end after `ttl` from now. Answered with [`ClaimReply::Claimed`].
     Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Give up the name if it was granted with this token.
@@ -70,10 +149,12 @@ pub enum ClaimCommand {
     /// As `Release`. Without a token, take the name from any claim that holds it at this peer. Answered
     /// with [`ClaimReply::Ended`].
     End { request: RequestId, name: Arc<str>, token: Option<FencingToken> },
-    /// Set whether the next holder is told of a release or a loss, however this claim ends.
-    Finish { held: HeldName, is_finished: bool },
+    /// Set what the next holder is told, however this claim ends.
+    Finish { held: HeldName, work: Work },
     /// End the claim or the watch of this request, whether it is still pending or was granted.
     Cancel { request: RequestId },
+    /// As `Cancel`, for a caller that has not got its answer. So a grant counts as [`Work::NotBegun`].
+    Abandon { request: RequestId },
     /// Look up the holder of a name, or of all names. Answered with [`ClaimReply::Found`], and with
     /// `watches` again after each change.
     Look { request: RequestId, name: Option<Arc<str>>, watches: bool },
@@ -131,6 +212,9 @@ pub enum ClaimError {
         "this peer holds no grant of the name with that token; stop the work, and claim it again"
     )]
     Over,
+    /// The writes of the last holders have not arrived, and the claim's [`DataWait`] waits no longer.
+    #[error("this peer may lack writes of the last holders: {0}")]
+    Behind(MissingWrites),
 }
 
 /// The votes for one name, as a seed keeps them on disk.
@@ -150,6 +234,16 @@ pub struct StoredClaim {
     /// the lease ends.
     #[serde(default)]
     pub others: Vec<(Addr, u64, u64)>,
+}
+
+/// The holders that a seed may have missed or forgotten.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct MissedHolders {
+    /// Their greatest token. 0 if there are none.
+    pub token: u64,
+    /// The time by the wall clock since which the seed has missed none.
+    pub until: Time,
 }
 
 /// The greatest token of all names that a seed has forgotten, as an entry without a name.

@@ -2,6 +2,7 @@
 
 use super::context::Authority;
 use super::{PeerMachine, inspect};
+use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::commands::{
@@ -18,6 +19,11 @@ impl PeerMachine {
         let (now, incarnation) = (cx.now(), cx.own.incarnation());
         self.gossip.start(now, incarnation);
         self.data.start(cx, self.replica.store());
+        if !self.replica.store().context().is_empty() {
+            // The Lamport time follows the wall clock.
+            let age = cx.wall().since(Time::from_micros(self.replica.store().lamport()));
+            self.claims.note_known(now.saturating_sub(age));
+        }
         if cx.config.store.replicates {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());

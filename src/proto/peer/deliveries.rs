@@ -1,10 +1,9 @@
 //! Connects the order of deliveries with the parts that receive them, and that give them to the program.
 
 use super::PeerMachine;
-use super::claims::Inherited;
 use super::connections::Session;
 use super::context::Context;
-use super::order::{DeliveryOrder, Due, Grant, Item, Sources};
+use super::order::{DeliveryOrder, Due, Sources};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::machine::Conn;
@@ -27,6 +26,15 @@ impl PeerMachine {
         self.order.waiting_bytes()
     }
 
+    /// The writes for which a claim of this name waits, if there is such a claim.
+    #[cfg(feature = "http")]
+    pub(crate) fn awaited_writes(
+        &self,
+        name: &str,
+    ) -> Option<crate::proto::machine::claims::MissingWrites> {
+        Some(self.order.missing_for(self.replica.store(), self.claims.fetching(name)?))
+    }
+
     /// Changes the order, and makes the deliveries that are due then.
     pub(super) fn with_order(
         &mut self,
@@ -39,18 +47,17 @@ impl PeerMachine {
             has_member_list: self.knows_members() || self.has_member_list(),
         };
         change(&mut self.order, &mut self.cx, from);
-        while let Some(Due { item, past, is_incomplete }) = self.order.next_due() {
+        while let Some(due) = self.order.next_due() {
             let cx = &mut self.cx;
-            match item {
-                Item::Message(arrival) => {
+            match due {
+                Due::Message(arrival, is_incomplete) => {
                     self.gossip.deliver(&mut cx.turn(), arrival, is_incomplete)
                 }
-                Item::Call(received) => self.calls.deliver(cx, received, is_incomplete),
-                Item::Tags(tagged) => self.tags.show(cx, tagged),
-                Item::Grant(Grant { held, silent }) => {
-                    let outcome = Inherited { past, silent, is_incomplete };
-                    self.claims.wait_ended(cx, &held, outcome, self.replica.store());
+                Due::Call(received, is_incomplete) => {
+                    self.calls.deliver(cx, received, is_incomplete)
                 }
+                Due::Tags(tagged) => self.tags.show(cx, tagged),
+                Due::Grant(held, inherited) => self.claims.wait_ended(cx, &held, *inherited),
             }
         }
     }

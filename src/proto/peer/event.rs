@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use super::membership::seed_reports::{Changes, SeedReport};
+use super::order::grants::WonName;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::machine::claims::HeldName;
-use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::machine::{Conn, OpenError, Remote, RequestId};
 use crate::proto::membership::registry::Record;
-use crate::proto::message::claims::ToVoter;
+use crate::proto::message::claims::{FencingToken, ToVoter};
 use crate::proto::message::tags::TaggedMember;
 
 /// A fact that a part reports.
@@ -134,8 +134,14 @@ pub(super) enum PeerEvent {
     // Deliveries.
     /// Tags have arrived, and have to wait for their past or for the member's earlier tags.
     TagsArrived(TaggedMember, VersionVector),
-    /// The seeds have given this peer a name. Unless `is_whole`, its last holders may have had writes beyond `past`.
-    NameWon { held: HeldName, past: VersionVector, is_whole: bool },
+    /// The seeds have given this peer a name, and the writes of its last holders are needed.
+    NameWon(Box<WonName>),
+    /// Those writes are no longer needed for this token.
+    NameAbandoned(FencingToken),
+    /// A claim has reached its bound on the wait for those writes, and has no answer yet.
+    ClaimBehind { request: RequestId, token: FencingToken },
+    /// A program has got a name although writes are missing, or members that may have some are silent.
+    GrantIncomplete { lacks_writes: bool },
     /// The data for which a delivery waits does not arrive by itself.
     DeliveryStalled,
 }

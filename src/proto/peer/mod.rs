@@ -500,7 +500,7 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
-        self.claims.note_shown(self.replica.shown());
+        self.claims.follow_replica(&mut self.replica, self.data.is_synced());
         let is_publishing =
             matches!(input, Input::Command(ToPeerMachine::Base(PeerCommand::Publish { .. })));
         self.step(|peer| peer.input(input));

@@ -8,7 +8,6 @@ use super::event::{AwaitedReply, PeerEvent};
 use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange, Probed};
 use super::membership::seedless::Seedless;
-use super::order::Grant;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::bound::Bound;
@@ -17,6 +16,7 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::heads::ANCHOR_MAKERS;
 use crate::proto::kv::metadata::Form;
 use crate::proto::machine::Remote;
+use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
@@ -192,6 +192,7 @@ impl PeerMachine {
                 self.seeds.send_urgent(cx, seed, Envelope::ToVoter { list, message });
             }
             PeerEvent::Registered => {
+                self.claims.note_known(cx.now());
                 self.claims.ask_anew(cx);
                 if self.data.registered(cx.now()) && cx.config.store.replicates {
                     self.replica.hold_requests();
@@ -224,6 +225,7 @@ impl PeerMachine {
             }
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
             PeerEvent::Synced => {
+                self.order.mark_synced(self.replica.store());
                 self.replica.keep_name(&mut cx.turn());
                 if cx.authority() == Authority::Peers {
                     Seedless::announce_synced(cx, self.replica.store());
@@ -234,9 +236,17 @@ impl PeerMachine {
             PeerEvent::TagsArrived(tagged, past) => {
                 self.with_order(|order, cx, from| order.add_tags(cx, from, tagged, past))
             }
-            PeerEvent::NameWon { held, past, is_whole } => {
-                let grant = Grant { held, silent: Vec::new() };
-                self.with_order(|order, cx, from| order.add_grant(cx, from, grant, past, is_whole));
+            PeerEvent::NameWon(won) => {
+                self.with_order(|order, cx, from| order.add_grant(cx, from, *won))
+            }
+            PeerEvent::NameAbandoned(token) => self.order.remove_grant(token),
+            PeerEvent::ClaimBehind { request, token } => {
+                let result =
+                    Err(ClaimError::Behind(self.order.missing_for(self.replica.store(), token)));
+                cx.turn().reply(ClaimReply::Claimed { request, result });
+            }
+            PeerEvent::GrantIncomplete { lacks_writes } => {
+                self.order.count_incomplete_grant(cx, lacks_writes)
             }
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
         }

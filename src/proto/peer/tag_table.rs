@@ -12,7 +12,7 @@ use super::context::Context;
 use super::event::PeerEvent;
 use super::membership::seed_reports::{Changes, MemberChange};
 use super::tag_fetch::TagFetch;
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::{Addr, Incarnation, RESTART_RISE};
 use crate::proto::base::frames::frames;
 use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -40,9 +40,6 @@ const AT_ONCE: usize = 8 * PER_MESSAGE;
 const PER_PART: usize = 8;
 /// Time between two announcements. A change waits for the second one, so that its push arrives first.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-/// Rise of a member's incarnation above which it has restarted. A start sets the incarnation to the
-/// time in milliseconds, and a running member raises it only in steps of one.
-const RESTART_RISE: Incarnation = 16;
 
 /// The tags that this peer knows, its own included.
 #[derive(Debug, Default)]

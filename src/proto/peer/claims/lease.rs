@@ -10,14 +10,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::inheritance::Inheritance;
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::time_limits::ROUND_TRIPS;
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, LastHolders, REPEAT, ToVoter, VoteRequest,
+    ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
 };
 use crate::proto::peer::context::Context;
 
@@ -79,10 +78,8 @@ pub(super) struct Lease {
     pub longest: Duration,
     /// Whether the votes are requested without a turn, and no quorum has granted them yet.
     pub is_try: bool,
-    /// The seeds' reports of the last holders. They are kept until the votes are confirmed.
-    pub last_holders: SortedMap<Addr, LastHolders>,
-    /// The sum of those reports.
-    pub inheritance: Inheritance,
+    /// Whether a program has the name. Until then the seeds tell no rival that it is held.
+    is_granted: bool,
 }
 
 impl Lease {
@@ -102,8 +99,7 @@ impl Lease {
             next: cx.now(),
             longest: Duration::ZERO,
             is_try,
-            last_holders: SortedMap::new(),
-            inheritance: Inheritance::default(),
+            is_granted: false,
         }
     }
 
@@ -144,7 +140,7 @@ impl Lease {
 
     /// Notes that the grant was reported.
     pub fn granted(&mut self, now: Time) {
-        self.next = now + FIRST_RENEWAL;
+        (self.is_granted, self.next) = (true, now + FIRST_RENEWAL);
     }
 
     /// Sends the next request if it is due, and returns the time of the one after it. `is_awaited` is
@@ -173,7 +169,7 @@ impl Lease {
         self.requests.retain(|_, until| now < *until);
         self.requests.insert(sent, now + lease.mul_f64(USED_SHARE));
         self.next = now + (lease / RENEWALS).min(if is_awaited { REPEAT } else { MAX_INTERVAL });
-        let (name, token, holds) = (Arc::clone(name), self.token, self.was_valid);
+        let (name, token, holds) = (Arc::clone(name), self.token, self.is_granted);
         let request = VoteRequest { name, token, lease, sent, holds, waits: false };
         send_to_all(
             cx,
@@ -231,11 +227,7 @@ impl Lease {
                 return false;
             }
             self.valid_until = self.valid_until.max(confirmed);
-            if !self.was_valid && now < self.valid_until {
-                self.was_valid = true;
-                let reports = std::mem::take(&mut self.last_holders);
-                self.inheritance = Inheritance::of(cx, &reports, self.granted.len());
-            }
+            self.was_valid |= now < self.valid_until;
         }
         self.requests.retain(|at, _| *at >= sent);
         (self.unconfirmed, self.round_trip) = (Some((until, now)), now.since(sent));

@@ -7,42 +7,48 @@
 //! | `name_claims` | the claims of one name, from the ticket to the release |
 //! | `ticket` | its ticket in the seeds' lines |
 //! | `lease` | the votes for one token, and how long they are valid |
-//! | `inheritance` | the writes that a holder needs from the last one, and leaves to the next |
+//! | `inheritance` | what the seeds know about the last holders |
+//! | `fetch` | the wait for the writes of those holders, during which others may pass |
+//! | `holder` | a claim that was granted, and what it leaves to the next one |
 //! | `releases` | repeats releases until the seeds have them |
 //! | `lookups` | finds out which member holds a name |
-//! | `to_seeds` | sends a message |
+//! | `to_seeds`, `to_program` | send a message; answer a claim |
 
+mod fetch;
+mod holder;
 mod inheritance;
 mod lease;
 mod lookups;
 mod name_claims;
 mod releases;
 mod ticket;
+mod to_program;
 mod to_seeds;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use self::inheritance::Inherited;
 use self::lookups::Lookups;
-use self::name_claims::{Common, NameClaims, reply};
+use self::name_claims::{Common, NameClaims};
+use self::to_program::reply;
 use super::context::{Authority, Context};
+use super::order::grants::Inherited;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::replica::Replication;
 use crate::proto::kv::request::StoreError;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LEASES, MAX_NAME, Report, ToClaimant,
 };
-use crate::proto::message::order::MAX_PAST;
+use crate::proto::message::last_holders::{Gap, LastHolders};
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
@@ -65,6 +71,12 @@ impl PeerClaims {
         Some(self.names.get(name)?.held()?.0)
     }
 
+    /// The token under which a claim of this name waits for the writes of the last holders.
+    #[cfg(feature = "http")]
+    pub fn fetching(&self, name: &str) -> Option<FencingToken> {
+        self.names.get(name)?.fetching()
+    }
+
     /// The names that this peer holds now, with their tokens.
     pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, FencingToken)> {
         self.names.iter().filter_map(move |(name, claims)| {
@@ -78,11 +90,22 @@ impl PeerClaims {
         (held, self.names.values().map(NameClaims::waiting).sum())
     }
 
-    /// Begins a turn, in which a name may be released. `shown` are the writes that the replica has shown.
-    pub fn note_shown(&mut self, shown: &VersionVector) {
-        if !self.names.is_empty() && self.common.shown.as_ref() != Some(shown) {
-            self.common.shown = (shown.len() <= MAX_PAST).then(|| shown.clone());
+    /// Begins a turn, in which a name may be won or released.
+    pub fn follow_replica(&mut self, replica: &mut Replication, is_synced: bool) {
+        if self.common.flaw == ClaimFlaw::NamesStrangers {
+            replica.mark_all_shown();
         }
+        let shown = replica.shown();
+        if !self.names.is_empty() && self.common.shown != *shown {
+            self.common.shown.clone_from(shown);
+        }
+        self.common.is_synced = is_synced;
+    }
+
+    /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have founded their network
+    /// later have replaced others, whose holders they do not know.
+    pub fn note_known(&mut self, at: Time) {
+        self.common.known_since = Some(self.common.known_since.map_or(at, |known| known.min(at)));
     }
 
     /// Fails unless a grant is valid, and this replica has the writes of the last holders.
@@ -99,15 +122,9 @@ impl PeerClaims {
     }
 
     /// Handles the end of a wait for the writes of a name's last holders.
-    pub fn wait_ended(
-        &mut self,
-        cx: &mut Context,
-        held: &HeldName,
-        outcome: Inherited,
-        store: &StoreState,
-    ) {
+    pub fn wait_ended(&mut self, cx: &mut Context, held: &HeldName, inherited: Inherited) {
         self.change(cx, &held.name, |claims, cx, _| {
-            claims.wait_ended(cx, held.token, outcome, store)
+            claims.wait_ended(cx.now(), held.token, inherited)
         });
     }
 
@@ -115,13 +132,14 @@ impl PeerClaims {
 
     pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
         match command {
-            ClaimCommand::Claim { request, claim, term } => match objection(cx, &claim, term) {
+            ClaimCommand::Claim { request, claim, term, data } => match objection(cx, &claim, term)
+            {
                 Some(error) => reply(cx, request, Err(error)),
                 None => {
                     let name = Arc::clone(&claim.name);
                     let new = || NameClaims::new(Arc::clone(&name));
                     let claims = self.names.entry(Arc::clone(&name)).or_insert_with(new);
-                    claims.claim(cx, &self.common, request, claim, term);
+                    claims.claim(cx, &self.common, request, claim, term, data);
                     self.change(cx, &name, |_, _, _| ());
                 }
             },
@@ -145,10 +163,11 @@ impl PeerClaims {
                 self.end(cx, &name, token);
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
-            ClaimCommand::Finish { held, is_finished } => {
-                self.change(cx, &held.name, |claims, _, _| claims.finish(held.token, is_finished));
+            ClaimCommand::Finish { held, work } => {
+                self.change(cx, &held.name, |claims, _, _| claims.finish(held.token, work));
             }
-            ClaimCommand::Cancel { request } => self.cancel(cx, request),
+            ClaimCommand::Cancel { request } => self.cancel(cx, request, None),
+            ClaimCommand::Abandon { request } => self.cancel(cx, request, Some(Work::NotBegun)),
             ClaimCommand::Look { request, name, watches } => self.look(cx, request, name, watches),
         }
         self.wake(cx);
@@ -163,10 +182,10 @@ impl PeerClaims {
     }
 
     /// Ends the claim or the watch of this command.
-    fn cancel(&mut self, cx: &mut Context, command: RequestId) {
+    fn cancel(&mut self, cx: &mut Context, command: RequestId, work: Option<Work>) {
         self.lookups.cancel(command);
         let cancel = |claims: &mut NameClaims, cx: &mut Context, common: &mut Common| {
-            claims.cancel(cx, common, command);
+            claims.cancel(cx, common, command, work);
         };
         self.change_all(cx, |claims| claims.has_command(command), cancel);
     }
@@ -226,12 +245,11 @@ impl PeerClaims {
                     claims.voted(cx, common, seed, token, sent, vote)
                 });
             }
-            ToClaimant::VoteAfter { last, .. } if !last.is_sane() => {}
             ToClaimant::VoteAfter { name, token, sent, last } => {
-                self.change(cx, &name, |claims, cx, common| {
-                    claims.note_last_holders(seed, token, *last);
-                    claims.voted(cx, common, seed, token, sent, ClaimVote::Granted);
-                });
+                self.granted(cx, seed, &name, (token, sent), last.read());
+            }
+            ToClaimant::VoteWith { name, token, sent, last, gap } => {
+                self.granted(cx, seed, &name, (token, sent), (*last, gap));
             }
             ToClaimant::NotFree { name, token } => {
                 self.change(cx, &name, |claims, cx, _| claims.not_free(cx, seed, token));
@@ -244,6 +262,23 @@ impl PeerClaims {
             }
         }
         self.wake(cx);
+    }
+
+    /// Handles a vote that comes with the seed's record of the last holders.
+    fn granted(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        name: &Arc<str>,
+        (token, sent): (FencingToken, Time),
+        record: (LastHolders, Option<Gap>),
+    ) {
+        if record.0.is_sane() {
+            self.change(cx, name, |claims, cx, common| {
+                claims.note_last_holders(common, seed, (token, sent), record);
+                claims.voted(cx, common, seed, token, sent, ClaimVote::Granted);
+            });
+        }
     }
 
     fn reported(&mut self, cx: &mut Context, seed: Addr, report: Report) {

@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::inheritance::{Inheritance, Inherited};
+use super::fetch::{self, Fetch};
+use super::holder::{Held, HolderData, Renewal};
+use super::inheritance::{Inheritance, Records};
 use super::lease::{Lease, Need};
 use super::releases::Releases;
-use super::ticket::OwnTicket;
+use super::ticket::{OwnTicket, Stance};
+use super::to_program::{EXPIRED, GRANTED, LOST, LogLine, RELEASED, log, reply};
 use super::to_seeds::{answer_time, send_to_all};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
@@ -26,15 +29,16 @@ use crate::proto::kv::request::StoreError;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName, LastHolder,
+    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
 };
-use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LastHolders, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
+    ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
 };
+use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 use crate::proto::peer::membership::own_state::SeedQuorum;
+use crate::proto::peer::order::grants::{Inherited, Patience};
 
 /// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
 /// failure, for slow links and disks.
@@ -47,6 +51,11 @@ const SPLIT_SHARE: u32 = 8;
 const PAUSE_SHARE: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
+/// Longest time beyond its wait for which a claim stays behind candidates that have not given the name to a program. It
+/// covers a hundred waiters that each keep the votes for a first turn.
+const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
+/// Least bound on the wait for writes. The replica is checked for them after the step that begins the wait.
+const MIN_DATA_WAIT: Duration = Duration::from_millis(1);
 
 /// The state that the claims of all names share.
 #[derive(Debug, Default)]
@@ -56,8 +65,12 @@ pub(super) struct Common {
     last_ticket: Ticket,
     last_request: u64,
     pub releases: Releases,
-    /// The writes that this peer's replica has shown. None if they take too many dots.
-    pub shown: Option<VersionVector>,
+    /// The writes that this peer's replica has confirmed or shown.
+    pub shown: VersionVector,
+    /// Whether that replica has had the data of the network since its start.
+    pub is_synced: bool,
+    /// The earliest time at which this peer was a member, or its replica had writes. None before both.
+    pub known_since: Option<Time>,
     pub flaw: ClaimFlaw,
 }
 
@@ -67,24 +80,6 @@ impl Common {
         self.last_request += 1;
         self.last_request
     }
-
-    /// Ends the votes for a token. `is_finished` is what the next holder is told, if the name was held.
-    fn release(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease, is_finished: bool) {
-        let mut held = lease
-            .was_valid()
-            .then(|| lease.inheritance.release(cx, lease.token, self.shown.as_ref(), is_finished));
-        if self.flaw == ClaimFlaw::ForgetsPast
-            && let Some(release) = &mut held
-        {
-            (release.past, release.is_whole) = (VersionVector::new(), true);
-        }
-        self.releases.release(cx, name, lease, held);
-    }
-
-    /// Ends the votes for a token that no program has got. The next holder inherits what this one would have.
-    fn withdraw(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease) {
-        self.release(cx, name, lease, lease.inheritance.last_holder != LastHolder::Lost);
-    }
 }
 
 /// A claim that is not granted yet.
@@ -93,6 +88,10 @@ struct Waiter {
     command: RequestId,
     lease: Duration,
     term: ClaimTerm,
+    /// None if it does without the order.
+    data: Option<DataWait>,
+    /// Time up to which the command waits for the writes that are missing now, if it has such a bound.
+    data_until: Option<Time>,
     /// Time up to which the command waits for another holder to release the name.
     wait_until: Time,
     /// Time up to which the command waits for a quorum to answer.
@@ -111,20 +110,32 @@ impl Waiter {
     }
 }
 
-/// The votes that the first waiter has requested.
+/// The votes that one waiter has requested.
 #[derive(Debug)]
 struct Attempt {
+    command: RequestId,
     lease: Lease,
     /// Time at which the candidate withdraws.
     ends: Time,
-    /// Whether the name is won, and its grant waits for the writes of the last holders.
-    has_waited: bool,
+    records: Records,
+    /// Set once a quorum has confirmed the votes.
+    won: Option<Won>,
+}
+
+/// The state of a waiter that has the votes.
+#[derive(Debug)]
+struct Won {
+    inheritance: Inheritance,
+    /// None while the wait for the writes of the last holders goes on.
+    inherited: Option<Inherited>,
+    /// Time at which the waiter stands aside, if that wait still goes on.
+    turn_ends: Option<Time>,
 }
 
 impl Attempt {
     /// Whether the name is won, and the wait for the writes of the last holders has not ended.
     fn awaits_writes(&self) -> bool {
-        self.lease.was_valid() && self.lease.inheritance.is_incomplete.is_none()
+        self.lease.was_valid() && self.won.as_ref().is_none_or(|won| won.inherited.is_none())
     }
 
     /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier attempts.
@@ -143,70 +154,6 @@ fn attempt_time(cx: &Context, failures: u32) -> Duration {
     backoff(ATTEMPT, failures) + 2 * cx.quorum_allowance()
 }
 
-/// A command that waits until a new time to live is covered.
-#[derive(Debug)]
-struct Renewal {
-    command: RequestId,
-    ttl: Duration,
-    answer_by: Time,
-}
-
-/// A claim that was granted.
-#[derive(Debug)]
-struct Held {
-    /// The command whose cancellation releases the name. None once a time to live was renewed.
-    command: Option<RequestId>,
-    votes: Lease,
-    lease: Duration,
-    /// Whether the holder is another process, which cannot be stopped at once.
-    is_remote: bool,
-    /// The end of its time to live.
-    ends: Option<Time>,
-    renewals: Vec<Renewal>,
-    /// Whether the loss was reported. The name stays taken for the time that the holder was promised.
-    is_lost: bool,
-    /// Whether the next holder is told of a release, if the holder has chosen that.
-    is_finished: Option<bool>,
-    /// Whether the members are being asked again for the writes of the last holders.
-    is_asking: bool,
-}
-
-impl Held {
-    fn valid_until(&self) -> Time {
-        self.ends.into_iter().fold(self.votes.valid_until(), Time::min)
-    }
-
-    fn need(&self, now: Time) -> Need {
-        let ttl = self.renewals.iter().map(|renewal| renewal.ttl).max().unwrap_or_default();
-        Need { lease: self.lease, ttl, rest: self.ends.unwrap_or_default().since(now) }
-    }
-
-    /// Reports to the program up to which time the claim is valid now.
-    fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
-        let (name, token, until) = (Arc::clone(name), self.votes.token, self.valid_until());
-        cx.turn().reply(ClaimReply::Valid { name, token, until });
-    }
-
-    /// Reports the end of the claim to the program, once. `what` is the event for the log.
-    fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
-        if !std::mem::replace(&mut self.is_lost, true) {
-            log(cx, what, name, self.votes.token);
-            cx.turn().reply(ClaimReply::Lost { name: Arc::clone(name), token: self.votes.token });
-            for Renewal { command, .. } in self.renewals.drain(..) {
-                reply(cx, command, Err(ClaimError::Over));
-            }
-        }
-    }
-}
-
-/// The level and the words of an event about a claim.
-#[derive(Clone, Copy, PartialEq)]
-struct LogLine(Severity, &'static str);
-
-const LOST: LogLine = LogLine(Severity::Warn, "claim lost");
-const RELEASED: LogLine = LogLine(Severity::Info, "claim released");
-const EXPIRED: LogLine = LogLine(Severity::Info, "claim expired");
-
 /// This peer's claims of one name.
 #[derive(Debug)]
 pub(super) struct NameClaims {
@@ -220,6 +167,7 @@ pub(super) struct NameClaims {
     next_request: Time,
     ticket: OwnTicket,
     attempt: Option<Attempt>,
+    fetch: Fetch,
     /// The token of the first attempt. Votes for this address with a smaller one are another process's.
     first_token: Option<FencingToken>,
     /// Number of failed attempts since the last grant.
@@ -240,6 +188,7 @@ impl NameClaims {
             next_request: Time::default(),
             ticket: OwnTicket::default(),
             attempt: None,
+            fetch: Fetch::default(),
             first_token: None,
             failures: 0,
             paused_until: Time::default(),
@@ -251,6 +200,12 @@ impl NameClaims {
     pub fn held(&self) -> Option<(FencingToken, Time)> {
         let held = self.held.as_ref().filter(|held| !held.is_lost)?;
         Some((held.votes.token, held.valid_until()))
+    }
+
+    /// The token under which a claim waits for the writes of the last holders.
+    #[cfg(feature = "http")]
+    pub fn fetching(&self) -> Option<FencingToken> {
+        self.fetch.running()
     }
 
     /// Number of claims that wait.
@@ -267,11 +222,14 @@ impl NameClaims {
         command: RequestId,
         ClaimRequest { lease, wait, .. }: ClaimRequest,
         term: ClaimTerm,
+        data: Option<DataWait>,
     ) {
         self.waiting.push_back(Waiter {
             command,
             lease,
             term,
+            data,
+            data_until: None,
             wait_until: cx.now() + wait,
             answer_by: cx.now() + wait.max(answer_time(cx)),
             began: cx.wall(),
@@ -309,9 +267,9 @@ impl NameClaims {
     }
 
     /// Sets what the next holder is told about the claim with this token. The first decision holds.
-    pub fn finish(&mut self, token: FencingToken, is_finished: bool) {
+    pub fn finish(&mut self, token: FencingToken, work: Work) {
         if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
-            held.is_finished.get_or_insert(is_finished);
+            held.work.get_or_insert(work);
         }
     }
 
@@ -326,33 +284,21 @@ impl NameClaims {
         let (true, Some(held)) = (is_valid, &mut self.held) else {
             return Err(StoreError::ClaimLost);
         };
-        let inheritance = &held.votes.inheritance;
-        let has_silent = inheritance.has_silent(cx);
-        if has_silent && !std::mem::replace(&mut held.is_asking, true) {
-            let held = HeldName { name: Arc::clone(&self.name), token };
-            cx.report(PeerEvent::NameWon { held, past: inheritance.past.clone(), is_whole: false });
-        }
-        let lacks_writes = cx.config.store.replicates && !store.covers(&inheritance.past);
-        if has_silent || lacks_writes { Err(StoreError::Behind) } else { Ok(()) }
+        held.data.check(cx, &HeldName { name: Arc::clone(&self.name), token }, store)
     }
 
     /// Handles the end of a wait for the writes of the last holders.
-    pub fn wait_ended(
-        &mut self,
-        cx: &Context,
-        token: FencingToken,
-        outcome: Inherited,
-        store: &StoreState,
-    ) {
+    pub fn wait_ended(&mut self, now: Time, token: FencingToken, inherited: Inherited) {
         if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
-            held.is_asking = false;
-            held.votes.inheritance.wait_ended(cx, outcome, store);
-        } else if let Some(attempt) =
-            self.attempt.as_mut().filter(|attempt| attempt.lease.token == token)
+            return held.data.answered(inherited);
+        }
+        self.fetch.end(now, token, &inherited);
+        if let Some(Attempt { lease, won: Some(won), .. }) = &mut self.attempt
+            && lease.token == token
         {
-            attempt.lease.inheritance.wait_ended(cx, outcome, store);
+            won.inherited = Some(inherited);
             // The votes may no longer cover the time to live.
-            attempt.lease.hurry(cx.now());
+            lease.hurry(now);
         }
     }
 
@@ -362,9 +308,16 @@ impl NameClaims {
             || self.waiting.iter().any(|waiter| waiter.command == command)
     }
 
-    /// Ends the claim of this command.
-    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: RequestId) {
-        if self.held.as_ref().is_some_and(|held| held.command == Some(command)) {
+    /// Ends the claim of this command. `work` is what the next holder is told, unless that is a release.
+    pub fn cancel(
+        &mut self,
+        cx: &mut Context,
+        common: &mut Common,
+        command: RequestId,
+        work: Option<Work>,
+    ) {
+        if let Some(held) = self.held.as_mut().filter(|held| held.command == Some(command)) {
+            held.work = held.work.or(work);
             self.end_held(cx, common, RELEASED);
         }
         self.refuse(cx, common, |waiter| {
@@ -395,7 +348,7 @@ impl NameClaims {
                 held.report_end(cx, &self.name, LOST);
             }
             Some(held) => {
-                held.is_finished.get_or_insert(false);
+                held.work.get_or_insert(Work::Unfinished);
                 self.end_held(cx, common, what);
             }
             None => {}
@@ -404,9 +357,18 @@ impl NameClaims {
 
     fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
         if let Some(mut held) = self.held.take() {
-            let is_finished = held.is_finished.unwrap_or(what == RELEASED && !held.is_lost);
+            let is_released = what == RELEASED && !held.is_lost;
+            let work =
+                held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
             held.report_end(cx, &self.name, what);
-            common.release(cx, &self.name, &held.votes, is_finished);
+            if held.data.is_asking() {
+                cx.report(PeerEvent::NameAbandoned(held.votes.token));
+            }
+            let mut release = held.release(work, &common.shown);
+            if common.flaw == ClaimFlaw::ForgetsPast {
+                release.needed = NeededWrites::default();
+            }
+            common.releases.release(cx, &self.name, &held.votes, Some(release));
             // The seeds' answers so far name this claim.
             self.ticket.ask_anew();
         }
@@ -419,18 +381,26 @@ impl NameClaims {
         common: &mut Common,
         reason: impl Fn(&Waiter) -> Option<ClaimError>,
     ) {
-        let mut attempt = self.attempt.take();
+        self.remove_waiters(cx, common, |cx, waiter| {
+            reason(waiter).map(|error| reply(cx, waiter.command, Err(error))).is_some()
+        });
+    }
+
+    /// Removes each waiting claim that `answers` has answered.
+    fn remove_waiters(
+        &mut self,
+        cx: &mut Context,
+        common: &mut Common,
+        mut answers: impl FnMut(&mut Context, &Waiter) -> bool,
+    ) {
         self.waiting.retain(|waiter| {
-            let own = attempt.take();
-            let Some(error) = reason(waiter) else {
-                self.attempt = self.attempt.take().or(own);
-                return true;
-            };
-            if let Some(Attempt { lease, .. }) = own {
-                common.withdraw(cx, &self.name, &lease);
+            let is_answered = answers(cx, waiter);
+            if let Some(attempt) =
+                self.attempt.take_if(|attempt| is_answered && attempt.command == waiter.command)
+            {
+                common.releases.release(cx, &self.name, &attempt.lease, None);
             }
-            reply(cx, waiter.command, Err(error));
-            false
+            !is_answered
         });
     }
 
@@ -445,7 +415,7 @@ impl NameClaims {
 
     pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
         // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
-        let is_own = matches!(state, LineState::Voted { by, token }
+        let is_own = matches!(state, LineState::Voted { by, token } | LineState::Candidate { by, token }
             if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
         self.ticket.answered(
             cx.now(),
@@ -500,12 +470,18 @@ impl NameClaims {
         }
     }
 
-    /// Notes what a seed has sent with its vote.
-    pub fn note_last_holders(&mut self, seed: Addr, token: FencingToken, last: LastHolders) {
+    /// Notes what a seed has sent with its vote on the request that was `sent` at that time.
+    pub fn note_last_holders(
+        &mut self,
+        common: &Common,
+        seed: Addr,
+        (token, sent): (FencingToken, Time),
+        (last, gap): (LastHolders, Option<Gap>),
+    ) {
         let is_open =
             |attempt: &&mut Attempt| attempt.lease.token == token && !attempt.lease.was_valid();
         if let Some(attempt) = self.attempt.as_mut().filter(is_open) {
-            attempt.lease.last_holders.insert(seed, last);
+            attempt.records.add(seed, last, gap, sent, common.known_since.unwrap_or(sent));
         }
     }
 
@@ -528,35 +504,84 @@ impl NameClaims {
             let what = if held.ends.is_some_and(|ends| ends <= now) { EXPIRED } else { LOST };
             self.end_held(cx, common, what);
         }
-        self.await_writes(cx);
+        self.await_writes(cx, common);
         self.end_attempt(cx, common);
+        self.refuse_behind(cx, common);
         self.refuse_overdue(cx, common);
+        if self.waiting.iter().all(|waiter| waiter.data.is_none()) {
+            self.fetch.reset(cx);
+        }
         let tickets = self.take_tickets(cx, common);
         let attempt = self.request_votes(cx, common);
-        let held = self.renew_held(cx);
-        let first = self.waiting.front();
-        let is_hurried =
-            first.is_some_and(|first| first.wait_until <= now) && self.attempt.is_none();
-        let ticket = self.ticket.update(
-            cx,
-            &self.name,
-            first.and_then(|first| first.ticket),
-            is_hurried,
-            common.flaw,
-        );
-        let deadlines =
-            self.waiting.iter().flat_map(|waiter| [waiter.wait_until, waiter.answer_by]);
-        let deadlines = deadlines.filter(|at| now < *at);
+        let held = self.held.as_mut().map(|held| held.renew(cx, &self.name));
+        let (next, stance) = match self.next_waiter(now) {
+            Some(next) if next.wait_until <= now && self.attempt.is_none() => {
+                (Some(next), Stance::Hurried)
+            }
+            Some(next) => (Some(next), Stance::InLine),
+            None => (self.waiting.front(), Stance::Aside),
+        };
+        let next_ticket = next.and_then(|next| next.ticket);
+        let ticket = self.ticket.update(cx, &self.name, next_ticket, stance, common.flaw);
+        let deadlines = self.waiting.iter().flat_map(|waiter| {
+            [waiter.wait_until, waiter.answer_by].into_iter().chain(waiter.data_until)
+        });
+        let deadlines = deadlines.chain(self.fetch.retry_at()).filter(|at| now < *at);
         [tickets, attempt, held, ticket].into_iter().flatten().chain(deadlines).min()
+    }
+
+    /// The claim that has requested the votes, or else the first one that does not stand aside.
+    fn next_waiter(&self, now: Time) -> Option<&Waiter> {
+        self.waiting.iter().find(|waiter| match &self.attempt {
+            Some(attempt) => attempt.command == waiter.command,
+            None => !self.fetch.holds_back(now, waiter.data),
+        })
+    }
+
+    /// Ends the claims that wait no longer for missing writes.
+    fn refuse_behind(&mut self, cx: &mut Context, common: &mut Common) {
+        let (now, running, in_vain) =
+            (cx.now(), self.fetch.running(), self.fetch.missing().cloned());
+        for Waiter { data, data_until, .. } in &mut self.waiting {
+            let lacks_writes =
+                |data: &DataWait| running.is_some() || data.is_required && in_vain.is_some();
+            let limit = data.filter(lacks_writes).and_then(|data| data.limit);
+            *data_until = limit.map(|limit| data_until.unwrap_or(now + limit.max(MIN_DATA_WAIT)));
+        }
+        self.remove_waiters(
+            cx,
+            common,
+            |cx, Waiter { command, data, data_until, wait_until, .. }| {
+                let is_over = data_until.is_some_and(|until| until <= now);
+                let is_required = data.is_some_and(|data| data.is_required);
+                match (&in_vain, running) {
+                    (Some(missing), _) if is_required && (is_over || *wait_until <= now) => {
+                        reply(cx, *command, Err(ClaimError::Behind(missing.clone())));
+                    }
+                    (_, Some(token)) if is_over => {
+                        cx.report(PeerEvent::ClaimBehind { request: *command, token })
+                    }
+                    _ => return false,
+                }
+                true
+            },
+        );
     }
 
     fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
+        // No program has the name yet in these cases, so the claims go on beyond their wait.
+        let is_fetching = self.attempt.as_ref().is_some_and(Attempt::awaits_writes)
+            || self.fetch.running().is_some() && self.ticket.has_quorum(cx);
+        if is_fetching || self.ticket.is_behind_candidate(cx) {
+            for Waiter { answer_by, wait_until, .. } in &mut self.waiting {
+                if is_fetching || now < *wait_until + MAX_BEHIND_CANDIDATES {
+                    *answer_by = (now + answer_time(cx)).max(*answer_by);
+                }
+            }
+        }
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
-            None if self.attempt.as_ref().is_some_and(|attempt| attempt.has_waited) => {
-                Some(ClaimError::Held { by: cx.me() })
-            }
             // The attempt may still succeed.
             None if self.attempt.is_some() => None,
             None => self.ticket.obstacle(cx),
@@ -597,81 +622,113 @@ impl NameClaims {
         None
     }
 
-    /// Keeps a name that is won while its grant waits for the writes of the last holders.
-    fn await_writes(&mut self, cx: &mut Context) {
-        let (Some(attempt), Some(first)) = (&mut self.attempt, self.waiting.front_mut()) else {
+    /// Requests the writes of the last holders once the name is won, and keeps the votes meanwhile.
+    fn await_writes(&mut self, cx: &mut Context, common: &Common) {
+        let data = self.next_waiter(cx.now()).and_then(|waiter| waiter.data);
+        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.awaits_writes()) else {
             return;
         };
-        if !attempt.awaits_writes() {
+        attempt.ends = cx.now() + attempt_time(cx, self.failures);
+        if attempt.won.is_some() {
             return;
         }
-        let Lease { token, inheritance, .. } = &attempt.lease;
-        if !std::mem::replace(&mut attempt.has_waited, true) {
-            let held = HeldName { name: Arc::clone(&self.name), token: *token };
-            cx.report(PeerEvent::NameWon {
-                held,
-                past: inheritance.past.clone(),
-                is_whole: inheritance.is_whole,
-            });
+        let inheritance = attempt.records.combine(cx, attempt.lease.counts().0);
+        let held = HeldName { name: Arc::clone(&self.name), token: attempt.lease.token };
+        let (mut inherited, mut turn_ends) = (None, None);
+        match (data, self.fetch.completed(&inheritance)) {
+            _ if inheritance.needs_nothing() => inherited = Some(Inherited::default()),
+            (_, Some(completed)) => inherited = Some(completed.clone()),
+            (Some(data), _) if data.is_required || !cx.config.delivery_wait.is_zero() => {
+                let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
+                turn_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
+            }
+            _ => fetch::request(cx, held, &inheritance, Patience::None),
         }
-        attempt.ends = cx.now() + attempt_time(cx, self.failures);
-        first.wait_until = first.wait_until.max(attempt.ends);
-        first.answer_by = first.answer_by.max(attempt.ends);
+        attempt.won = Some(Won { inheritance, inherited, turn_ends });
     }
 
-    /// Grants the first waiter the name, or withdraws its attempt, if it is time for either.
+    /// Grants a waiter the name, or withdraws its attempt, if it is time for either.
     fn end_attempt(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
-        let (Some(attempt), Some(first)) = (&self.attempt, self.waiting.front()) else { return };
+        let (Some(attempt), Some(waiter)) = (&self.attempt, self.next_waiter(now)) else { return };
         let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
-        let has_writes = attempt.lease.inheritance.is_incomplete.is_some();
-        if has_writes && (attempt.lease.covers(now, first.need()) || is_hasty) {
-            if let (Some(attempt), Some(first)) = (self.attempt.take(), self.waiting.pop_front()) {
-                self.grant(cx, &first, attempt.lease);
+        let is_required = waiter.data.is_some_and(|data| data.is_required);
+        let (can_begin, stands_aside) = match &attempt.won {
+            Some(Won { inherited: Some(inherited), .. }) => {
+                let is_refused = is_required && inherited.missing().is_some();
+                (!is_refused, is_refused)
             }
-        } else if attempt.ends <= now
+            Some(Won { turn_ends, .. }) => (false, turn_ends.is_some_and(|end| end <= now)),
+            None => (false, false),
+        };
+        if can_begin && (attempt.lease.covers(now, waiter.need()) || is_hasty) {
+            return self.grant(cx);
+        }
+        let has_failed = attempt.ends <= now
             || attempt.lease.is_outdated(cx)
             || attempt.lease.has_lapsed(now)
             // Seeds of earlier releases do not answer a try.
-            || attempt.lease.is_try && first.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some())
-        {
-            common.withdraw(cx, &self.name, &attempt.lease);
-            if self.attempt.take_if(|attempt| attempt.lease.is_try).is_some() {
-                return;
-            }
+            || attempt.lease.is_try && waiter.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some());
+        let Some(Attempt { lease, .. }) = self.attempt.take_if(|_| stands_aside || has_failed)
+        else {
+            return;
+        };
+        // The seeds' records stay as they are, so the next holder inherits what this one would have.
+        common.releases.release(cx, &self.name, &lease, None);
+        if lease.is_try {
+            return;
+        }
+        self.ticket.ask_anew();
+        if !stands_aside {
             let pause = backoff(ATTEMPT, self.failures) / PAUSE_SHARE;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
-            (self.attempt, self.failures) = (None, self.failures.saturating_add(1));
-            self.ticket.ask_anew();
+            self.failures = self.failures.saturating_add(1);
         }
     }
 
-    fn grant(&mut self, cx: &mut Context, waiter: &Waiter, mut votes: Lease) {
-        let (token, ttl) = (votes.token, waiter.need().ttl);
+    /// Gives the name to the waiter that has won it.
+    fn grant(&mut self, cx: &mut Context) {
+        let Some(Attempt { command, lease: mut votes, won, .. }) = self.attempt.take() else {
+            return;
+        };
+        let place = self.waiting.iter().position(|waiter| waiter.command == command);
+        let waiter = place.and_then(|place| self.waiting.remove(place));
+        let (Some(waiter), Some(Won { inheritance, inherited: Some(inherited), .. })) =
+            (waiter, won)
+        else {
+            return debug_assert!(false, "a name is granted before it is won");
+        };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");
+        let (token, ttl, is_ordered) = (votes.token, waiter.need().ttl, waiter.data.is_some());
+        let (last_holder, is_incomplete) = (inheritance.last_holder, inherited.missing().is_some());
+        if is_ordered {
+            self.fetch.reset(cx);
+            if is_incomplete {
+                cx.report(PeerEvent::GrantIncomplete { lacks_writes: !inherited.lacks.is_empty() });
+            }
+        }
         votes.granted(cx.now());
-        let held = Held {
-            command: Some(waiter.command),
+        let mut held = Held {
+            command: Some(command),
             votes,
             lease: waiter.lease,
             is_remote: waiter.term != ClaimTerm::Program,
             ends: (!ttl.is_zero()).then(|| cx.now() + ttl),
             renewals: Vec::new(),
             is_lost: false,
-            is_finished: None,
-            is_asking: false,
+            work: None,
+            data: HolderData::new(inheritance, inherited, is_ordered),
         };
+        let name = HeldName { name: Arc::clone(&self.name), token };
+        if !is_ordered || cx.config.delivery_wait.is_zero() {
+            // Otherwise holders that never wait would pass the same question on for ever.
+            held.data.ask_again(cx, &name);
+        }
         held.report_validity(cx, &self.name);
-        let Inheritance { last_holder, is_incomplete, .. } = held.votes.inheritance;
-        let (name, is_incomplete) = (Arc::clone(&self.name), is_incomplete == Some(true));
-        cx.turn().reply(ClaimReply::Inherited {
-            held: HeldName { name, token },
-            last_holder,
-            is_incomplete,
-        });
+        cx.turn().reply(ClaimReply::Inherited { held: name, last_holder, is_incomplete });
         (self.held, self.failures) = (Some(held), 0);
-        log(cx, LogLine(Severity::Info, "claim granted"), &self.name, token);
-        reply(cx, waiter.command, Ok(token));
+        log(cx, GRANTED, &self.name, token);
+        reply(cx, command, Ok(token));
     }
 
     /// Begins an attempt if it is this peer's turn, and sends the requests of the attempt.
@@ -679,11 +736,12 @@ impl NameClaims {
         if self.held.is_some() {
             return None;
         }
-        let first = self.waiting.front()?;
         let is_try =
             std::mem::take(&mut self.is_new) && cx.own.seed_quorum() != SeedQuorum::Missing;
+        let next = self.next_waiter(cx.now())?;
+        let (command, ticket, need) = (next.command, next.ticket, next.need());
         if self.attempt.is_none() {
-            let least = if is_try { 0 } else { self.ticket.turn(cx, first.ticket?)? };
+            let least = if is_try { 0 } else { self.ticket.turn(cx, ticket?)? };
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
@@ -691,47 +749,18 @@ impl NameClaims {
                 common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
             let token = FencingToken(common.last_token);
             self.first_token.get_or_insert(token);
-            let ends = cx.now() + attempt_time(cx, self.failures);
+            let (lease, ends) =
+                (Lease::new(cx, token, is_try), cx.now() + attempt_time(cx, self.failures));
             self.attempt =
-                Some(Attempt { lease: Lease::new(cx, token, is_try), ends, has_waited: false });
+                Some(Attempt { command, lease, ends, records: Records::default(), won: None });
         }
-        let Attempt { lease, ends, .. } = self.attempt.as_mut()?;
-        Some(lease.request(cx, &self.name, first.need(), true).min(*ends))
+        let Attempt { lease, ends, won, .. } = self.attempt.as_mut()?;
+        let turn_ends =
+            won.as_ref().filter(|won| won.inherited.is_none()).and_then(|won| won.turn_ends);
+        Some(
+            turn_ends
+                .into_iter()
+                .fold(lease.request(cx, &self.name, need, true).min(*ends), Time::min),
+        )
     }
-
-    /// Answers the renewals of a time to live, and renews the votes.
-    fn renew_held(&mut self, cx: &mut Context) -> Option<Time> {
-        let (now, held) = (cx.now(), self.held.as_mut()?);
-        if held.is_lost {
-            return Some(held.valid_until());
-        }
-        let token = held.votes.token;
-        for renewal in std::mem::take(&mut held.renewals) {
-            let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
-            if held.votes.covers(now, need) {
-                (held.ends, held.command, held.is_remote) = (Some(now + renewal.ttl), None, true);
-                held.report_validity(cx, &self.name);
-                reply(cx, renewal.command, Ok(token));
-            } else if renewal.answer_by <= now {
-                reply(cx, renewal.command, Err(ClaimError::NoQuorum));
-            } else {
-                held.renewals.push(renewal);
-            }
-        }
-        let next = held.votes.request(cx, &self.name, held.need(now), !held.renewals.is_empty());
-        let answers = held.renewals.iter().map(|renewal| renewal.answer_by);
-        Some(answers.fold(next.min(held.valid_until()), Time::min))
-    }
-}
-
-pub(super) fn reply(
-    cx: &mut Context,
-    request: RequestId,
-    result: Result<FencingToken, ClaimError>,
-) {
-    cx.turn().reply(ClaimReply::Claimed { request, result });
-}
-
-fn log(cx: &mut Context, LogLine(severity, what): LogLine, name: &str, token: FencingToken) {
-    cx.turn().note(severity, what, vec![("name", name.to_owned()), ("token", token.to_string())]);
 }

@@ -10,7 +10,8 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, Release, ToVoter};
+use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
+use crate::proto::message::last_holders::Release;
 use crate::proto::peer::context::Context;
 
 /// Maximum number of releases that are kept: two for each name that the seeds have room for. Beyond
@@ -86,7 +87,7 @@ impl Releases {
             if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {
                 let name = Arc::clone(name);
                 let message = match held.clone() {
-                    Some(release) => ToVoter::ReleaseAfter { name, release },
+                    Some(release) => ToVoter::ReleaseWith { name, release: Box::new(release) },
                     None => ToVoter::Release { name, token: *token, held: false },
                 };
                 send(cx, seed, message);

@@ -28,6 +28,16 @@ fn silent_at(cx: &Context, seed: &Addr, heard: Time) -> Time {
     heard + SEED_SILENCE + cx.limits.allowance(seed)
 }
 
+/// How a claim waits for its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stance {
+    InLine,
+    /// Its caller needs an answer soon.
+    Hurried,
+    /// It cannot begin yet, and only keeps its ticket.
+    Aside,
+}
+
 /// The ticket of this peer's first waiting claim of a name.
 #[derive(Debug, Default)]
 pub(super) struct OwnTicket {
@@ -100,30 +110,43 @@ impl OwnTicket {
         Some(self.refusal(cx)).filter(|error| is_refused && *error != ClaimError::NoQuorum)
     }
 
+    /// Whether a quorum of seeds answers.
+    pub fn has_quorum(&self, cx: &Context) -> bool {
+        self.reached(cx).count() >= cx.quorum()
+    }
+
+    /// Whether another peer has votes, and may still give them back.
+    pub fn is_behind_candidate(&self, cx: &Context) -> bool {
+        self.has_quorum(cx)
+            && self.states(cx).any(|(_, state)| matches!(state, LineState::Candidate { .. }))
+    }
+
     /// The reason for a caller whose time is over.
     pub fn refusal(&self, cx: &Context) -> ClaimError {
         let reasons = self.states(cx).filter_map(|(_, state)| match state {
             // Of several votes, the one with the greatest token is the holder's.
             LineState::Voted { by, token } => Some(((2, token.0), ClaimError::Held { by })),
             LineState::Full => Some(((1, 0), ClaimError::Full)),
-            LineState::Behind { by } if by != cx.me() => Some(((0, 0), ClaimError::Held { by })),
+            LineState::Behind { by } | LineState::Candidate { by, .. } if by != cx.me() => {
+                Some(((0, 0), ClaimError::Held { by }))
+            }
             _ => None,
         });
         let reason = reasons.max_by_key(|(weight, _)| *weight).map(|(_, reason)| reason);
         match reason {
-            Some(reason) if self.reached(cx).count() >= cx.quorum() => reason,
+            Some(reason) if self.has_quorum(cx) => reason,
             _ => ClaimError::NoQuorum,
         }
     }
 
     /// Brings the seeds' lines up to date, and returns the time at which that is due again. `ticket` is
-    /// that of the first waiting claim, and `is_hurried` whether a caller needs an answer soon.
+    /// that of the claim whose turn comes next.
     pub fn update(
         &mut self,
         cx: &mut Context,
         name: &Arc<str>,
         ticket: Option<Ticket>,
-        is_hurried: bool,
+        stance: Stance,
         flaw: ClaimFlaw,
     ) -> Option<Time> {
         let wait = |ticket, stands| ToVoter::Wait { name: Arc::clone(name), ticket, stands };
@@ -131,13 +154,15 @@ impl OwnTicket {
         if before != ticket {
             self.ask_anew();
         }
-        let Some(ticket) = ticket else {
+        if let Some(before) = before
+            && (ticket.is_none() || ticket != Some(before) && stance == Stance::Aside)
+        {
             for seed in std::mem::take(&mut self.stands_at) {
-                send(cx, seed, wait(before?, false));
+                send(cx, seed, wait(before, false));
             }
-            return None;
-        };
-        let (now, interval) = (cx.now(), if is_hurried { HURRIED } else { REPEAT });
+        }
+        let ticket = ticket?;
+        let (now, interval) = (cx.now(), if stance == Stance::Hurried { HURRIED } else { REPEAT });
         let is_free = |state| matches!(state, LineState::Turn { .. } | LineState::Behind { .. });
         let free: Vec<Addr> =
             self.states(cx).filter(|(_, state)| is_free(*state)).map(|(seed, _)| seed).collect();
@@ -145,10 +170,10 @@ impl OwnTicket {
         track_since(&mut self.stuck_since, is_stuck, now);
         let steps_aside = self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
         let is_aside = steps_aside.is_some_and(|at| at <= now);
-        let has_quorum = self.reached(cx).count() >= cx.quorum();
+        let may_stand = self.has_quorum(cx) && stance != Stance::Aside;
         let is_due = self.sent.is_none_or(|sent| sent + interval <= now);
         for seed in cx.config.network.seeds().to_vec() {
-            let stands = has_quorum && !(is_aside && free.contains(&seed))
+            let stands = may_stand && !(is_aside && free.contains(&seed))
                 || flaw == ClaimFlaw::StandsWithoutQuorum;
             let has_changed = match stands {
                 true => self.stands_at.insert(seed),

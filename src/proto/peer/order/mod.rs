@@ -4,16 +4,18 @@
 //! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
 //! same, and marked as incomplete.
 
+pub(super) mod grants;
 mod notices;
-mod poll;
+pub(super) mod poll;
 mod sequences;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use self::grants::{CaughtUp, Grant, Inherited, WonName};
 use self::notices::Notices;
-use self::poll::{Findings, Poll};
+use self::poll::Poll;
 use self::sequences::Sequences;
 use super::context::Context;
 use super::copies::Copies;
@@ -29,10 +31,12 @@ use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::Conn;
 use crate::proto::machine::calls::ReceivedCall;
-use crate::proto::machine::claims::HeldName;
+use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::message::Tag;
+use crate::proto::message::claims::FencingToken;
 use crate::proto::message::order::{Cargo, Notice};
 use crate::proto::message::tags::TaggedMember;
 
@@ -49,35 +53,27 @@ const SLOW: Duration = Duration::from_millis(500);
 
 /// Something for the program.
 #[derive(Debug)]
-pub(super) enum Item {
+enum Item {
     Message(Arrival),
     Call(ReceivedCall),
     Tags(TaggedMember),
-    Grant(Grant),
+    Grant(Box<Grant>),
 }
 
-/// A name that the seeds have given to this peer.
-#[derive(Debug)]
-pub(super) struct Grant {
-    pub held: HeldName,
-    /// The members that may have further writes of the last holder, and have not answered.
-    pub silent: Vec<Addr>,
+/// The kinds of deliveries.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Message,
+    Request,
+    Tags,
+    Grant,
 }
 
-/// The kinds of deliveries, as the log and the metrics name them.
+/// Their names in the log and the metrics.
 pub(crate) const KINDS: [&str; 4] = ["message", "request", "tags", "grant"];
+const LACKS_WRITES: &str = "earlier writes have not arrived";
 
 impl Item {
-    /// Its place in [`KINDS`].
-    fn kind(&self) -> usize {
-        match self {
-            Self::Message(_) => 0,
-            Self::Call(_) => 1,
-            Self::Tags(_) => 2,
-            Self::Grant(_) => 3,
-        }
-    }
-
     fn bytes(&self) -> usize {
         MAX_BYTES.1
             + match self {
@@ -90,10 +86,12 @@ impl Item {
 
 /// A delivery whose wait is over.
 #[derive(Debug)]
-pub(super) struct Due {
-    pub item: Item,
-    pub past: VersionVector,
-    pub is_incomplete: bool,
+pub(super) enum Due {
+    /// With whether it is incomplete.
+    Message(Arrival, bool),
+    Call(ReceivedCall, bool),
+    Tags(TaggedMember),
+    Grant(HeldName, Box<Inherited>),
 }
 
 /// The deliveries that keep their order among each other.
@@ -101,6 +99,7 @@ pub(super) struct Due {
 enum LineId {
     Publisher(Tag),
     Tags(Addr),
+    Grant(FencingToken),
     /// A line for one delivery.
     Single(u64),
 }
@@ -185,7 +184,8 @@ pub(super) struct DeliveryOrder {
     notices: Notices,
     /// When the replica was last checked for slow transfers.
     last_look: Time,
-    poll: Poll<(Grant, VersionVector)>,
+    poll: Poll<Grant>,
+    caught_up: Option<CaughtUp>,
     due: VecDeque<Due>,
     bytes: usize,
     arrivals: u64,
@@ -205,16 +205,18 @@ impl DeliveryOrder {
         self.started = now;
     }
 
+    /// Notes that the replica has all writes that the network had at this peer's start.
+    pub fn mark_synced(&mut self, store: &StoreState) {
+        self.caught_up
+            .get_or_insert_with(|| CaughtUp { at: self.started, writes: store.cover().clone() });
+    }
+
     /// Takes a message. Only those of other members wait.
     pub fn add_message(&mut self, cx: &mut Context, from: Sources<'_>, mut arrival: Arrival) {
         let (name, past) =
             ((arrival.tag, arrival.gossip.number), std::mem::take(&mut arrival.past));
         let Some(link) = arrival.from else {
-            return self.due.push_back(Due {
-                item: Item::Message(arrival),
-                past,
-                is_incomplete: false,
-            });
+            return self.due.push_back(Due::Message(arrival, false));
         };
         // All messages of a run that began after this peer's start are owed to it, unless they are too old to be kept.
         let since_start = u64::try_from(arrival.gossip.offset).unwrap_or(u64::MAX);
@@ -244,29 +246,95 @@ impl DeliveryOrder {
         self.add(cx, from, (LineId::Tags(tags.member), 0), Item::Tags(tags), past);
     }
 
-    /// Takes a grant. Unless `past` is `whole`, all members are asked for the rest.
-    pub fn add_grant(
+    /// Takes a name that was won. The members are asked first if its past may not be all that is needed, or may be lost.
+    pub fn add_grant(&mut self, cx: &mut Context, from: Sources<'_>, mut won: WonName) {
+        let store = from.replica.store();
+        won.needed.all |=
+            self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty();
+        let grant = Grant::new(cx, store, won, self.caught_up.as_ref());
+        let may_be_lost = || {
+            from.has_member_list
+                && grant.lacks_ended_run(cx, store)
+                && !is_at_neighbour(from, grant.past())
+        };
+        if !cx.config.store.replicates {
+            self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
+        } else if !grant.waits() {
+            self.end_grant(cx, store, grant);
+        } else if self.flaw != OrderFlaw::SkipsPoll && (!grant.is_whole() || may_be_lost()) {
+            self.poll.add(cx.now(), grant);
+            self.advance_poll(cx, from);
+        } else {
+            self.await_grant(cx, from, grant, Duration::ZERO);
+        }
+    }
+
+    /// Waits for the past of a grant, whose missing writes have made no progress for the time `stalled`.
+    fn await_grant(
         &mut self,
         cx: &mut Context,
         from: Sources<'_>,
         grant: Grant,
-        past: VersionVector,
-        whole: bool,
+        mut stalled: Duration,
     ) {
-        if whole || !cx.config.store.replicates || self.flaw == OrderFlaw::SkipsPoll {
-            self.add(cx, from, (LineId::Single(self.arrivals), 0), Item::Grant(grant), past);
-        } else if cx.config.delivery_wait.is_zero() {
-            let silent = cx
-                .members
-                .members()
-                .map(|(peer, _)| *peer)
-                .filter(|peer| *peer != cx.me())
-                .chain((!from.has_member_list).then(|| cx.me()))
-                .collect();
-            self.add_grant(cx, from, Grant { silent, ..grant }, past, true);
-        } else {
-            self.poll.add(cx.now(), (grant, past));
-            self.advance_poll(cx, from);
+        if grant.has_waited_in_vain(from.replica.store()) {
+            // One more check shows whether they are on their way by now.
+            stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
+        }
+        let (id, past) = (LineId::Grant(grant.held.token), grant.past().clone());
+        let waiting = Waiting {
+            item: Item::Grant(Box::new(grant)),
+            past,
+            since: cx.now().saturating_sub(stalled),
+        };
+        self.add_waiting(cx, from, (id, 0), waiting);
+    }
+
+    fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: Grant) {
+        let held = grant.held.clone();
+        let mut inherited = grant.end(cx, store, &mut self.caught_up);
+        if self.flaw == OrderFlaw::HidesMark {
+            inherited = Inherited::default();
+        }
+        self.due.push_back(Due::Grant(held, Box::new(inherited)));
+    }
+
+    /// Ends the wait of a grant that no claim needs any more.
+    pub fn remove_grant(&mut self, token: FencingToken) {
+        self.poll.retain(|grant| grant.held.token != token);
+        if let Some(line) = self.lines.remove(&LineId::Grant(token)) {
+            self.bytes -= line.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
+        }
+    }
+
+    /// The writes for which a grant still waits.
+    pub fn missing_for(&self, store: &StoreState, token: FencingToken) -> MissingWrites {
+        let line = self.lines.get(&LineId::Grant(token));
+        match line.and_then(|line| line.waiting.values().next()) {
+            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(store, Vec::new()),
+            _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
+                .map_or_else(MissingWrites::default, |(grant, silent)| {
+                    grant.missing(store, silent)
+                }),
+        }
+    }
+
+    pub fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
+        let silence = "a member that may have writes of the last holder does not answer";
+        self.count_incomplete(
+            cx,
+            Kind::Grant,
+            Some(if lacks_writes { LACKS_WRITES } else { silence }),
+        );
+    }
+
+    /// Counts an incomplete delivery, and warns of it if there is a `reason`.
+    fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, reason: Option<&str>) {
+        self.incomplete[kind as usize] += 1;
+        if let Some(reason) = reason {
+            let keys =
+                vec![("kind", KINDS[kind as usize].to_owned()), ("reason", reason.to_owned())];
+            cx.warn_once("delivered incomplete", keys);
         }
     }
 
@@ -283,12 +351,10 @@ impl DeliveryOrder {
     }
 
     fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some((grants, Findings { writes, silent })) =
-            self.poll.advance(cx, from.has_member_list)
-        {
-            for (grant, mut past) in grants {
-                past.merge(&writes);
-                self.add_grant(cx, from, Grant { silent: silent.clone(), ..grant }, past, true);
+        while let Some((grants, findings)) = self.poll.advance(cx, from.has_member_list) {
+            for mut grant in grants {
+                let stalled = grant.add_findings(cx, from.replica.store(), &findings);
+                self.await_grant(cx, from, grant, stalled);
             }
         }
     }
@@ -326,12 +392,21 @@ impl DeliveryOrder {
         &mut self,
         cx: &mut Context,
         from: Sources<'_>,
-        (id, number): (LineId, u64),
+        place: (LineId, u64),
         item: Item,
         past: VersionVector,
     ) {
+        self.add_waiting(cx, from, place, Waiting { item, past, since: cx.now() });
+    }
+
+    fn add_waiting(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        (id, number): (LineId, u64),
+        waiting: Waiting,
+    ) {
         self.arrivals += 1;
-        let waiting = Waiting { item, past, since: cx.now() };
         // This is the usual case, and needs no line.
         if !self.lines.contains_key(&id) && self.may_deliver(cx, from, id, &waiting) {
             return self.release(cx, from, waiting);
@@ -514,46 +589,60 @@ impl DeliveryOrder {
         from: Sources<'_>,
         Waiting { item, past, .. }: Waiting,
     ) {
-        let mut lack =
-            (!self.has_past(cx, from, &past)).then_some("earlier writes have not arrived");
-        let mut is_owed = true;
-        match &item {
-            Item::Message(Arrival { tag, gossip, at, .. }) => {
-                is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
-                let is_in_turn = match self.sequences.next(tag) {
-                    Some(next) if gossip.number < next => false,
-                    next => next == Some(gossip.number) || !is_owed,
-                };
-                if !is_in_turn && self.flaw != OrderFlaw::IgnoresNumbers {
-                    lack = Some("a message of its publisher has not arrived in its turn");
-                }
-                self.sequences.delivered(cx, from.gossip, (*tag, gossip.number));
-            }
-            Item::Grant(Grant { silent, .. }) if !silent.is_empty() => {
-                lack = Some("a member that may have writes of the last holder does not answer");
-            }
-            _ => {}
+        let lacks_writes = !self.has_past(cx, from, &past);
+        let shows_mark = self.flaw != OrderFlaw::HidesMark;
+        let (kind, due) = match item {
+            Item::Message(arrival) => return self.release_message(cx, from, arrival, lacks_writes),
+            Item::Grant(grant) => return self.end_grant(cx, from.replica.store(), *grant),
+            Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
+            Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
+        };
+        if lacks_writes {
+            self.count_incomplete(cx, kind, Some(LACKS_WRITES));
         }
-        self.incomplete[item.kind()] += u64::from(lack.is_some());
-        if is_owed && let Some(reason) = lack {
-            let kind = KINDS[item.kind()];
-            cx.warn_once(
-                "delivered incomplete",
-                vec![("kind", kind.to_owned()), ("reason", reason.to_owned())],
-            );
+        self.due.push_back(due);
+    }
+
+    fn release_message(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        arrival: Arrival,
+        lacks_writes: bool,
+    ) {
+        let Arrival { tag, gossip, at, .. } = &arrival;
+        let mut lack = lacks_writes.then_some(LACKS_WRITES);
+        let is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
+        let is_in_turn = match self.sequences.next(tag) {
+            Some(next) if gossip.number < next => false,
+            next => next == Some(gossip.number) || !is_owed,
+        };
+        if !is_in_turn && self.flaw != OrderFlaw::IgnoresNumbers {
+            lack = Some("a message of its publisher has not arrived in its turn");
         }
-        let is_incomplete = lack.is_some() && self.flaw != OrderFlaw::HidesMark;
-        self.due.push_back(Due { item, past, is_incomplete });
+        self.sequences.delivered(cx, from.gossip, (*tag, gossip.number));
+        if lack.is_some() {
+            self.count_incomplete(cx, Kind::Message, lack.filter(|_| is_owed));
+        }
+        self.due
+            .push_back(Due::Message(arrival, lack.is_some() && self.flaw != OrderFlaw::HidesMark));
+    }
+}
+
+/// The time without progress after which a wait ends.
+fn wait_limit(cx: &Context) -> Duration {
+    let farthest =
+        || cx.neighbours.keys().map(|peer| cx.limits.allowance(peer)).max().unwrap_or_default();
+    if cx.config.delivery_wait.is_zero() {
+        Duration::ZERO
+    } else {
+        cx.config.delivery_wait + farthest()
     }
 }
 
 /// The time at which a wait ends unless it makes further progress.
 fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
-    let (mut limit, since) = (cx.config.delivery_wait, waiting.since.max(progress));
-    if !limit.is_zero() {
-        limit +=
-            cx.neighbours.keys().map(|peer| cx.limits.allowance(peer)).max().unwrap_or_default();
-    }
+    let (limit, since) = (wait_limit(cx), waiting.since.max(progress));
     match &waiting.item {
         // The program needs some of the caller's time.
         Item::Call(ReceivedCall { time_left, .. }) => {

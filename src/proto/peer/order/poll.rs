@@ -1,4 +1,4 @@
-//! Asks all members for their writes, because the past of a name's last holder is unknown.
+//! Asks all members for their writes, because some that a name's next holder needs are unknown, or may be lost.
 //!
 //! One poll runs at a time. So a holder of many names that crashes costs each member only a few questions.
 
@@ -13,7 +13,9 @@ use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
 /// Time in which a member has to answer. The next holder has to have the name within a second after the lease.
-const ANSWER_TIME: Duration = Duration::from_millis(500);
+pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// The same time for a neighbour that keeps sending. Its answer may wait behind a transfer on a slow link.
+const BUSY_ANSWER_TIME: Duration = Duration::from_secs(2);
 /// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for longer.
 const FRESH: Duration = Duration::from_millis(250);
 /// Maximum number of open questions. Each takes a connection.
@@ -56,10 +58,26 @@ impl<W> Poll<W> {
 
     /// Adds a waiter. `advance` has to follow.
     pub fn add(&mut self, now: Time, waiter: W) {
-        if !self.waiters.is_empty() && now.since(self.began) < FRESH {
+        if !self.open.is_empty() && now.since(self.began) < FRESH {
             self.waiters.push(waiter);
         } else {
             self.later.push(waiter);
+        }
+    }
+
+    /// The waiters, with the members whose answers are missing so far.
+    pub fn waiters(&self) -> impl Iterator<Item = (&W, Vec<Addr>)> {
+        let unanswered = || self.findings.silent.iter().chain(self.open.keys()).copied().collect();
+        let later = self.later.iter().map(|waiter| (waiter, Vec::new()));
+        self.waiters.iter().map(move |waiter| (waiter, unanswered())).chain(later)
+    }
+
+    /// Removes the waiters that have gone. A poll that has begun goes on.
+    pub fn retain(&mut self, is_kept: impl Fn(&W) -> bool) {
+        self.waiters.retain(&is_kept);
+        self.later.retain(&is_kept);
+        if self.later.is_empty() {
+            self.list_awaited = None;
         }
     }
 
@@ -82,7 +100,8 @@ impl<W> Poll<W> {
         has_member_list: bool,
     ) -> Option<(Vec<W>, Findings)> {
         let now = cx.now();
-        if self.waiters.is_empty() {
+        if self.waiters.is_empty() && self.open.is_empty() {
+            (self.unasked, self.findings) = Default::default();
             if self.later.is_empty() {
                 return None;
             }
@@ -97,6 +116,12 @@ impl<W> Poll<W> {
                 cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
             (self.began, self.unasked) = (now, others.collect());
             self.waiters = std::mem::take(&mut self.later);
+        }
+        let busy_until = self.began + BUSY_ANSWER_TIME;
+        for (peer, until) in self.open.iter_mut().filter(|(_, until)| **until <= now) {
+            if cx.neighbours.get(peer).is_some_and(|link| now.since(link.heard) < ANSWER_TIME / 2) {
+                *until = busy_until.min(now + ANSWER_TIME);
+            }
         }
         let overdue = self.open.iter().filter(|(_, until)| **until <= now);
         self.findings.silent.extend(overdue.map(|(peer, _)| *peer));

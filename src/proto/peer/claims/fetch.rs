@@ -1,0 +1,132 @@
+//! The wait of one name's claims for the writes of its last holders (docs/design/order.md).
+//!
+//! A waiter that has won the votes keeps them for one *turn*. If the writes take longer, it gives the votes back and
+//! stands aside with its ticket, so that others can have the name. It returns to the line when the wait has ended.
+
+use std::time::Duration;
+
+use super::inheritance::Inheritance;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::machine::claims::{DataWait, HeldName, MissingWrites};
+use crate::proto::message::claims::FencingToken;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::order::grants::{Inherited, Patience, WonName};
+use crate::proto::peer::order::poll::ANSWER_TIME;
+
+/// First and longest time for which a waiter keeps the votes while writes are missing. The time doubles with each return,
+/// because the holders that have passed may have written more. Otherwise a waiter on a slow link would never begin.
+const TURN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(4));
+/// The turn of a waiter that is not expected to get the writes soon. It only shows whether they are here.
+const GLANCE: Duration = Duration::from_millis(1);
+/// Pause before a claim that requires the writes tries again, after a wait in vain.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// One wait, for the writes of the holders up to `last_token`.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    /// The token of the attempt that has begun it.
+    token: FencingToken,
+    last_token: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Fetch {
+    running: Option<Wait>,
+    /// The last wait that has ended, with its outcome and its end.
+    ended: Option<(Wait, Inherited, Time)>,
+    turns: u32,
+}
+
+impl Fetch {
+    /// The token of the wait that goes on.
+    pub fn running(&self) -> Option<FencingToken> {
+        self.running.map(|wait| wait.token)
+    }
+
+    /// What was missing at the end of the last wait, if that was in vain.
+    pub fn missing(&self) -> Option<&MissingWrites> {
+        self.ended.as_ref().and_then(|(_, inherited, _)| inherited.missing())
+    }
+
+    /// The time before which a claim that requires the writes does not try again.
+    pub fn retry_at(&self) -> Option<Time> {
+        let (_, inherited, end) = self.ended.as_ref()?;
+        inherited.missing().map(|_| *end + RETRY)
+    }
+
+    /// Whether a claim stands aside now. `data` is None if it does without the order.
+    pub fn holds_back(&self, now: Time, data: Option<DataWait>) -> bool {
+        data.is_some_and(|data| {
+            self.running.is_some() || data.is_required && self.retry_at().is_some_and(|at| now < at)
+        })
+    }
+
+    /// The outcome of the last wait, if it has brought all writes, and no holder has come between.
+    pub fn completed(&self, inheritance: &Inheritance) -> Option<&Inherited> {
+        let (wait, inherited, _) = self.ended.as_ref()?;
+        (wait.last_token == inheritance.last_token && inherited.missing().is_none())
+            .then_some(inherited)
+    }
+
+    /// Begins a wait, and returns the time up to which the waiter keeps its votes.
+    pub fn begin(
+        &mut self,
+        cx: &mut Context,
+        held: HeldName,
+        inheritance: &Inheritance,
+        data: DataWait,
+        is_synced: bool,
+    ) -> Time {
+        debug_assert!(self.running.is_none(), "a name has two waits");
+        let in_vain = self.ended.as_ref().filter(|_| self.missing().is_some());
+        let patience = match in_vain {
+            Some((_, inherited, _)) if !data.is_required => {
+                Patience::UsedUpFor(inherited.lacks.clone())
+            }
+            _ => Patience::Full,
+        };
+        let is_hopeless =
+            in_vain.is_some() && data.is_required || !is_synced && self.ended.is_none();
+        let poll = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
+        let turn = if is_hopeless {
+            GLANCE
+        } else {
+            backoff(TURN, self.turns) + poll + cx.quorum_allowance()
+        };
+        self.turns += u32::from(!is_hopeless);
+        self.running = Some(Wait { token: held.token, last_token: inheritance.last_token });
+        request(cx, held, inheritance, patience);
+        cx.now() + turn
+    }
+
+    /// Handles the end of a wait, if it is the one that goes on.
+    pub fn end(&mut self, now: Time, token: FencingToken, inherited: &Inherited) {
+        if let Some(wait) = self.running.take_if(|wait| wait.token == token) {
+            self.ended = Some((wait, inherited.clone(), now));
+        }
+    }
+
+    /// Forgets all waits, because no claim needs them any more.
+    pub fn reset(&mut self, cx: &mut Context) {
+        if let Some(token) = std::mem::take(self).running() {
+            cx.report(PeerEvent::NameAbandoned(token));
+        }
+    }
+}
+
+/// Requests the writes of the last holders. The outcome is passed to `PeerClaims::wait_ended`.
+pub(super) fn request(
+    cx: &mut Context,
+    held: HeldName,
+    inheritance: &Inheritance,
+    patience: Patience,
+) {
+    let Inheritance { needed, gap, .. } = inheritance;
+    cx.report(PeerEvent::NameWon(Box::new(WonName {
+        held,
+        needed: needed.clone(),
+        gap: *gap,
+        patience,
+    })));
+}

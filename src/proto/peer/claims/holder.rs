@@ -1,0 +1,164 @@
+//! A name that a program holds: its renewals, its use of the store, and what it leaves to the next holder.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::fetch;
+use super::inheritance::Inheritance;
+use super::lease::{Lease, Need};
+use super::to_program::{LogLine, log, reply};
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::request::StoreError;
+use crate::proto::kv::store::StoreState;
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimError, ClaimReply, HeldName, LastHolder, Work};
+use crate::proto::message::last_holders::{NeededWrites, Release};
+use crate::proto::peer::context::Context;
+use crate::proto::peer::order::grants::{Inherited, Patience};
+
+/// A command that waits until a new time to live is covered.
+#[derive(Debug)]
+pub(super) struct Renewal {
+    pub command: RequestId,
+    pub ttl: Duration,
+    pub answer_by: Time,
+}
+
+/// A claim that was granted.
+#[derive(Debug)]
+pub(super) struct Held {
+    /// The command whose cancellation releases the name. None once a time to live was renewed.
+    pub command: Option<RequestId>,
+    pub votes: Lease,
+    pub lease: Duration,
+    /// Whether the holder is another process, which cannot be stopped at once.
+    pub is_remote: bool,
+    /// The end of its time to live.
+    pub ends: Option<Time>,
+    pub renewals: Vec<Renewal>,
+    /// Whether the loss was reported. The name stays taken for the time that the holder was promised.
+    pub is_lost: bool,
+    /// The state of the holder's work, if the holder has reported it.
+    pub work: Option<Work>,
+    pub data: HolderData,
+}
+
+impl Held {
+    pub fn valid_until(&self) -> Time {
+        self.ends.into_iter().fold(self.votes.valid_until(), Time::min)
+    }
+
+    fn need(&self, now: Time) -> Need {
+        let ttl = self.renewals.iter().map(|renewal| renewal.ttl).max().unwrap_or_default();
+        Need { lease: self.lease, ttl, rest: self.ends.unwrap_or_default().since(now) }
+    }
+
+    /// Reports to the program up to which time the claim is valid now.
+    pub fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
+        let (name, token, until) = (Arc::clone(name), self.votes.token, self.valid_until());
+        cx.turn().reply(ClaimReply::Valid { name, token, until });
+    }
+
+    /// Reports the end of the claim to the program, once. `what` is the event for the log.
+    pub fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
+        if !std::mem::replace(&mut self.is_lost, true) {
+            log(cx, what, name, self.votes.token);
+            cx.turn().reply(ClaimReply::Lost { name: Arc::clone(name), token: self.votes.token });
+            for Renewal { command, .. } in self.renewals.drain(..) {
+                reply(cx, command, Err(ClaimError::Over));
+            }
+        }
+    }
+
+    /// Answers the renewals of a time to live, and renews the votes. Returns the time at which that is due again.
+    pub fn renew(&mut self, cx: &mut Context, name: &Arc<str>) -> Time {
+        if self.is_lost {
+            return self.valid_until();
+        }
+        let (now, token) = (cx.now(), self.votes.token);
+        for renewal in std::mem::take(&mut self.renewals) {
+            let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
+            if self.votes.covers(now, need) {
+                (self.ends, self.command, self.is_remote) = (Some(now + renewal.ttl), None, true);
+                self.report_validity(cx, name);
+                reply(cx, renewal.command, Ok(token));
+            } else if renewal.answer_by <= now {
+                reply(cx, renewal.command, Err(ClaimError::NoQuorum));
+            } else {
+                self.renewals.push(renewal);
+            }
+        }
+        let next = self.votes.request(cx, name, self.need(now), !self.renewals.is_empty());
+        let answers = self.renewals.iter().map(|renewal| renewal.answer_by);
+        answers.fold(next.min(self.valid_until()), Time::min)
+    }
+
+    /// The release of this holder, at a peer that has shown the writes `shown`.
+    pub fn release(&self, work: Work, shown: &VersionVector) -> Release {
+        let HolderData { inheritance, inherited, is_ordered, was_refused, .. } = &self.data;
+        let has_used_order = *is_ordered && work != Work::NotBegun;
+        let mut needed = match has_used_order && !was_refused {
+            true => inherited.accepted.clone(),
+            false => inherited.given.clone(),
+        };
+        if has_used_order {
+            needed.past.merge(shown);
+        }
+        if !needed.is_sane() {
+            needed = NeededWrites { all: true, ..NeededWrites::default() };
+        }
+        let is_finished = match (work, inheritance.last_holder) {
+            (Work::Finished, _) | (Work::NotBegun, LastHolder::Released) => Some(true),
+            (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
+            (Work::NotBegun, LastHolder::Unknown) => None,
+        };
+        Release { token: self.votes.token, needed, is_finished }
+    }
+}
+
+/// The writes of the last holders, as far as the present holder has them.
+#[derive(Debug)]
+pub(super) struct HolderData {
+    inheritance: Inheritance,
+    inherited: Inherited,
+    is_ordered: bool,
+    /// Whether the members are being asked again for those writes.
+    is_asking: bool,
+    /// Whether its last request to the store was refused for lack of them. It has then not accepted the mark.
+    was_refused: bool,
+}
+
+impl HolderData {
+    pub fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
+        Self { inheritance, inherited, is_ordered, is_asking: false, was_refused: false }
+    }
+
+    /// Asks the members again if some of them have not answered. Returns whether that is so.
+    pub fn ask_again(&mut self, cx: &mut Context, held: &HeldName) -> bool {
+        let has_silent = self.inherited.has_silent(cx);
+        if has_silent && !std::mem::replace(&mut self.is_asking, true) {
+            fetch::request(cx, held.clone(), &self.inheritance, Patience::Full);
+        }
+        has_silent
+    }
+
+    pub fn is_asking(&self) -> bool {
+        self.is_asking
+    }
+
+    pub fn answered(&mut self, inherited: Inherited) {
+        (self.inherited, self.is_asking) = (inherited, false);
+    }
+
+    /// Fails unless this replica has the writes of the last holders.
+    pub fn check(
+        &mut self,
+        cx: &mut Context,
+        held: &HeldName,
+        store: &StoreState,
+    ) -> Result<(), StoreError> {
+        self.was_refused = self.ask_again(cx, held) || !store.covers(&self.inherited.lacks);
+        if self.was_refused { Err(StoreError::Behind) } else { Ok(()) }
+    }
+}
