@@ -24,6 +24,7 @@ use crate::config::{CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKEN, LockArgs};
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
+use crate::proto::machine::claims::Work;
 use crate::proto::message::claims::LEASES;
 
 /// Time in which the children of a command that has ended may finish, such as a `gzip` of its output.
@@ -42,11 +43,17 @@ const MAX_DRIFT: f64 = 1.05;
 const ANSWER: Duration = Duration::from_secs(5);
 /// Interval of the checks that the peer runs, while a claim takes longer than `--wait`.
 const HEALTH_CHECK: Duration = Duration::from_secs(1);
-/// Longest time by which a claim may exceed `--wait`. A peer at the greatest distance from its seeds needs
-/// up to 26 s for the grant, and as long to confirm it.
+/// Longest time by which a claim may exceed `--wait`, unless it waits for data. A peer at the greatest distance from its
+/// seeds needs up to 26 s for the grant, and as long to confirm it.
 const LATE_ANSWER: Duration = Duration::from_secs(60);
-/// The error with which a peer up to release 0.1.2 refuses the parameter `finished`.
-const UNKNOWN_FINISHED: &str = "unknown query parameter \"finished\"";
+/// The start of the error with which a peer of an earlier release refuses a parameter.
+const UNKNOWN_PARAMETER: &str = "unknown query parameter";
+/// Words in the peer's errors: about a claim that waits for data, and about one that waits no longer.
+const WAITS_FOR_DATA: &str = "waits for data";
+const LACKS_DATA: &str = "this peer may lack writes";
+const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
+/// The two ways on after `--require-data` has refused a run.
+const WAYS_ON: &str = "try again once that member is back, or run lock once without --require-data to give those writes up";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 ///
@@ -102,7 +109,7 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
-    let hangs = until_silent(client.clone(), args.wait);
+    let hangs = until_silent(client.clone(), &path, args.wait);
     let (mut grant, socket, is_outdated) = tokio::select! {
         granted = take(args, &path, &mut client) => granted?,
         () = hangs => {
@@ -112,31 +119,34 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         code = guard.cancelled() => return Ok(code),
     };
     let token = grant.token;
-    // A peer of an earlier release knows no last holder, and refuses the parameter.
-    let ask = async |client: &mut Client, method, query: &str, is_finished: bool| {
+    let was_lost = grant.last_holder == "lost";
+    let ask = async |client: &mut Client, method, query: &str, work: Work| {
         let path = format!("{path}?{query}token={token}");
-        match client.ask(method, &format!("{path}&finished={is_finished}"), &Value::Null).await {
-            Err(ClientError::Refused { status: 400, reason }) if reason == UNKNOWN_FINISHED => {
-                client.ask(method, &path, &Value::Null).await
+        let is_finished = work == Work::Finished || work == Work::NotBegun && !was_lost;
+        let unused = (work == Work::NotBegun).then(|| format!("{path}&used=false"));
+        // Release 0.1.3 knows only `finished`, and earlier ones know no last holder.
+        for path in unused.into_iter().chain([format!("{path}&finished={is_finished}")]) {
+            match client.ask(method, &path, &Value::Null).await {
+                Err(error) if is_unknown_parameter(&error) => {}
+                answer => return answer,
             }
-            answer => answer,
         }
+        client.ask(method, &path, &Value::Null).await
     };
+    // A peer of release 0.1.3 gives a claim that requires the data an incomplete grant all the same.
     let obstacle = if is_outdated {
         Some("the handler's state has changed during the wait for")
     } else {
-        (args.require_data && grant.is_incomplete)
-            .then_some("the peer may lack what was written by the last holders of")
+        (args.require_data && grant.is_incomplete).then_some(LACKS_WHAT)
     };
     if let Some(obstacle) = obstacle {
-        // The next holder has to learn what this one was told.
-        let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", grant.last_holder != "lost")).await;
+        let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", Work::NotBegun)).await;
         return Err(ExitReason::running(format!(
             "the command was not run, because {obstacle} {:?}",
             args.name
         )));
     }
-    if grant.is_incomplete {
+    if grant.is_incomplete && !args.unordered {
         warn(
             "peer",
             &format!(
@@ -156,9 +166,11 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
         (&input_check::variable(), String::new()),
     ];
-    let End { code, was_revoked } = guard.run(&args.command, &variables, &rules, &mut grant).await;
+    let End { code, was_revoked, work } =
+        guard.run(&args.command, &variables, &rules, &mut grant).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
-    let (clock, kept_until) = (grant.clock, grant.since + args.at_least);
+    let at_least = if work == Work::NotBegun { Duration::ZERO } else { args.at_least };
+    let (clock, kept_until) = (grant.clock, grant.since + at_least);
     let rest = || kept_until.since(clock.now());
     while rest() > LEASES.1 && grant.loss.is_none() {
         tokio::select! {
@@ -169,12 +181,12 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     if grant.loss.is_none() && !rest().is_zero() {
         let ttl = rest().clamp(LEASES.0, LEASES.1).as_millis() + 1;
         let ttl = ttl.min(LEASES.1.as_millis());
-        if let Err(error) = ask(&mut client, "PUT", &format!("ttl={ttl}ms&"), true).await {
+        if let Err(error) = ask(&mut client, "PUT", &format!("ttl={ttl}ms&"), work).await {
             warn("peer", &format!("{:?} is not kept for --at-least: {error}", args.name));
         }
     } else if rest().is_zero() {
         let limit = grant.loss.map_or(ANSWER, |_| LAST_RELEASE);
-        let _ = timeout(limit, ask(&mut client, "DELETE", "", !was_revoked)).await;
+        let _ = timeout(limit, ask(&mut client, "DELETE", "", work)).await;
     }
     let _ = socket.shutdown(Shutdown::Both);
     match grant.loss {
@@ -188,18 +200,38 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
 
 /// Ends if the peer hangs once `wait` is over. A peer that runs ends the claim itself, after a time that
 /// follows its distance to the seeds. [`LATE_ANSWER`] covers a proxy that holds the claim back.
-async fn until_silent(mut client: Client, wait: Duration) {
+async fn until_silent(mut client: Client, path: &str, wait: Duration) {
     sleep(wait).await;
-    let is_silent = async {
-        loop {
-            sleep(HEALTH_CHECK).await;
-            let health = client.ask("GET", "/health", &Value::Null);
-            if timeout(ANSWER - HEALTH_CHECK, health).await.is_err() {
-                break;
+    let mut halves = 0;
+    while halves < 2 {
+        let is_silent = async {
+            loop {
+                sleep(HEALTH_CHECK).await;
+                let health = client.ask("GET", "/health", &Value::Null);
+                if timeout(ANSWER - HEALTH_CHECK, health).await.is_err() {
+                    break;
+                }
             }
+        };
+        if timeout(LATE_ANSWER / 2, is_silent).await.is_ok() {
+            return;
         }
-    };
-    let _ = timeout(LATE_ANSWER, is_silent).await;
+        let holder = timeout(ANSWER, client.ask("GET", path, &Value::Null)).await;
+        let waits_for_data =
+            matches!(holder, Ok(Err(error)) if error.to_string().contains(WAITS_FOR_DATA));
+        halves = if waits_for_data { 0 } else { halves + 1 };
+    }
+}
+
+fn is_unknown_parameter(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { status: 400, reason } if reason.starts_with(UNKNOWN_PARAMETER))
+}
+
+/// The parameters that say how the claim waits for the writes of the last holders.
+fn data_parameters(args: &LockArgs) -> String {
+    let flags = [(args.unordered, "&unordered=true"), (args.require_data, "&require-data=true")];
+    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+    flags.chain(args.data_wait.map(|limit| format!("&data-wait={}ms", limit.as_millis()))).collect()
 }
 
 /// Waits for the name. Also returns whether the input from a handler is outdated by then.
@@ -210,6 +242,17 @@ async fn take(
 ) -> Result<(Grant, std::net::TcpStream, bool), ExitReason> {
     let refused = |error: ClientError| {
         let Failure { text, is_mistake } = Failure::from(&error);
+        if let Some((_, missing)) =
+            text.strip_prefix(LACKS_DATA).and_then(|rest| rest.split_once(": "))
+        {
+            let advice =
+                if args.require_data { WAYS_ON } else { "a longer --data-wait waits for it" };
+            let text = format!(
+                "the command was not run, because {LACKS_WHAT} {:?}: {missing}; {advice}",
+                args.name
+            );
+            return ExitReason::running(text);
+        }
         let is_held = error.status() == Some(409) && !text.contains("no seeds");
         let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
         let text = format!("cannot lock {:?}: {text}{advice}", args.name);
@@ -225,13 +268,14 @@ async fn take(
     };
     let (wait, lease) = (args.wait.as_millis(), args.lease().as_millis());
     let request = |hold| format!("{path}?hold={hold}&wait={wait}ms&lease={lease}ms");
-    let granted = match client.put_for_events(&request("lease")).await {
-        // A peer of an earlier release frees the name when the connection closes.
-        Err(error) if error.to_string() == "hold can only be connection" => {
-            client.put_for_events(&request("connection")).await
-        }
-        granted => granted,
-    };
+    let mut granted = client.put_for_events(&(request("lease") + &data_parameters(args))).await;
+    if granted.as_ref().is_err_and(is_unknown_parameter) {
+        granted = client.put_for_events(&request("lease")).await;
+    }
+    // A peer of an earlier release frees the name when the connection closes.
+    if granted.as_ref().is_err_and(|error| error.to_string() == "hold can only be connection") {
+        granted = client.put_for_events(&request("connection")).await;
+    }
     let (events, socket) = granted.map_err(refused)?;
     let mut grant = Grant::new(events, args.lease());
     while grant.token == 0 && grant.loss.is_none() {

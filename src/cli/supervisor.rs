@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::exit_reason::{ExitReason, warn};
 use crate::clock::Clock;
 use crate::os::{GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener, has_terminal};
+use crate::proto::machine::claims::Work;
 
 /// Interval at which a guard checks its deadlines and its parent. A timer would not count the time
 /// for which the machine sleeps.
@@ -62,6 +63,7 @@ pub(super) struct End {
     pub code: u8,
     /// Whether the permit ran out while the command ran.
     pub was_revoked: bool,
+    pub work: Work,
 }
 
 /// The guard's side.
@@ -128,7 +130,7 @@ impl Guard {
     ) -> End {
         let (program, arguments) = match words.split_first() {
             Some(command) if !self.parent.has_ended() => command,
-            _ => return End { code: HUNG_UP, was_revoked: false },
+            _ => return End { code: HUNG_UP, was_revoked: false, work: Work::NotBegun },
         };
         let mut command = Command::new(program);
         command.args(arguments).envs(variables.iter().cloned());
@@ -139,11 +141,13 @@ impl Guard {
             Err(error) => {
                 warn("peer", &format!("cannot run {}: {error}", program.display()));
                 let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
-                return End { code, was_revoked: false };
+                return End { code, was_revoked: false, work: Work::NotBegun };
             }
         };
         let (clock, mut is_stopped, mut was_revoked) = (Clock::start(), false, false);
         let (mut linger_until, mut kill_at, mut are_all_told) = (None, None, false);
+        // Whether the command was told to end while it ran: by this guard, or by a signal that was passed on.
+        let (mut was_ended, mut was_signalled) = (false, false);
         while running.reap() {
             let (now, due) = (clock.now(), permit.check());
             let has_lingered = running.code.is_some()
@@ -157,6 +161,7 @@ impl Guard {
                     warn("peer", LEFTOVERS_ENDED);
                 }
                 was_revoked = due.is_some() && running.code.is_none();
+                was_ended |= running.code.is_none();
                 kill_at = Some(now + rules.grace);
                 if !std::mem::replace(&mut are_all_told, true) {
                     running.signal_all(Signal::Terminate);
@@ -170,14 +175,25 @@ impl Guard {
                 signal = self.next_signal(CHECK) => match signal {
                     // The outer guard sets the time until SIGKILL.
                     Some(Signal::TerminateAll) => if !std::mem::replace(&mut are_all_told, true) {
+                        was_ended |= running.code.is_none();
                         running.signal_all(Signal::Terminate);
                     },
-                    Some(signal) if rules.passes_signals => running.signal_child(signal),
+                    Some(signal) if rules.passes_signals => {
+                        was_signalled |= running.code.is_none();
+                        running.signal_child(signal);
+                    }
                     signal => is_stopped |= signal.is_some(),
                 },
             }
         }
-        End { code: running.code.unwrap_or(1), was_revoked }
+        let code = running.code.unwrap_or(1);
+        // A command may catch a signal that is passed on, and finish its work.
+        let is_cut_short = was_ended || running.was_killed || was_signalled && code != 0;
+        End {
+            code,
+            was_revoked,
+            work: if is_cut_short { Work::Unfinished } else { Work::Finished },
+        }
     }
 }
 

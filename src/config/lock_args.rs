@@ -65,9 +65,17 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     pub keep_children: bool,
 
-    /// Run nothing, and exit with 1, if the peer may lack what the last holders wrote
+    /// Run nothing, and exit with 1, if the peer may still lack what the last holders wrote when --wait is over
     #[arg(long)]
     pub require_data: bool,
+
+    /// Run nothing, and exit with 1, if what the last holders wrote takes longer than this to arrive
+    #[arg(long, value_name = "DUR", value_parser = values::wait)]
+    pub data_wait: Option<Duration>,
+
+    /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those at this peer
+    #[arg(long, conflicts_with_all = ["require_data", "data_wait"])]
+    pub unordered: bool,
 
     /// The program and its arguments; no shell reads them
     #[arg(last = true, required = true, value_name = "COMMAND")]

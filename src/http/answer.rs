@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::budget::{BUDGET, Charge, Overload};
 use super::openapi;
 use super::text::Text;
-use crate::node::{Handle, Hosted, Stopped};
+use crate::node::{Handle, Hosted, PeerHandle, Stopped};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
@@ -273,6 +273,14 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
         Some("true") => Ok(true),
         Some(_) => Err(bad(format!("{name} is true or false"))),
     }
+}
+
+/// The handle for a request that may have `unordered=true`.
+pub fn ordered_as_asked(
+    peer: &PeerHandle,
+    parameters: &mut SortedMap<String, String>,
+) -> Result<PeerHandle, ApiError> {
+    Ok(peer.with_order(!flag_of(parameters, "unordered")?))
 }
 
 /// The path below which a program serves the routes, without a final slash.

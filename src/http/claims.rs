@@ -12,7 +12,9 @@ use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, path_of, time_of};
+use super::answer::{
+    ApiError, Served, bad, flag_of, ok, ordered_as_asked, parameters_of, path_of, time_of,
+};
 use super::client_socket::{ClientSocket, closed};
 use super::lanes::Lane;
 use super::long_requests::LongRequests;
@@ -23,7 +25,7 @@ use crate::json::marked;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, LastHolder,
+    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::{LEASES, NamedClaim};
 use crate::task;
@@ -62,18 +64,24 @@ impl From<ClaimError> for ApiError {
     fn from(error: ClaimError) -> Self {
         let status = match error {
             ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
-            ClaimError::NoQuorum | ClaimError::Leaving | ClaimError::Full => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            ClaimError::NoQuorum
+            | ClaimError::Leaving
+            | ClaimError::Full
+            | ClaimError::Behind(_) => StatusCode::SERVICE_UNAVAILABLE,
             ClaimError::Over => StatusCode::PRECONDITION_FAILED,
             ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
         };
         let failure = ApiError::new(status, error.to_string());
         match error {
             ClaimError::Held { by } => failure.with("holder", by.to_string()),
+            ClaimError::Behind(missing) => failure.with("missing", missing_json(&missing)),
             _ => failure,
         }
     }
+}
+
+fn missing_json(MissingWrites { count, writers, silent }: &MissingWrites) -> Value {
+    json!({ "writes": count, "writers": writers, "silent": silent })
 }
 
 fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
@@ -81,20 +89,43 @@ fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
     token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
 }
 
-/// Applies the parameter `finished`, which says what the next holder is told about the grant with this token.
-async fn set_finished(
+/// Applies the parameters `finished` and `used`, which say what the next holder is told about the grant with this token.
+async fn report_work(
     peer: &PeerHandle,
     name: &Arc<str>,
     token: Option<u64>,
     parameters: &mut Parameters,
 ) -> Result<(), ApiError> {
-    match (parameters.contains_key("finished"), token) {
-        (false, _) => Ok(()),
-        (true, None) => Err(bad("finished is about one grant, and needs its token")),
-        (true, Some(token)) => {
-            Ok(peer.finish(Arc::clone(name), token, flag_of(parameters, "finished")?).await?)
+    let mut flag =
+        |name| parameters.contains_key(name).then(|| flag_of(parameters, name)).transpose();
+    let (parameter, work) = match (flag("finished")?, flag("used")?) {
+        (None, None | Some(true)) => return Ok(()),
+        (None, Some(false)) => ("used", Work::NotBegun),
+        (Some(_), Some(false)) => {
+            return Err(bad("used=false says that no work has begun; leave out finished"));
         }
+        (Some(true), _) => ("finished", Work::Finished),
+        (Some(false), _) => ("finished", Work::Unfinished),
+    };
+    let token =
+        token.ok_or_else(|| bad(format!("{parameter} is about one grant, and needs its token")))?;
+    Ok(peer.finish(Arc::clone(name), token, work).await?)
+}
+
+/// Reads how a claim waits for the writes of the last holders.
+fn data_wait_of(parameters: &mut Parameters) -> Result<DataWait, ApiError> {
+    let mut data = DataWait::default();
+    if flag_of(parameters, "require-data")? {
+        data = data.required();
     }
+    if let Some(limit) = time_of(parameters, "data-wait")? {
+        data = data.at_most(limit);
+    }
+    if data != DataWait::default() && parameters.get("unordered").is_some_and(|flag| flag == "true")
+    {
+        return Err(bad("unordered=true waits for no data; leave out require-data and data-wait"));
+    }
+    Ok(data)
 }
 
 /// The token of a grant, and what it says about the last holders.
@@ -124,8 +155,10 @@ fn holder_json(claim: Option<&NamedClaim>) -> Value {
 async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: Name) -> Served {
     let name: Arc<str> = path_of(name)?.into();
     if !flag_of(&mut parameters_of(&uri)?, "watch")? {
-        let free = || ApiError::new(StatusCode::NOT_FOUND, "no member holds that name");
-        return Ok(ok(&holder_json(Some(&peer.holder_of(name).await?.ok_or_else(free)?))));
+        return match peer.holder_of(Arc::clone(&name)).await? {
+            Some(claim) => Ok(ok(&holder_json(Some(&claim)))),
+            None => Err(free(peer.look(move |machine| machine.awaited_writes(&name)).await?)),
+        };
     }
     let mut watch = peer.watch_holder(name, WAITING_CHANGES).await?;
     let mut found = Ok(watch.found.recv().await.ok_or(ClaimError::Leaving)??);
@@ -142,6 +175,17 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
             found = next;
         }
     })
+}
+
+/// The answer about a name that is free. A claim at this peer may wait for the writes that are `missing`.
+fn free(missing: Option<MissingWrites>) -> ApiError {
+    let free = "no member holds that name";
+    let Some(missing) = missing else { return ApiError::new(StatusCode::NOT_FOUND, free) };
+    ApiError::new(
+        StatusCode::NOT_FOUND,
+        format!("{free}; a claim at this peer waits for data: {missing}"),
+    )
+    .with("missing", missing_json(&missing))
 }
 
 fn named(kind: &'static str, data: &Value) -> Event {
@@ -167,7 +211,7 @@ async fn claim(
     let hold_until = parameters.remove("hold");
     let (term, usual_lease) = match (hold_until.as_deref(), ttl, token) {
         (None, Some(ttl), Some(token)) => {
-            set_finished(&peer, &name, Some(token), parameters).await?;
+            report_work(&peer, &name, Some(token), parameters).await?;
             peer.renew(name, token, ttl).await?;
             return Ok(ok(&json!({ "token": token })));
         }
@@ -182,7 +226,8 @@ async fn claim(
         }
         (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
     };
-    set_finished(&peer, &name, None, parameters).await?;
+    report_work(&peer, &name, None, parameters).await?;
+    let (data, peer) = (data_wait_of(parameters)?, ordered_as_asked(&peer, parameters)?);
     let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
     let slot =
         (term == ClaimTerm::Client || !wait.is_zero()).then(|| long_claims.enter()).transpose()?;
@@ -197,7 +242,7 @@ async fn claim(
         biased;
         // A client that has given up would never release the name.
         () = hung_up => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
-        claim = peer.claim_for(ClaimRequest { name, lease, wait }, term) => claim?,
+        claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data) => claim?,
     };
     if term != ClaimTerm::Client {
         let grant = grant_json(&claim);
@@ -217,7 +262,7 @@ async fn claim(
         {
             sleep_until(promised).await;
             // The client has not released the name.
-            let _ = peer.finish(claim.name().into(), claim.token(), false).await;
+            let _ = peer.finish(claim.name().into(), claim.token(), Work::Unfinished).await;
         }
     });
     Ok(answer)
@@ -268,7 +313,7 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
 async fn release(State(peer): State<PeerHandle>, uri: Uri, name: Name) -> Served {
     let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
     let (peer, token) = (peer.for_urgent_work(), token_of(parameters)?);
-    set_finished(&peer, &name, token, parameters).await?;
+    report_work(&peer, &name, token, parameters).await?;
     if !peer.release(Arc::clone(&name), token).await? {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),
