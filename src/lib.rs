@@ -84,6 +84,7 @@ pub use self::{
     proto::machine::claims::{ClaimError, ClaimRequest, DataWait, LastHolder, MissingWrites},
     proto::machine::commands::Delivery,
     proto::machine::config::PeerConfig,
+    proto::machine::delivery::Incomplete,
     proto::membership::tags::TagMap,
 };
 

@@ -10,6 +10,7 @@ use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::plumtree::Flow;
 use crate::proto::machine::Conn;
+use crate::proto::machine::delivery::Incomplete;
 use crate::proto::membership::change::Decision;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
@@ -108,21 +109,21 @@ pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
     marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
 }
 
-/// The last messages in the order of their delivery, each with whether that was incomplete. With a `topic`,
+/// The last messages in the order of their delivery, each with its mark. With a `topic`,
 /// only its messages count.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,
     topic: Option<&str>,
     most: usize,
-) -> Vec<(MessageView, bool)> {
+) -> Vec<(MessageView, Option<Incomplete>)> {
     let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
-    let newest = deliveries.numbers().rev().filter_map(|number| deliveries.get(list, number));
+    let newest = deliveries.with_history(list).rev();
     let mut messages: Vec<_> = newest
         .filter(|(entry, _)| {
             topic.is_none() || topic_of(&entry.payload()).map(|(name, _)| name) == topic
         })
         .take(most)
-        .map(|(entry, is_incomplete)| (MessageView::of(machine, entry), is_incomplete))
+        .map(|(entry, mark)| (MessageView::of(machine, entry), mark))
         .collect();
     messages.reverse();
     messages

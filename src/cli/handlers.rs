@@ -120,8 +120,13 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
         }
         let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
         let payload = binary.as_deref().unwrap_or(text_of(&message, "message").as_bytes());
-        let details =
-            [("TOPIC", "topic"), ("ID", "id"), ("ORIGIN", "origin"), ("PUBLISHED", "published")];
+        let details = [
+            ("TOPIC", "topic"),
+            ("ID", "id"),
+            ("ORIGIN", "origin"),
+            ("PUBLISHED", "published"),
+            ("REASON", "reason"),
+        ];
         let details = details.map(|(variable, field)| (variable, text_of(&message, field)));
         let details = [&details[..], &[incomplete(&message)]].concat();
         if let Err(error) =

@@ -53,7 +53,15 @@ impl From<PeerCommand> for ToPeerMachine {
             PeerCommand::Call { token, to, payload } => {
                 let (request, (kind, payload)) =
                     (RequestId(token), version_10::read_request(payload));
-                CallCommand::Call { request, to, kind, payload, limit: REPLY_TIMEOUT }.into()
+                CallCommand::Call {
+                    request,
+                    to,
+                    kind,
+                    payload,
+                    limit: REPLY_TIMEOUT,
+                    is_ordered: true,
+                }
+                .into()
             }
             PeerCommand::Leave => Self::Leave { posted: 0 },
             PeerCommand::TakeCalls => CallCommand::Serve.into(),
@@ -66,6 +74,7 @@ impl From<PeerCommand> for ToPeerMachine {
 fn released_reply(reply: ToHost) -> Option<PeerReply> {
     Some(match reply {
         ToHost::Base(reply) => reply,
+        ToHost::Delivered(delivered) => PeerReply::Deliver(delivered.in_turn()?.clone()),
         ToHost::Claim(ClaimReply::Claimed { request, result }) => {
             PeerReply::Claimed { token: request.0, result: result.map(|token| token.0) }
         }

@@ -201,6 +201,7 @@ fn messages(mut held: Value) -> Output {
     let mut fields = vec!["received", "origin", "message"];
     fields.extend(used(&messages, "topic"));
     fields.extend(used(&messages, "incomplete"));
+    fields.extend(used(&messages, "reason"));
     let text = table(all(&messages), &fields);
     Output::data(messages, text)
 }

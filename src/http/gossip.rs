@@ -11,7 +11,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, bad, flag_of, json_of, out_of_memory, parameters_of, reserve,
+    ApiError, Served, bad, flag_of, json_of, ordered_as_asked, out_of_memory, parameters_of,
+    reserve,
 };
 use super::budget::BUDGET;
 use super::dump::{in_pieces, joined, plain};
@@ -27,6 +28,7 @@ use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::TopicError;
+use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::topic::MAX_TOPIC;
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MessageView};
@@ -79,8 +81,8 @@ async fn messages(
     // The peer may drop the messages while the client reads.
     let bytes = newest.iter().map(|(message, _)| size_of::<MessageView>() + message.payload.len());
     let charge = BUDGET.try_charge(bytes.sum()).ok_or_else(out_of_memory)?;
-    let newest = joined(newest.into_iter(), |text, (message, is_incomplete)| {
-        text.json(&json::marked(json::message(message), *is_incomplete));
+    let newest = joined(newest.into_iter(), |text, (message, mark)| {
+        text.json(&with_mark(json::message(message), *mark));
     });
     Ok(in_pieces(
         "application/json",
@@ -90,8 +92,8 @@ async fn messages(
 }
 
 fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
-    let copy = |machine: &PeerMachine, message: HeldMessage<'_>, is_incomplete| {
-        (MessageView::of(machine, message), message.published(), is_incomplete)
+    let copy = |machine: &PeerMachine, message: HeldMessage<'_>, mark| {
+        (MessageView::of(machine, message), message.published(), mark)
     };
     long_requests.stream(|client| async move {
         let position = |cursor: &Cursor| Event::default().id(cursor);
@@ -108,14 +110,27 @@ fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
             {
                 events = events.then(position(cursor));
             }
-            for (cursor, (message, published, is_incomplete)) in messages {
-                let message = json::marked(whole(&message, published), is_incomplete);
+            for (cursor, (message, published, mark)) in messages {
+                let message = with_mark(whole(&message, published), mark);
                 events = events.then(position(&cursor).data(&message));
             }
             room.send(events);
         }
         Ok(())
     })
+}
+
+/// Adds the mark of an incomplete message, and its reason.
+fn with_mark(message: Value, mark: Option<Incomplete>) -> Value {
+    let Some(mark) = mark else { return message };
+    let mut message = json::marked(message, true);
+    message["reason"] = match mark {
+        Incomplete::Writes => "writes",
+        Incomplete::OutOfTurn => "turn",
+        Incomplete::Old => "old",
+    }
+    .into();
+    message
 }
 
 /// Formats a message for the stream. A payload that is no text is also given in Base64.
@@ -128,7 +143,8 @@ fn whole(message: &MessageView, published: Time) -> Value {
     shown
 }
 
-async fn publish(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
+    let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let body = body_of(&body, &["payload", "topic"])?;
     let Some(payload) = body.get("payload").and_then(Value::as_str) else {
         return Err(bad("payload has to be a text"));

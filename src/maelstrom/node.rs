@@ -418,8 +418,8 @@ impl Node {
             node.machine.handle(now, input, &mut node.effects);
             for effect in std::mem::take(&mut node.effects) {
                 match effect {
-                    Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
-                        node.receive(&delivery.gossip)
+                    Effect::Reply(ToHost::Delivered(delivered)) => {
+                        node.receive(&delivered.message.gossip)
                     }
                     Effect::Log(event) => {
                         self.out.extend(event.counted(now, &mut node.drops).map(Out::Event));

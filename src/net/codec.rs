@@ -36,6 +36,7 @@ pub use crate::proto::base::protocol_version::{
     VERSION_14,
 };
 use crate::proto::message::call::Call;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
@@ -181,6 +182,10 @@ fn is_since_13(envelope: &Envelope) -> bool {
     )
 }
 
+fn is_since_14(envelope: &Envelope) -> bool {
+    matches!(envelope, Envelope::Ordered(message) if matches!(**message, Ordered::AskNew(..) | Ordered::New(..)))
+}
+
 /// Serialises a message for this protocol version.
 fn put_envelope(
     envelope: &Envelope,
@@ -204,7 +209,8 @@ fn put_envelope(
     };
     let ttls = ttls.filter(|(_, ttls)| !ttls.is_empty());
     // An older process would close the link on receiving a message that its version lacks.
-    if version < VERSION_13 && is_since_13(envelope)
+    if version < VERSION_14 && is_since_14(envelope)
+        || version < VERSION_13 && is_since_13(envelope)
         || version < VERSION_12 && is_since_12(envelope)
     {
         return Err(EncodeError::Version(version));

@@ -1,6 +1,6 @@
 //! The items that a subscriber has not read yet, and which of them it loses if it falls behind.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
+use crate::proto::machine::delivery::{Audience, Delivered, Incomplete};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
 use crate::proto::message::id::MessageId;
@@ -51,25 +52,25 @@ pub struct MessageBacklog {
     items: VecDeque<Received>,
     bytes: usize,
     /// If set, messages that were published before this time are left out.
-    since: Option<Time>,
-    /// The last messages that were incomplete, and the same in their order.
-    incomplete: (HashSet<MessageId>, VecDeque<MessageId>),
+    since: Option<(Time, Arc<()>)>,
+    /// The last messages that were incomplete with their marks, and the same in their order.
+    incomplete: (HashMap<MessageId, Incomplete>, VecDeque<MessageId>),
 }
 
 impl MessageBacklog {
-    /// Leaves out the messages that were published before `now`.
-    pub fn skip_old(&mut self, now: Time) {
-        self.since = Some(now);
+    /// Leaves out the messages that were published before `now`. The host counts the subscriber while it keeps `entry`.
+    pub fn skip_old(&mut self, now: Time, entry: Arc<()>) {
+        self.since = Some((now, entry));
     }
 
-    pub fn is_incomplete(&self, id: &MessageId) -> bool {
-        self.incomplete.0.contains(id)
+    pub fn mark_of(&self, id: &MessageId) -> Option<Incomplete> {
+        self.incomplete.0.get(id).copied()
     }
 
     /// Remembers a mark for as long as its message is unread, or among the last ones that were read.
-    fn mark(&mut self, id: MessageId) {
+    fn mark(&mut self, id: MessageId, mark: Incomplete) {
         let (all, in_order) = &mut self.incomplete;
-        all.insert(id);
+        all.insert(id, mark);
         in_order.push_back(id);
         if in_order.len() > 2 * MAX_UNTAKEN
             && let Some(oldest) = in_order.pop_front()
@@ -87,22 +88,21 @@ impl MessageBacklog {
 }
 
 impl Backlog for MessageBacklog {
-    /// A message, the time at which it had its age, and whether it is incomplete.
-    type In = (Delivery, Time, bool);
+    type In = Delivered;
     type Out = Received;
 
-    fn push(&mut self, (delivery, at, is_incomplete): Self::In) {
-        if self
-            .since
-            .is_some_and(|since| at.since(since) < Duration::from_millis(delivery.gossip.age))
+    fn push(&mut self, Delivered { message: delivery, at, mark, audience }: Delivered) {
+        let began = self.since.as_ref().map_or(Audience::WITH_HISTORY, |(since, _)| *since);
+        if !audience.has(began)
+            || at.saturating_sub(Duration::from_millis(delivery.gossip.age)) < began
         {
             return;
         }
         let bytes = self.bytes + delivery.gossip.payload.len();
         if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
             self.bytes = bytes;
-            if is_incomplete {
-                self.mark(delivery.id);
+            if let Some(mark) = mark {
+                self.mark(delivery.id, mark);
             }
             self.items.push_back(Received::Message(delivery));
         } else {

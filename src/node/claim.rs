@@ -311,7 +311,7 @@ impl PeerHandle {
         term: ClaimTerm,
         data: DataWait,
     ) -> Result<Claim, ClaimError> {
-        let data = self.is_ordered().then_some(data);
+        let data = self.is_ordered.then_some(data);
         let (name, (mut guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
         let granted = self.command_claims(move |waiting, answer| {
             let id = *number.get_or_init(|| waiting.next_request());

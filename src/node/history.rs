@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
-use crate::proto::machine::commands::Delivery;
+use crate::proto::machine::delivery::{Audience, Delivered, Delivery};
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 
@@ -20,7 +20,7 @@ pub struct History {
 }
 
 impl History {
-    /// The deliveries with which the first subscription to a topic begins, each with whether it was incomplete.
+    /// The deliveries with which the first subscription to a topic begins.
     ///
     /// They are the messages of others that were published before this peer was ready. The later ones of the same
     /// publishers follow, because a gap in a publisher's order would go unnoticed.
@@ -30,7 +30,7 @@ impl History {
         topic: &Topic,
         ready_since: Option<Time>,
         now: Time,
-    ) -> Vec<(Delivery, bool)> {
+    ) -> Vec<Delivered> {
         let joined = ready_since.unwrap_or(now);
         if now.since(joined) > MAX_AGE + AGE_ERROR {
             self.taken.clear();
@@ -41,9 +41,7 @@ impl History {
         }
         let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
         let (mut publishers, mut earlier) = (SortedSet::new(), Vec::new());
-        for (message, is_incomplete) in
-            deliveries.numbers().filter_map(|number| deliveries.get(list, number))
-        {
+        for (message, mark) in deliveries.with_history(list) {
             let origin = message.origin;
             let is_own =
                 origin.addr == machine.address() && origin.life >= machine.started().millis();
@@ -56,8 +54,8 @@ impl History {
             if own_topic == topic.as_deref() {
                 publishers.insert(origin.tag);
                 gossip.payload = payload.unwrap_or(gossip.payload);
-                let delivery = Delivery { id: *message.id, gossip, from: Some(origin.addr) };
-                earlier.push((delivery, is_incomplete));
+                let message = Delivery { id: *message.id, gossip, from: Some(origin.addr) };
+                earlier.push(Delivered { message, at: now, mark, audience: Audience::All });
             }
         }
         earlier

@@ -16,6 +16,7 @@ use super::recent::Missed;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
+use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 use std::ops::Range;
@@ -166,7 +167,10 @@ impl Reader {
         self.cursor.position = first;
         for position in first..end.min(first + MAX_BATCH.0) {
             self.cursor.position = position + 1;
-            let Some((message, is_incomplete)) = deliveries.get(list, position) else {
+            if !deliveries.is_for(position, self.cursor.began) {
+                continue;
+            }
+            let Some((message, mark)) = deliveries.get(list, position) else {
                 missed += u64::from(position >= self.counts_from);
                 continue;
             };
@@ -176,7 +180,7 @@ impl Reader {
             }
             if self.wants(&message) {
                 self.cursor.read.add(&message.origin.tag, message.published());
-                messages.push((self.cursor.clone(), copy(machine, message, is_incomplete)));
+                messages.push((self.cursor.clone(), copy(machine, message, mark)));
                 bytes += EVENT_BYTES + message.bytes();
             }
             if bytes >= MAX_BATCH.1 {
@@ -188,8 +192,8 @@ impl Reader {
     }
 }
 
-/// Copies the parts of a message that a client gets. The flag shows whether its delivery was incomplete.
-type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, bool) -> T;
+/// Copies the parts of a message that a client gets, with the mark of its delivery.
+type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
 
 /// The messages of a peer for one client.
 pub struct MessageFeed {
@@ -197,6 +201,8 @@ pub struct MessageFeed {
     reader: Reader,
     arrivals: watch::Receiver<()>,
     is_lost: bool,
+    /// Set if it wants only new messages. The host counts it meanwhile.
+    _entry: Option<Arc<()>>,
 }
 
 impl MessageFeed {
@@ -206,11 +212,16 @@ impl MessageFeed {
         start: Start,
         topic: Option<Arc<str>>,
     ) -> Result<Self, Stopped> {
-        let mut arrivals = peer.with_waiters(|waiting| waiting.arrivals.subscribe()).await?;
-        let open = move |machine: &PeerMachine, now| Reader::new(machine, now, start, topic);
-        let (reader, is_lost) = peer.look_now(open).await?;
+        let opened = peer.with_machine(move |machine, waiting, now| {
+            let (reader, is_lost) = Reader::new(machine, now, start, topic);
+            let began = reader.cursor.began;
+            let entry =
+                (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
+            (reader, is_lost, waiting.arrivals.subscribe(), entry)
+        });
+        let (reader, is_lost, mut arrivals, _entry) = opened.await?;
         arrivals.mark_changed();
-        Ok(Self { peer, reader, arrivals, is_lost })
+        Ok(Self { peer, reader, arrivals, is_lost, _entry })
     }
 
     /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its

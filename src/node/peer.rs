@@ -299,10 +299,6 @@ impl PeerHandle {
         handle.is_ordered = is_ordered;
         handle
     }
-
-    pub(super) fn is_ordered(&self) -> bool {
-        self.is_ordered
-    }
 }
 
 #[cfg(feature = "programs")]

@@ -6,7 +6,7 @@ use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::gossip::Counters;
-use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::membership::tags::TagMap;
@@ -85,9 +85,12 @@ also_on_node!(
             if self.look(PeerMachine::is_stopping).await != Ok(false) {
                 return Err(InvalidConfig::Stopped);
             }
-            self.tell(|_| Some(PeerCommand::Tag(tags).into()))
-                .await
-                .map_err(|Stopped| InvalidConfig::Stopped)
+            let command = if self.is_ordered {
+                PeerCommand::Tag(tags).into()
+            } else {
+                ToPeerMachine::TagUnordered(tags)
+            };
+            self.tell(|_| Some(command)).await.map_err(|Stopped| InvalidConfig::Stopped)
         }
 
         /// Sets one tag of this peer, and keeps the others.

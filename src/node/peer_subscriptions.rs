@@ -16,6 +16,7 @@ use super::subscription::Subscription;
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{Delivery, MemberEvent, ToPeerMachine};
+use crate::proto::machine::delivery::Incomplete;
 #[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
@@ -54,7 +55,13 @@ impl Messages {
     /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too late for its turn is
     /// incomplete too. The stream remembers that for the last 65,536 messages that were read.
     pub fn is_incomplete(&self, message: &Delivery) -> bool {
-        self.0.with_backlog(|backlog| backlog.is_incomplete(&message.id))
+        self.why_incomplete(message).is_some()
+    }
+
+    /// Why a message [is incomplete](Self::is_incomplete). A program that only reads the store need not mind
+    /// any reason but [`Incomplete::Writes`].
+    pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
+        self.0.with_backlog(|backlog| backlog.mark_of(&message.id))
     }
 
     /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
@@ -278,7 +285,8 @@ impl PeerHandle {
     async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_machine(move |_, waiting, now| {
             let subscription = waiting.subscribers.subscribe(topic);
-            subscription.with_backlog(|backlog| backlog.skip_old(now));
+            let entry = waiting.add_new_subscriber(now);
+            subscription.with_backlog(|backlog| backlog.skip_old(now, entry));
             Messages(subscription)
         })
         .await
@@ -289,8 +297,8 @@ impl PeerHandle {
             let earlier = waiting.history.take(machine, &topic, waiting.ready_since, now);
             let subscription = waiting.subscribers.subscribe(topic);
             subscription.with_backlog(|backlog| {
-                for (delivery, is_incomplete) in earlier {
-                    backlog.push((delivery, now, is_incomplete));
+                for delivered in earlier {
+                    backlog.push(delivered);
                 }
             });
             Messages(subscription)

@@ -9,7 +9,7 @@ use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::waiters::{PeerWaiters, Posted};
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerCommand, PublishError, ToPeerMachine, TopicError};
+use crate::proto::machine::commands::{PublishError, ToPeerMachine, TopicError};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::with_topic;
 
@@ -37,14 +37,9 @@ impl Publisher {
     ///
     /// If the payload is too long, or the peer is busy, is leaving or has stopped.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
-        let payload = payload.into();
-        let publish = |waiting: &mut PeerWaiters, answer| {
-            if waiting.is_stopping {
-                return None;
-            }
-            let id = waiting.next_request();
-            waiting.published.insert(id, answer);
-            Some(PeerCommand::Publish { token: id.0, payload }.into())
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let publish = move |waiting: &mut PeerWaiters, answer| {
+            (!waiting.is_stopping).then(|| waiting.publish(payload, is_ordered, Some(answer)))
         };
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
@@ -74,12 +69,17 @@ impl Publisher {
         &self,
         payload: impl Into<Bytes>,
     ) -> Result<MessageId, PublishError> {
-        let payload = payload.into();
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
         let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
         let _room = room.map_err(|_| PublishError::Leaving)?;
-        let publish = |waiting: &mut PeerWaiters, answer| {
+        let publish = move |waiting: &mut PeerWaiters, answer| {
             if !waiting.is_stopping {
-                waiting.posted.push_back(Posted { payload, answer: Some(answer), _room });
+                waiting.posted.push_back(Posted {
+                    payload,
+                    is_ordered,
+                    answer: Some(answer),
+                    _room,
+                });
             }
             None
         };
@@ -111,14 +111,14 @@ impl Publisher {
     /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing was
     /// published, and the caller may try again.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
-        let payload = payload.into();
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
         let room = self.0.post_room().try_acquire_many_owned(room_for(&payload)?);
         let _room = room.map_err(|error| match error {
             TryAcquireError::Closed => PublishError::Leaving,
             TryAcquireError::NoPermits => PublishError::Busy,
         })?;
-        let publish = Box::new(|waiting: &mut PeerWaiters| {
-            waiting.posted.push_back(Posted { payload, answer: None, _room });
+        let publish = Box::new(move |waiting: &mut PeerWaiters| {
+            waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
             // The command to stop has overtaken this message.
             waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
         });

@@ -270,11 +270,11 @@ impl PeerHandle {
         payload: Bytes,
         limit: Duration,
     ) -> Result<Result<Reply, CallError>, Stopped> {
-        let request = self.next_call();
+        let (request, is_ordered) = (self.next_call(), self.is_ordered);
         let mut guard = SendOnDrop(Some((self.clone(), CallCommand::Cancel { request })));
         let reply = self.ask(move |waiting, answer| {
             waiting.replied.insert(request, answer);
-            Some(CallCommand::Call { request, to, kind, payload, limit }.into())
+            Some(CallCommand::Call { request, to, kind, payload, limit, is_ordered }.into())
         });
         let reply = reply.await;
         guard.0 = None;

@@ -90,8 +90,6 @@ pub enum TagEdit {
 impl TagEdit {
     fn apply(self, tags: &mut TagMap, ends: &mut Ends) {
         let now = Instant::now();
-        tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
-        ends.retain(|name, _| tags.contains_key(name));
         match self {
             Self::Replace(new) => (*tags, *ends) = (new, Ends::new()),
             Self::Patch { patch, ttl } => {
@@ -122,6 +120,13 @@ impl Handle<PeerMachine> {
             let keeper = peer.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
             let mut keeper = keeper.lock().await;
             let (mut tags, mut ends) = (peer.tags_of(peer.address()).await?, keeper.ends.clone());
+            let (now, count) = (Instant::now(), tags.len());
+            tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
+            ends.retain(|name, _| tags.contains_key(name));
+            if tags.len() < count {
+                // No program has ended these tags, so their end depends on no write.
+                peer.unordered().set_tags(tags.clone()).await.map_err(|_| Stopped)?;
+            }
             let is_expiry = matches!(&edit, TagEdit::Patch { patch, .. } if patch.is_empty());
             edit.apply(&mut tags, &mut ends);
             check_tags(&tags)?;

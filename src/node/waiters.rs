@@ -5,7 +5,7 @@
 //! that does not take its messages delays no other.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,7 @@ use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
     LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
 };
+use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::operator::OperatorReply;
@@ -52,6 +53,7 @@ type Published = Result<MessageId, PublishError>;
 /// A message that waits for room.
 pub struct Posted {
     pub payload: Bytes,
+    pub is_ordered: bool,
     /// The caller, if it waits for the result.
     pub answer: Option<oneshot::Sender<Published>>,
     /// Its share of the bound for all waiting messages.
@@ -79,9 +81,10 @@ pub struct PeerWaiters {
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
     pub(super) member_values: MemberValues,
-    deliveries_at: Time,
-    /// The last message that was announced as incomplete.
-    incomplete: Option<MessageId>,
+    /// The start of each subscriber that wants only new messages. Its entry ends with the subscriber.
+    new_subscribers: Vec<(Time, Weak<()>)>,
+    /// The earliest of those times, until the machine has got it.
+    new_since: Option<Time>,
     /// The program that takes requests of other programs.
     calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
@@ -104,6 +107,31 @@ impl PeerWaiters {
     fn wake_streams(&self) {
         if self.arrivals.receiver_count() > 0 {
             self.arrivals.send_replace(());
+        }
+    }
+
+    /// Notes a subscriber that wants the messages from `began` on, so that it waits for no earlier ones. It counts until
+    /// the result is dropped.
+    pub fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
+        let subscriber = Arc::new(());
+        self.new_subscribers.retain(|(_, subscriber)| subscriber.strong_count() > 0);
+        self.new_subscribers.push((began, Arc::downgrade(&subscriber)));
+        self.new_since = self.new_subscribers.iter().map(|(began, _)| *began).min();
+        subscriber
+    }
+
+    /// The command to publish a message. `answer` gets the result.
+    pub fn publish(
+        &mut self,
+        payload: Bytes,
+        is_ordered: bool,
+        answer: Option<oneshot::Sender<Published>>,
+    ) -> ToPeerMachine {
+        let id @ RequestId(token) = self.next_request();
+        self.published.extend(answer.map(|answer| (id, answer)));
+        match is_ordered {
+            true => PeerCommand::Publish { token, payload }.into(),
+            false => ToPeerMachine::PublishUnordered { token, payload },
         }
     }
 
@@ -179,14 +207,15 @@ impl Hosted for PeerMachine {
     }
 
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
+        if let Some(time) = waiting.new_since.take() {
+            return Some(ToPeerMachine::NewSince(time));
+        }
         while waiting.posted.front()?.answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
             waiting.posted.pop_front();
         }
         waiting.posted.front().filter(|first| self.can_publish(now, first.payload.len()))?;
-        let (Posted { payload, answer, .. }, id) =
-            (waiting.posted.pop_front()?, waiting.next_request());
-        waiting.published.extend(answer.map(|answer| (id, answer)));
-        Some(PeerCommand::Publish { token: id.0, payload }.into())
+        let Posted { payload, is_ordered, answer, .. } = waiting.posted.pop_front()?;
+        Some(waiting.publish(payload, is_ordered, answer))
     }
 
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
@@ -208,14 +237,7 @@ impl Hosted for PeerMachine {
                     let _ = left.send(report);
                 }
             }
-            ToHost::DeliveriesAt(now) => {
-                waiting.deliveries_at = now;
-                #[cfg(feature = "durable")]
-                if let Some(file) = &waiting.logged {
-                    file.changed.notify_one();
-                }
-            }
-            ToHost::Incomplete(id) => waiting.incomplete = Some(id),
+            ToHost::Delivered(delivered) => deliver(waiting, log, delivered),
             ToHost::Member(diff) => {
                 log.flush();
                 waiting.member_values.apply(clock.now(), &diff);
@@ -229,10 +251,26 @@ impl Hosted for PeerMachine {
     }
 }
 
-fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
-    if let PeerReply::Deliver(delivery) = &reply {
-        log.name_origin(delivery.gossip.origin);
+fn deliver(waiting: &PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
+    let gossip = &mut delivered.message.gossip;
+    log.name_origin(gossip.origin);
+    #[cfg(feature = "durable")]
+    if let Some(file) = &waiting.logged {
+        file.changed.notify_one();
     }
+    waiting.wake_streams();
+    if !waiting.subscribers.is_empty() {
+        log.flush();
+        let whole = gossip.payload.clone();
+        let topic = topic_of(&whole).map(|(topic, payload)| {
+            gossip.payload = payload;
+            topic
+        });
+        waiting.subscribers.send(topic, &delivered);
+    }
+}
+
+fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
     match reply {
         PeerReply::Published { token, result } => {
             answer(&mut waiting.published, log, RequestId(token), result);
@@ -253,18 +291,6 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
         PeerReply::Operated { token, outcome } => {
             answer(&mut waiting.operated, log, RequestId(token), outcome);
         }
-        PeerReply::Deliver(_) if waiting.subscribers.is_empty() => waiting.wake_streams(),
-        PeerReply::Deliver(mut delivery) => {
-            waiting.wake_streams();
-            log.flush();
-            let whole = delivery.gossip.payload.clone();
-            let topic = topic_of(&whole).map(|(topic, payload)| {
-                delivery.gossip.payload = payload;
-                topic
-            });
-            let is_incomplete = waiting.incomplete == Some(delivery.id);
-            waiting.subscribers.send(topic, &(delivery, waiting.deliveries_at, is_incomplete));
-        }
         PeerReply::Member(
             event @ (MemberEvent::Registered
             | MemberEvent::NeighbourUp(_)
@@ -275,6 +301,7 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
         }
         // The machine sends their successors.
         PeerReply::Tagged(..)
+        | PeerReply::Deliver(_)
         | PeerReply::Member(_)
         | PeerReply::Members { .. }
         | PeerReply::Claimed { .. }

@@ -94,6 +94,8 @@ pub enum OrderFlaw {
     SkipsPoll,
     /// After the loss of a name, the next holder waits for all writes of all members.
     AwaitsStrangers,
+    /// A new message waits for its publisher's history, which no subscriber wants.
+    AwaitsHistory,
     /// An incomplete delivery has no mark.
     HidesMark,
 }

@@ -245,7 +245,7 @@ const REFUSAL_BURST: Duration = Duration::from_secs(17);
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arrival time, message ID, the link and neighbour it came from, and the message with its past.
-type UnverifiedMessage = (Time, MessageId, Remote, Gossip, VersionVector);
+type UnverifiedMessage = (Time, MessageId, Remote, Gossip, Option<VersionVector>);
 
 /// Messages whose origin cannot be verified, in order of arrival.
 ///
@@ -279,7 +279,7 @@ impl UnverifiedMessages {
         id: MessageId,
         from: Remote,
         gossip: Gossip,
-        past: VersionVector,
+        past: Option<VersionVector>,
     ) {
         let is_same = |(_, waiting, _, other, _): &UnverifiedMessage| {
             *waiting == id && other.signature == gossip.signature
@@ -337,7 +337,7 @@ impl UnverifiedMessages {
     pub fn take_waiting(
         &mut self,
         now: Time,
-    ) -> impl Iterator<Item = (MessageId, Remote, Gossip, VersionVector)> + use<> {
+    ) -> impl Iterator<Item = (MessageId, Remote, Gossip, Option<VersionVector>)> + use<> {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         waiting.map(move |(at, id, from, gossip, past)| {
@@ -464,7 +464,7 @@ mod tests {
                 message_id(&gossip),
                 Remote { conn: 1, addr: gossip.origin },
                 gossip,
-                VersionVector::new(),
+                None,
             );
             early.drop_surplus(at).len()
         };
@@ -520,7 +520,7 @@ mod tests {
                 message_id(&gossip),
                 Remote { conn: 1, addr: gossip.origin },
                 gossip,
-                VersionVector::new(),
+                None,
             );
         }
         let waited: Vec<_> =

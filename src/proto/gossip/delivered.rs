@@ -2,35 +2,51 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
+use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{Gossip, Tag};
 
 /// A new message that is not delivered yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     pub id: MessageId,
     pub tag: Tag,
     pub gossip: Gossip,
-    pub past: VersionVector,
+    /// None if it does without the order.
+    pub past: Option<VersionVector>,
     /// None for an own message.
     pub from: Option<Remote>,
     /// Its position in the list.
     pub position: u64,
     pub at: Time,
-    pub(super) was_logged: bool,
+    pub was_logged: bool,
 }
+
+impl Arrival {
+    /// The time of its publication, counted back by its age.
+    pub fn published(&self) -> Time {
+        self.at.saturating_sub(Duration::from_millis(self.gossip.age))
+    }
+}
+
+/// A held message, with the mark of its delivery.
+pub type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
 
 /// The deliveries of the messages that the list still holds. They are numbered from 0.
 #[derive(Debug, Default)]
 pub struct Deliveries {
     first: u64,
-    /// The position of each message in the list, and whether its delivery was incomplete.
-    positions: VecDeque<(u64, bool)>,
+    /// The position of each message in the list, with its mark.
+    positions: VecDeque<(u64, Option<Incomplete>)>,
+    /// The audience of each delivery that is not for all subscribers, by its number.
+    audiences: SortedMap<u64, Audience>,
 }
 
 impl Deliveries {
@@ -39,18 +55,42 @@ impl Deliveries {
         self.first..self.first + self.positions.len() as u64
     }
 
-    /// A message, and whether its delivery was incomplete. None if the list has dropped it.
-    pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<(HeldMessage<'a>, bool)> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let (position, is_incomplete) = self.positions.get(index)?;
-        Some((list.entry(*position)?, *is_incomplete))
+    /// Whether a delivery is for a subscriber that wants the messages which are published from `began` on.
+    pub fn is_for(&self, number: u64, began: Time) -> bool {
+        self.audiences.get(&number).is_none_or(|audience| audience.has(began))
     }
 
-    pub(super) fn add(&mut self, list: &MessageList, position: u64, is_incomplete: bool) {
+    /// A message with its mark. None if the list has dropped it.
+    pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<Marked<'a>> {
+        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        let (position, mark) = self.positions.get(index)?;
+        Some((list.entry(*position)?, *mark))
+    }
+
+    /// Each held message once, in the order for a subscriber that wants all.
+    pub fn with_history<'a>(
+        &'a self,
+        list: &'a MessageList,
+    ) -> impl DoubleEndedIterator<Item = Marked<'a>> {
+        let numbers = self.numbers().filter(|number| self.is_for(*number, Audience::WITH_HISTORY));
+        numbers.filter_map(|number| self.get(list, number))
+    }
+
+    pub(super) fn add(
+        &mut self,
+        list: &MessageList,
+        position: u64,
+        mark: Option<Incomplete>,
+        audience: Audience,
+    ) {
         while self.positions.front().is_some_and(|(position, _)| list.entry(*position).is_none()) {
             self.positions.pop_front();
+            self.audiences.remove(&self.first);
             self.first += 1;
         }
-        self.positions.push_back((position, is_incomplete));
+        if audience != Audience::All {
+            self.audiences.insert(self.numbers().end, audience);
+        }
+        self.positions.push_back((position, mark));
     }
 }

@@ -5,7 +5,8 @@
 use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
-use crate::proto::machine::commands::{Delivery, PeerReply, ToHost};
+use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
@@ -27,25 +28,21 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         arrival: Arrival,
-        is_incomplete: bool,
+        mark: Option<Incomplete>,
+        audience: Audience,
     ) {
         let Arrival { id, mut gossip, from, position, at, was_logged, .. } = arrival;
         let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         gossip.age = gossip.age.saturating_add(waited);
-        self.deliveries.add(&self.list, position, is_incomplete);
-        if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
-            turn.reply(ToHost::DeliveriesAt(turn.now));
-        }
-        if is_incomplete {
-            turn.reply(ToHost::Incomplete(id));
-        }
+        self.deliveries.add(&self.list, position, mark, audience);
         let from = from.map(|from| from.addr);
         match from {
             Some(_) if was_logged => {}
             Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }
-        turn.reply(PeerReply::Deliver(Delivery { id, gossip, from }));
+        let message = Delivery { id, gossip, from };
+        turn.reply(ToHost::Delivered(Delivered { message, at: turn.now, mark, audience }));
     }
 
     /// Whether a neighbour has a missing message for this peer, and transfers are moving.
@@ -53,6 +50,23 @@ impl Plumtree {
         let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
         let is_offered = origin.is_some_and(|origin| origin.is_offered(now, number));
         (is_offered || self.source_of(now, (tag, number)).is_some()) && self.is_receiving(now)
+    }
+
+    /// The first number from `number` on that is not of a held message without an order.
+    pub(crate) fn skip_unordered(&self, tag: &Tag, mut number: u64) -> u64 {
+        let Some(origin) = self.list.by_tag(tag).and_then(|index| self.list.origin(index)) else {
+            return number;
+        };
+        while origin.unordered.contains(&number) {
+            number += 1;
+        }
+        number
+    }
+
+    /// The number after that of an origin's last held message whose offset is less than this one.
+    pub(crate) fn first_since(&self, tag: &Tag, offset: i64) -> Option<u64> {
+        let mut newest_first = self.list.held_of(self.list.by_tag(tag)?).rev();
+        Some(newest_first.find(|message| message.offset() < offset)?.number() + 1)
     }
 
     /// The lowest number of an origin that a new neighbour gets from this peer.

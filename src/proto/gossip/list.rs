@@ -101,6 +101,10 @@ impl HeldMessage<'_> {
         self.arrival.header.number
     }
 
+    pub(super) fn offset(&self) -> i64 {
+        self.arrival.header.offset
+    }
+
     /// Time of arrival.
     pub fn received(&self) -> Time {
         self.arrival.header.received
@@ -146,6 +150,11 @@ impl HeldMessage<'_> {
 /// Bytes that a message with a payload of this length takes of its publisher's quota.
 pub(super) fn cost_of(payload: usize) -> usize {
     OVERHEAD + payload
+}
+
+/// As [`cost_of`], but a small message counts as much as it takes of the limit on their number.
+pub(crate) fn share_of(payload: usize) -> usize {
+    cost_of(payload).max(MAX_BYTES / MAX_MESSAGES)
 }
 
 /// Why a message was not accepted.
@@ -270,8 +279,8 @@ impl MessageList {
     }
 
     /// Keeps the past of the message at a position.
-    pub(super) fn add_past(&mut self, position: u64, past: &VersionVector) {
-        if !past.is_empty()
+    pub(super) fn add_past(&mut self, position: u64, past: Option<&VersionVector>) {
+        if past.is_none_or(|past| !past.is_empty())
             && let Some((index, number)) =
                 self.entry(position).map(|entry| (entry.origin_index(), entry.number()))
             && let Some(origin) = self.origins.get_mut(index)
@@ -468,6 +477,7 @@ impl MessageList {
                 let below = if at == 0 { number + 1 } else { 0 };
                 origin.forget_bursts(below);
                 origin.forget_pasts(below);
+                origin.unordered.remove(&number);
             }
         }
         self.origins.count_dropped(origin.into(), cost_of(length));
@@ -523,6 +533,37 @@ impl MessageList {
             origin.held.range(self.held_below(origin, first)..self.held_below(origin, end))
         });
         held.map(|held| self.log.full_position(*held))
+    }
+
+    /// The held messages of an origin, in the order of their numbers.
+    pub(super) fn held_of(&self, index: usize) -> impl DoubleEndedIterator<Item = HeldMessage<'_>> {
+        let held = self.origin(index).into_iter().flat_map(|origin| &origin.held);
+        held.filter_map(|held| self.entry(self.log.full_position(*held)))
+    }
+
+    /// The greatest number from `first` on after which an origin's publisher has used half of its quota. That message and
+    /// the lower ones are dropped next.
+    pub(crate) fn last_at_risk_of(&self, tag: &Tag, first: u64) -> Option<u64> {
+        let index = self.by_tag(tag)?;
+        let mut used = self.origins.bytes_of_later(self.origin(index)?);
+        let mut newest_first =
+            self.held_of(index).rev().take_while(|message| message.number() >= first);
+        let is_beyond = |message: &HeldMessage<'_>| {
+            used += share_of(message.bytes());
+            used > MAX_BYTES_OF_PEER / 2
+        };
+        newest_first.find(is_beyond).map(|message| message.number())
+    }
+
+    /// The same for the whole list: the greatest position from `first` on after which half of it is used.
+    pub(crate) fn last_at_risk(&self, first: u64) -> Option<u64> {
+        let (mut used, end) = (0, self.next_position());
+        let mut newest_first = self.log.iter().rev().take_while(|(position, _)| *position >= first);
+        let is_beyond = |(position, message): &(u64, LoggedMessage<'_>)| {
+            used += share_of(message.header.length as usize);
+            used > MAX_BYTES / 2 || end - position > MAX_POSITIONS / 2
+        };
+        newest_first.find(is_beyond).map(|(position, _)| position)
     }
 
     /// The number below which no message of an origin is held any more.

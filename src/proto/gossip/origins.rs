@@ -148,6 +148,8 @@ pub struct OriginState {
     bursts: SortedMap<u64, Arc<Burst>>,
     /// The pasts of the stored messages. Each holds from its number up to the next entry.
     pasts: SortedMap<u64, VersionVector>,
+    /// The numbers of the stored messages that do without the order.
+    pub(super) unordered: SortedSet<u64>,
     /// The lowest missing number that a neighbour has last offered, and when.
     pub(super) offered: (u64, Time),
     /// The time at which a peer of an earlier release would have an empty bucket for these messages.
@@ -171,14 +173,22 @@ impl OriginState {
         (*burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref())).then_some(burst)
     }
 
-    /// The past of a message. It is that of an earlier one if the message came over a link without pasts.
-    pub(super) fn past_of(&self, number: u64) -> Option<&VersionVector> {
+    /// The past of a message. It is that of an earlier one if the message came over a link without pasts. None if it
+    /// does without the order.
+    pub(super) fn past_of(&self, number: u64) -> Option<VersionVector> {
+        (!self.unordered.contains(&number))
+            .then(|| self.last_past(number).cloned().unwrap_or_default())
+    }
+
+    fn last_past(&self, number: u64) -> Option<&VersionVector> {
         self.pasts.range(..=number).next_back().map(|(_, past)| past)
     }
 
-    pub(super) fn add_past(&mut self, number: u64, past: &VersionVector) {
-        if self.past_of(number) != Some(past) {
-            self.pasts.insert(number, past.clone());
+    pub(super) fn add_past(&mut self, number: u64, past: Option<&VersionVector>) {
+        match past {
+            None => _ = self.unordered.insert(number),
+            Some(past) if self.last_past(number) == Some(past) => {}
+            Some(past) => _ = self.pasts.insert(number, past.clone()),
         }
     }
 
@@ -466,6 +476,15 @@ impl OriginTable {
         peer.map_or((0, 0), |peer| peer.held)
     }
 
+    /// Bytes that the later incarnations of an origin's peer take of its quota.
+    pub fn bytes_of_later(&self, origin: &OriginState) -> usize {
+        let indices =
+            self.peers.get(&origin.addr).into_iter().flat_map(|peer| &peer.origin_indices);
+        let later =
+            indices.filter_map(|index| self.get(*index)).filter(|other| other.life > origin.life);
+        later.map(|other| other.bytes).sum()
+    }
+
     /// Log position (low 32 bits) of a publisher's oldest stored message, by incarnation and then
     /// number. `origin_index` is the origin index of any of the publisher's incarnations.
     pub fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {
@@ -532,6 +551,7 @@ impl OriginTable {
             evictions: Evictions::default(),
             bursts: SortedMap::new(),
             pasts: SortedMap::new(),
+            unordered: SortedSet::new(),
             offered: (0, Time::default()),
             earlier_paid_until: Time::default(),
         };

@@ -165,8 +165,6 @@ pub struct Plumtree {
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
     pub(super) handed: Custody,
-    /// The past of this peer's next messages.
-    pub(super) own_past: VersionVector,
     pub(super) arrivals: VecDeque<Arrival>,
     pub(super) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
@@ -175,8 +173,6 @@ pub struct Plumtree {
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
-    /// The time of the last delivery.
-    pub(super) delivered_at: Time,
 }
 
 impl Plumtree {
@@ -198,7 +194,6 @@ impl Plumtree {
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
             handed: Custody::default(),
-            own_past: VersionVector::new(),
             arrivals: VecDeque::new(),
             deliveries: Deliveries::default(),
             burst: OpenBurst::default(),
@@ -206,7 +201,6 @@ impl Plumtree {
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
-            delivered_at: Time::default(),
         }
     }
 
@@ -492,10 +486,10 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Remote>,
-        (gossip, past): (&Gossip, VersionVector),
+        (gossip, past): (&Gossip, Option<VersionVector>),
         position: u64,
     ) -> MessageId {
-        self.list.add_past(position, &past);
+        self.list.add_past(position, past.as_ref());
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
         let tag = entry.map_or_else(|| tag(&gossip.origin, gossip.life), |entry| entry.origin.tag);
@@ -564,8 +558,9 @@ impl Plumtree {
         }
         self.counters.payloads_sent += conns.len() as u64;
         let entry = self.list.entry(position);
-        let past = entry.and_then(|entry| entry.origin.past_of(gossip.number)).cloned();
-        self.sent.send_gossip(turn, conns, gossip, past.unwrap_or_default());
+        let past =
+            entry.map_or(Some(VersionVector::new()), |entry| entry.origin.past_of(gossip.number));
+        self.sent.send_gossip(turn, conns, gossip, past);
     }
 
     /// Returns the links over which a new message is pushed at once. For the other links that need

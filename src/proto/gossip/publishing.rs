@@ -33,16 +33,12 @@ impl Plumtree {
                 && self.links.iter().any(is_unpaced)
     }
 
-    /// Sets the past of the messages that this peer publishes from now on.
-    pub(crate) fn set_own_past(&mut self, past: VersionVector) {
-        self.own_past = past;
-    }
-
-    /// Publishes a message of this peer.
+    /// Publishes a message of this peer. Without a past it does without the order.
     pub(crate) fn publish(
         &mut self,
         turn: &mut PeerTurn<'_>,
         payload: Bytes,
+        past: Option<VersionVector>,
     ) -> Result<MessageId, PublishError> {
         if payload.len() > MAX_PAYLOAD {
             return Err(PublishError::TooLong(payload.len()));
@@ -56,7 +52,7 @@ impl Plumtree {
             Offer::New(position) => {
                 self.author.record_published(position);
                 self.handed.add_own(position);
-                let id = self.arrived(turn, None, (&gossip, self.own_past.clone()), position);
+                let id = self.arrived(turn, None, (&gossip, past), position);
                 if self.author.is_checking() {
                     let is_large = gossip.payload.len() >= LARGE;
                     let is_full = self.burst.add(turn.now, position, gossip);

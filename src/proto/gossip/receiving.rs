@@ -51,7 +51,7 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        (gossip, past): (Gossip, VersionVector),
+        (gossip, past): (Gossip, Option<VersionVector>),
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
@@ -82,7 +82,7 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         Remote { conn, addr: peer }: Remote,
-        (mut gossip, past): (Gossip, VersionVector),
+        (mut gossip, past): (Gossip, Option<VersionVector>),
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         self.list.add_delay(turn.now, &mut gossip);
@@ -221,7 +221,7 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         from: Remote,
         gossip: Gossip,
-        past: VersionVector,
+        past: Option<VersionVector>,
     ) {
         let id = message_id(&gossip);
         self.list.add_placeholder(id);

@@ -267,10 +267,14 @@ impl Payloads {
         turn: &mut PeerTurn<'_>,
         conns: Vec<Conn>,
         gossip: Gossip,
-        past: VersionVector,
+        past: Option<VersionVector>,
     ) {
         let bytes = GOSSIP_BYTES + gossip.payload.len();
-        self.send(turn, conns, Ordered::Gossip(gossip, past), bytes);
+        let message = match past {
+            Some(past) => Ordered::Gossip(gossip, past),
+            None => Ordered::Unordered(gossip),
+        };
+        self.send(turn, conns, message, bytes);
     }
 
     /// Ends an offer of writes, whose payloads have been sent.

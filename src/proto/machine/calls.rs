@@ -13,8 +13,15 @@ use crate::proto::message::call::{Call, CallKind, Undelivered};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CallCommand {
     /// Send a request, and wait for its reply until `limit` has passed. Answered with
-    /// [`CallReply::Ended`].
-    Call { request: RequestId, to: Addr, kind: CallKind, payload: Bytes, limit: Duration },
+    /// [`CallReply::Ended`]. Unless `is_ordered`, neither the request nor its reply waits for writes.
+    Call {
+        request: RequestId,
+        to: Addr,
+        kind: CallKind,
+        payload: Bytes,
+        limit: Duration,
+        is_ordered: bool,
+    },
     /// The caller no longer waits for this request.
     Cancel { request: RequestId },
     /// Pass on the requests of other members from now on, as [`CallReply::Called`].
@@ -65,4 +72,6 @@ pub(crate) struct ReceivedCall {
     /// Its arrival, and the time for which the caller still waited then.
     pub at: Time,
     pub time_left: Duration,
+    /// False for the reply to a request that does without the order.
+    pub is_ordered: bool,
 }

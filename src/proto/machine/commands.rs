@@ -12,6 +12,8 @@ use super::calls::{CallCommand, CallReply};
 use super::claims::{
     ClaimCommand, ClaimError, ClaimReply, ClaimRequest, HeldName, MissedHolders, StoredClaim,
 };
+use super::delivery::Delivered;
+pub use super::delivery::Delivery;
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
@@ -25,7 +27,6 @@ use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::tags::TagMap;
-use crate::proto::message::Gossip;
 use crate::proto::message::claims::NamedClaim;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::last_holders::LastHolders;
@@ -66,6 +67,15 @@ pub enum ToPeerMachine {
         request: Request,
         seen: Option<Seen>,
     },
+    /// As [`PeerCommand::Publish`], for a message that waits for no writes and no earlier message.
+    PublishUnordered {
+        token: u64,
+        payload: Bytes,
+    },
+    /// As [`PeerCommand::Tag`], but the changes wait for no writes.
+    TagUnordered(TagMap),
+    /// The subscribers that want only new messages have all begun at this time or later.
+    NewSince(Time),
     /// As [`PeerCommand::Follow`], but a client is shown only the changes of keys with this prefix, or none. A client
     /// that `resumes` also gets earlier ones.
     Watch {
@@ -126,10 +136,8 @@ pub enum ToHost {
     Missed(u64),
     /// A change of a member, after [`ToPeerMachine::FollowMembers`].
     Member(Arc<MemberDiff>),
-    /// The ages of the next deliveries are those of this time.
-    DeliveriesAt(Time),
-    /// The next message is delivered although earlier writes or messages of its publisher are missing.
-    Incomplete(MessageId),
+    /// A message for the subscribers.
+    Delivered(Delivered),
     /// This many replicas have the write of the request on disk, this one included.
     Copied {
         request: RequestId,
@@ -371,16 +379,6 @@ pub enum TopicError {
     /// Publishing failed for a reason unrelated to the topic.
     #[error(transparent)]
     Publish(#[from] PublishError),
-}
-
-/// A gossip message handed to the application.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Delivery {
-    /// SHA-256 over origin, incarnation, number, time and payload.
-    pub id: MessageId,
-    pub gossip: Gossip,
-    /// The neighbour that sent it. None for this peer's own message.
-    pub from: Option<Addr>,
 }
 
 /// A change of the network, for an embedding program.

@@ -10,6 +10,8 @@ pub mod claims;
 pub mod clock_skew;
 pub mod commands;
 pub mod config;
+#[doc(hidden)]
+pub mod delivery;
 pub mod event;
 #[doc(hidden)]
 pub mod interface;

@@ -208,6 +208,11 @@ impl From<Ordered> for Envelope {
             Ordered::Tags(tagged) if tagged.iter().all(|(_, past)| past.is_empty()) => {
                 Tags::Changed(tagged.into_iter().map(|(tagged, _)| tagged).collect()).into()
             }
+            Ordered::PromptTags(tagged)
+                if tagged.iter().all(|(_, order)| order.prompt.is_empty()) =>
+            {
+                Ordered::tags_with_pasts(tagged).into()
+            }
             message => Self::Ordered(Box::new(message)),
         }
     }
@@ -217,6 +222,11 @@ impl Envelope {
     /// The form of this message in protocol version 13. None if that is the same, or if it has none.
     pub(crate) fn in_version_13(&self) -> Option<Self> {
         Some(match self {
+            Self::Ordered(message) => match &**message {
+                Ordered::Unordered(gossip) => Broadcast::Gossip(gossip.clone()).into(),
+                Ordered::PromptTags(tagged) => Ordered::tags_with_pasts(tagged.clone()).into(),
+                _ => return None,
+            },
             Self::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
                 let (name, release) = (name.clone(), (&**release).into());
                 Self::ToVoter { list: *list, message: ToVoter::ReleaseAfter { name, release } }
@@ -247,7 +257,7 @@ impl Envelope {
                 Ordered::Tags(tagged) => {
                     Tags::Changed(tagged.iter().map(|(tagged, _)| tagged.clone()).collect()).into()
                 }
-                Ordered::AskStart(_) | Ordered::Start(..) | Ordered::Moving(_) => return None,
+                _ => return None,
             },
             Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
                 let message =
@@ -270,7 +280,7 @@ impl Envelope {
         match self {
             Self::Base(Message::Broadcast(Broadcast::Gossip(gossip))) => Some(gossip),
             Self::Ordered(message) => match &**message {
-                Ordered::Gossip(gossip, _) => Some(gossip),
+                Ordered::Gossip(gossip, _) | Ordered::Unordered(gossip) => Some(gossip),
                 _ => None,
             },
             _ => None,
@@ -322,7 +332,14 @@ impl Envelope {
             Self::Numbered(message) => message.goes_ahead(),
             Self::Progress(message) => message.goes_ahead(),
             Self::Ordered(message) => {
-                matches!(**message, Ordered::AskStart(_) | Ordered::Start(..) | Ordered::Moving(_))
+                matches!(
+                    **message,
+                    Ordered::AskStart(_)
+                        | Ordered::Start(..)
+                        | Ordered::Moving(_)
+                        | Ordered::AskNew(..)
+                        | Ordered::New(..)
+                )
             }
             Self::Call(_)
             | Self::TagSync(_)

@@ -1,12 +1,15 @@
 //! The messages that name their *past*: the writes that a receiver needs before its program gets them
 //! (docs/design/order.md). Since protocol version 13.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
 use super::gossip::{Gossip, Tag};
 use super::tags::TaggedMember;
 use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::membership::tags::MAX_TAGS;
 
 /// Maximum number of entries in the past of a grant.
 pub(crate) const MAX_PAST: usize = 64;
@@ -17,6 +20,9 @@ pub(crate) const MAX_OWN_PAST: usize = 6;
 
 /// Maximum number of notices in a message.
 pub(crate) const MAX_NOTICES: usize = 16;
+
+/// Maximum bytes of [`TagOrder::prompt`]. It has room for all present names, and as many removed ones.
+pub(crate) const MAX_PROMPT: usize = 2 * MAX_TAGS;
 
 /// Whether the past of a grant is valid.
 pub(crate) fn is_past(past: &VersionVector) -> bool {
@@ -35,6 +41,31 @@ pub enum Ordered {
     Start(Tag, u64),
     /// Names slow transfers that are moving.
     Moving(Vec<Notice>),
+    /// A message that waits for nothing. Since protocol version 14.
+    Unordered(Gossip),
+    /// As `Tags`, if some changes wait for nothing. Since protocol version 14.
+    PromptTags(Vec<(TaggedMember, TagOrder)>),
+    /// Requests the first number of an origin's messages that may have this offset or a greater one. Since protocol
+    /// version 14.
+    AskNew(Tag, i64),
+    /// The answer, with the same offset. It is not sent if no older message is known.
+    New(Tag, i64, u64),
+}
+
+/// When a receiver shows the tags of a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TagOrder {
+    /// The member's writes before its last ordered change.
+    pub past: VersionVector,
+    /// The names whose last change does without the order, oldest first. That change may be a removal.
+    pub prompt: Vec<Arc<str>>,
+}
+
+impl TagOrder {
+    /// Bytes of `prompt`. Each name counts one more, so that their number is bounded too.
+    pub(crate) fn prompt_bytes(&self) -> usize {
+        self.prompt.iter().map(|name| name.len() + 1).sum()
+    }
 }
 
 /// A write or a message in a transfer.
@@ -63,12 +94,24 @@ impl Notice {
 }
 
 impl Ordered {
+    /// The same entries without their `prompt` names.
+    pub(super) fn tags_with_pasts(tagged: Vec<(TaggedMember, TagOrder)>) -> Self {
+        Self::Tags(tagged.into_iter().map(|(tagged, order)| (tagged, order.past)).collect())
+    }
+
     pub(crate) fn is_sane(&self) -> bool {
         let is_valid = |past: &VersionVector| past.len() <= MAX_OWN_PAST && past.is_sane();
         match self {
             Self::Gossip(_, past) | Self::Call(_, past) => is_valid(past),
             Self::Tags(tagged) => tagged.iter().all(|(_, past)| is_valid(past)),
-            Self::AskStart(_) | Self::Start(..) => true,
+            Self::PromptTags(tagged) => tagged
+                .iter()
+                .all(|(_, order)| is_valid(&order.past) && order.prompt_bytes() <= MAX_PROMPT),
+            Self::AskStart(_)
+            | Self::Start(..)
+            | Self::Unordered(_)
+            | Self::AskNew(..)
+            | Self::New(..) => true,
             Self::Moving(notices) => {
                 notices.len() <= MAX_NOTICES && notices.iter().all(Notice::is_sane)
             }

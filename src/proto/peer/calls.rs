@@ -70,6 +70,7 @@ struct PendingCall {
     deadline: Time,
     /// Whether its reply has arrived, and waits for its past.
     is_answered: bool,
+    is_ordered: bool,
 }
 
 /// A connection that this peer has opened.
@@ -106,19 +107,23 @@ impl DirectCalls {
 
     /// Handles a command of the program, whose writes so far are `past`.
     pub fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
-        self.outbox.past = past;
         match command {
-            CallCommand::Call { request, to, kind, payload, limit } => {
-                self.call(cx, request, to, kind, payload, limit.min(MAX_REPLY_TIMEOUT));
+            CallCommand::Call { request, to, kind, payload, limit, is_ordered } => {
+                let past = is_ordered.then_some(past);
+                self.call(cx, request, to, (kind, payload), limit.min(MAX_REPLY_TIMEOUT), past);
             }
             CallCommand::Cancel { request } => {
                 self.abandon(cx, number_of(request), "it was cancelled")
             }
             CallCommand::Serve => self.is_serving = true,
-            CallCommand::Reply { to, payload } => self.reply(cx, to, Ok(payload)),
-            CallCommand::Dropped { to } => self.answer(cx, to, Call::Dropped { number: to.number }),
+            CallCommand::Reply { to, payload } => {
+                self.answer(cx, to, Call::Reply { number: to.number, result: Ok(payload) }, past);
+            }
+            CallCommand::Dropped { to } => {
+                self.answer(cx, to, Call::Dropped { number: to.number }, VersionVector::new())
+            }
             CallCommand::Refuse { requests, why } => {
-                requests.into_iter().for_each(|to| self.reply(cx, to, Err(why.clone())));
+                requests.into_iter().for_each(|to| self.refuse(cx, to, why.clone()));
             }
         }
     }
@@ -131,15 +136,15 @@ impl DirectCalls {
         }
     }
 
-    /// Sends a request of this peer's program.
+    /// Sends a request of this peer's program. Without a past it does without the order.
     fn call(
         &mut self,
         cx: &mut Context,
         request: RequestId,
         to: Addr,
-        kind: CallKind,
-        payload: Bytes,
+        (kind, payload): (CallKind, Bytes),
         limit: Duration,
+        past: Option<VersionVector>,
     ) {
         let at_member = self.pending_at.get(&to).copied().unwrap_or(0);
         let refusal = if at_member >= MAX_PENDING {
@@ -156,8 +161,17 @@ impl DirectCalls {
         let (number, deadline) = (number_of(request), cx.now() + limit);
         self.alarm.set_earlier(deadline);
         let conn = (to != cx.me()).then(|| self.route(cx, to));
-        self.pending
-            .insert(number, PendingCall { request, to, conn, deadline, is_answered: false });
+        self.pending.insert(
+            number,
+            PendingCall {
+                request,
+                to,
+                conn,
+                deadline,
+                is_answered: false,
+                is_ordered: past.is_some(),
+            },
+        );
         self.pending_at.insert(to, at_member + 1);
         let Some(conn) = conn else {
             return self.pass_to_program(
@@ -171,7 +185,8 @@ impl DirectCalls {
         if let Some(opened) = self.opened.get_mut(&conn) {
             opened.until = opened.until.max(deadline).max(cx.now() + REPLY_TIMEOUT);
         }
-        self.send(cx, conn, Call::Request { number, limit, kind, payload }, deadline);
+        let message = Call::Request { number, limit, kind, payload };
+        self.send(cx, Outgoing { conn, message, past: past.unwrap_or_default(), deadline });
     }
 
     /// Returns the connection for a request to this member, and opens one if necessary.
@@ -201,8 +216,8 @@ impl DirectCalls {
         self.pending.values().filter_map(|call| call.conn).collect()
     }
 
-    fn send(&mut self, cx: &mut Context, conn: Conn, message: Call, deadline: Time) {
-        self.outbox.send_or_keep(cx, conn, message, deadline);
+    fn send(&mut self, cx: &mut Context, outgoing: Outgoing) {
+        self.outbox.send_or_keep(cx, outgoing);
         if let Some(fullest) = self.outbox.overflowing() {
             let peer = cx.connections.get(fullest).and_then(Session::peer);
             cx.turn().over_limit(Limit::Queue, peer);
@@ -220,10 +235,9 @@ impl DirectCalls {
 
     /// Passes the unsent replies to the host, because this peer stops.
     pub fn stop(&mut self, cx: &mut Context) {
-        let mut outbox = std::mem::take(&mut self.outbox);
-        for (conn, message, _) in std::mem::take(&mut outbox.unsent) {
-            if matches!(message, Call::Reply { .. }) {
-                outbox.transmit(cx, conn, message);
+        for outgoing in std::mem::take(&mut self.outbox).unsent {
+            if matches!(outgoing.message, Call::Reply { .. }) {
+                outgoing.transmit(cx);
             }
         }
     }
@@ -258,7 +272,7 @@ impl DirectCalls {
             since = since.max(earlier);
         }
         cx.connections.insert_short(cx.now(), conn, Session::CallsReceived { from, since });
-        Ok(ReceivedCall { from, conn, call, at: cx.now(), time_left })
+        Ok(ReceivedCall { from, conn, call, at: cx.now(), time_left, is_ordered: true })
     }
 
     /// Handles a message over a connection that this peer has opened. `deliver` has to follow, unless no request
@@ -285,13 +299,14 @@ impl DirectCalls {
                 call,
                 at: cx.now(),
                 time_left: pending.deadline.since(cx.now()),
+                is_ordered: pending.is_ordered,
             }
         }))
     }
 
     /// Gives the program a request or a reply that has arrived.
     pub fn deliver(&mut self, cx: &mut Context, received: ReceivedCall, is_incomplete: bool) {
-        let ReceivedCall { from, conn, call, at, time_left } = received;
+        let ReceivedCall { from, conn, call, at, time_left, .. } = received;
         match call {
             // A caller closes its connection once it has given up.
             Call::Request { .. } if cx.connections.get(conn).is_none() => {}
@@ -313,25 +328,29 @@ impl DirectCalls {
         is_incomplete: bool,
     ) {
         if cx.own.is_stopping() {
-            self.reply(cx, reply_to, Err(Undelivered::Other("that peer is leaving".to_owned())));
+            self.refuse(cx, reply_to, Undelivered::Other("that peer is leaving".to_owned()));
         } else if self.is_serving {
             cx.turn().reply(CallReply::Called { reply_to, from, kind, payload, is_incomplete });
         } else {
-            self.reply(cx, reply_to, Err(Undelivered::NotServed));
+            self.refuse(cx, reply_to, Undelivered::NotServed);
         }
     }
 
-    /// Sends a reply, or the reason why there is none.
-    fn reply(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Bytes, Undelivered>) {
-        self.answer(cx, to, Call::Reply { number: to.number, result });
+    /// Sends the reason why a request gets no reply.
+    fn refuse(&mut self, cx: &mut Context, to: ReplyTo, why: Undelivered) {
+        self.answer(
+            cx,
+            to,
+            Call::Reply { number: to.number, result: Err(why) },
+            VersionVector::new(),
+        );
     }
 
-    fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: Call) {
+    fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: Call, past: VersionVector) {
         match to.conn {
             None => self.complete(cx, None, answer, false),
-            Some(conn) if cx.connections.get(conn).is_some() => {
-                self.send(cx, conn, answer, cx.now() + to.limit)
-            }
+            Some(conn) if cx.connections.get(conn).is_some() => self
+                .send(cx, Outgoing { conn, message: answer, past, deadline: cx.now() + to.limit }),
             Some(_) => {}
         }
     }
@@ -458,6 +477,26 @@ impl DirectCalls {
     }
 }
 
+/// A request or a reply that is about to be sent.
+#[derive(Debug)]
+struct Outgoing {
+    conn: Conn,
+    message: Call,
+    past: VersionVector,
+    /// The time by which its caller will have given up.
+    deadline: Time,
+}
+
+impl Outgoing {
+    fn transmit(self, cx: &mut Context) {
+        cx.turn().send(self.conn, Ordered::Call(self.message, self.past));
+    }
+
+    fn counted_size(&self) -> usize {
+        self.message.payload_size().max(MIN_COUNTED)
+    }
+}
+
 /// Sends requests and replies no faster than their connections take them.
 #[derive(Debug, Default)]
 struct CallOutbox {
@@ -465,14 +504,12 @@ struct CallOutbox {
     alarm: Alarm,
     /// Connections that are still being opened, or are congested.
     blocked: SortedSet<Conn>,
-    /// Unsent messages, oldest first, each with a time by which its caller will have given up.
-    unsent: VecDeque<(Conn, Call, Time)>,
+    /// Unsent messages, oldest first.
+    unsent: VecDeque<Outgoing>,
     /// Counted size of the unsent messages.
     bytes: usize,
     /// The time of the latest turn that has sent something, and the bytes sent in it.
     burst: (Time, usize),
-    /// The writes of this peer at the program's last command. They cover the past of each unsent message.
-    past: VersionVector,
 }
 
 impl CallOutbox {
@@ -482,8 +519,8 @@ impl CallOutbox {
             return None;
         }
         let mut sizes: SortedMap<Conn, usize> = SortedMap::new();
-        for (conn, message, _) in &self.unsent {
-            *sizes.entry(*conn).or_default() += counted_size(message);
+        for outgoing in &self.unsent {
+            *sizes.entry(outgoing.conn).or_default() += outgoing.counted_size();
         }
         sizes.into_iter().max_by_key(|(_, size)| *size).map(|(conn, _)| conn)
     }
@@ -491,57 +528,43 @@ impl CallOutbox {
     /// Drops expired messages, and sends as many of the others as possible.
     fn retry(&mut self, cx: &mut Context) {
         self.bytes = 0;
-        for (conn, message, deadline) in std::mem::take(&mut self.unsent) {
-            if cx.now() < deadline {
-                self.send_or_keep(cx, conn, message, deadline);
+        for outgoing in std::mem::take(&mut self.unsent) {
+            if cx.now() < outgoing.deadline {
+                self.send_or_keep(cx, outgoing);
             }
         }
     }
 
-    fn send_or_keep(&mut self, cx: &mut Context, conn: Conn, mut message: Call, deadline: Time) {
+    fn send_or_keep(&mut self, cx: &mut Context, mut outgoing: Outgoing) {
         let sent = if self.burst.0 == cx.now() { self.burst.1 } else { 0 };
         if sent >= MAX_BURST {
             self.alarm.set_earlier(cx.now() + SOON);
-        } else if !self.blocked.contains(&conn) {
-            self.burst = (cx.now(), sent + message.payload_size());
-            if let Call::Request { limit, .. } = &mut message {
-                *limit = deadline.since(cx.now());
+        } else if !self.blocked.contains(&outgoing.conn) {
+            self.burst = (cx.now(), sent + outgoing.message.payload_size());
+            if let Call::Request { limit, .. } = &mut outgoing.message {
+                *limit = outgoing.deadline.since(cx.now());
             }
-            return self.transmit(cx, conn, message);
+            return outgoing.transmit(cx);
         }
-        self.alarm.set_earlier(deadline);
-        self.bytes += counted_size(&message);
-        self.unsent.push_back((conn, message, deadline));
-    }
-
-    fn transmit(&self, cx: &mut Context, conn: Conn, message: Call) {
-        let is_of_program =
-            matches!(message, Call::Request { .. } | Call::Reply { result: Ok(_), .. });
-        let past = if is_of_program { self.past.clone() } else { VersionVector::new() };
-        cx.turn().send(conn, Ordered::Call(message, past));
+        self.alarm.set_earlier(outgoing.deadline);
+        self.bytes += outgoing.counted_size();
+        self.unsent.push_back(outgoing);
     }
 
     /// Removes a request. Returns false if it has been sent.
     fn withdraw(&mut self, id: u64) -> bool {
-        let is_it =
-            |message: &Call| matches!(message, Call::Request { number, .. } if *number == id);
-        let index = self.unsent.iter().position(|(_, message, _)| is_it(message));
-        let Some((_, request, _)) = index.and_then(|at| self.unsent.remove(at)) else {
-            return false;
-        };
-        self.bytes -= counted_size(&request);
+        let is_it = |outgoing: &Outgoing| matches!(outgoing.message, Call::Request { number, .. } if number == id);
+        let index = self.unsent.iter().position(is_it);
+        let Some(request) = index.and_then(|at| self.unsent.remove(at)) else { return false };
+        self.bytes -= request.counted_size();
         true
     }
 
     fn forget(&mut self, conn: Conn) {
         self.blocked.remove(&conn);
-        self.unsent.retain(|(to, ..)| *to != conn);
-        self.bytes = self.unsent.iter().map(|(_, message, _)| counted_size(message)).sum();
+        self.unsent.retain(|outgoing| outgoing.conn != conn);
+        self.bytes = self.unsent.iter().map(Outgoing::counted_size).sum();
     }
-}
-
-fn counted_size(message: &Call) -> usize {
-    message.payload_size().max(MIN_COUNTED)
 }
 
 fn within_limit(message: Call) -> Result<Call, Breach> {

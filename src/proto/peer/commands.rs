@@ -1,8 +1,11 @@
 //! The start of a peer, and the commands of its program.
 
+use bytes::Bytes;
+
 use super::context::Authority;
 use super::{PeerMachine, inspect};
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::commands::{
@@ -35,8 +38,7 @@ impl PeerMachine {
         self.reachability.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
         self.order.start(now);
-        self.tags.set_own_past(cx, self.replica.own_past());
-        self.tags.set(cx, Vec::new(), cx.config.tags.clone());
+        self.tags.change(cx, cx.config.tags.clone(), Some(self.replica.own_past()));
         self.pings.start(cx);
         self.sync_rounds.start(cx);
         match cx.config.membership.clone() {
@@ -89,6 +91,11 @@ impl PeerMachine {
             ToPeerMachine::Resolved { name, addresses } => {
                 self.seedless.resolved(&mut self.cx, name, addresses);
             }
+            ToPeerMachine::PublishUnordered { token, payload } => {
+                self.publish(token, payload, None)
+            }
+            ToPeerMachine::TagUnordered(tags) => self.tags.change(&mut self.cx, tags, None),
+            ToPeerMachine::NewSince(time) => self.order.set_new_since(time),
             ToPeerMachine::Watch { prefix, resumes } => {
                 self.replica.watch(prefix);
                 if resumes {
@@ -104,24 +111,11 @@ impl PeerMachine {
         match command {
             PeerCommand::Store { token, request, seen } => self.store_request(token, request, seen),
             PeerCommand::Publish { token, payload } => {
-                let result = if !self.takes_messages() {
-                    Err(PublishError::Leaving)
-                } else if !self.can_keep(self.cx.now(), payload.len()) {
-                    Err(PublishError::Busy)
-                } else {
-                    self.gossip.set_own_past(self.replica.own_past());
-                    self.gossip.publish(&mut self.cx.turn(), payload)
-                };
-                if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
-                    hand_over.posted_published();
-                }
-                self.cx.turn().reply(PeerReply::Published { token, result });
+                self.publish(token, payload, Some(self.replica.own_past()))
             }
             PeerCommand::Follow => self.replica.watch(Some("".into())),
             PeerCommand::Tag(tags) => {
-                let links = self.cx.links();
-                self.tags.set_own_past(&self.cx, self.replica.own_past());
-                self.tags.set(&mut self.cx, links, tags);
+                self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
             }
             PeerCommand::Operate { token, order } => self.operate(token, order),
             PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds, None),
@@ -135,6 +129,21 @@ impl PeerMachine {
             | PeerCommand::Leave
             | PeerCommand::Reply { .. } => self.command(command.into()),
         }
+    }
+
+    /// Publishes a message of the program. Without a past it does without the order.
+    fn publish(&mut self, token: u64, payload: Bytes, past: Option<VersionVector>) {
+        let result = if !self.takes_messages() {
+            Err(PublishError::Leaving)
+        } else if !self.can_keep(self.cx.now(), payload.len()) {
+            Err(PublishError::Busy)
+        } else {
+            self.gossip.publish(&mut self.cx.turn(), payload, past)
+        };
+        if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
+            hand_over.posted_published();
+        }
+        self.cx.turn().reply(PeerReply::Published { token, result });
     }
 
     /// Executes an operator's command.

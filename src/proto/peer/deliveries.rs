@@ -11,7 +11,7 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::claims::HeldName;
 use crate::proto::message::Breach;
 use crate::proto::message::call::Call;
-use crate::proto::message::order::Ordered;
+use crate::proto::message::order::{Ordered, TagOrder};
 
 impl PeerMachine {
     /// Number of incomplete deliveries of each kind.
@@ -50,8 +50,8 @@ impl PeerMachine {
         while let Some(due) = self.order.next_due() {
             let cx = &mut self.cx;
             match due {
-                Due::Message(arrival, is_incomplete) => {
-                    self.gossip.deliver(&mut cx.turn(), arrival, is_incomplete)
+                Due::Message(arrival, mark, audience) => {
+                    self.gossip.deliver(&mut cx.turn(), arrival, mark, audience)
                 }
                 Due::Call(received, is_incomplete) => {
                     self.calls.deliver(cx, received, is_incomplete)
@@ -82,6 +82,7 @@ impl PeerMachine {
             false => Some(self.calls.request_received(&mut self.cx, from, call)?),
         };
         if let Some(received) = received {
+            let past = if received.is_ordered { past } else { VersionVector::new() };
             self.with_order(|order, cx, sources| order.add_call(cx, sources, received, past));
         }
         Ok(())
@@ -97,7 +98,10 @@ impl PeerMachine {
         match (session, message) {
             (_, message) if !message.is_sane() => return Err(Breach),
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Gossip(gossip, past)) => {
-                return self.gossip_received(conn, gossip, past);
+                return self.gossip_received(conn, gossip, Some(past));
+            }
+            (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Unordered(gossip)) => {
+                return self.gossip_received(conn, gossip, None);
             }
             (Session::CallsSent(addr), Ordered::Call(call, past)) => {
                 return self.call_received(Remote { conn, addr }, call, past, true);
@@ -109,6 +113,11 @@ impl PeerMachine {
                 return self.call_received(Remote { conn, addr: from }, call, past, false);
             }
             (Session::Neighbour(_), Ordered::Tags(tagged)) => {
+                let with_order = |(tagged, past)| (tagged, TagOrder { past, prompt: Vec::new() });
+                let message = Ordered::PromptTags(tagged.into_iter().map(with_order).collect());
+                return self.ordered_received(conn, session, message);
+            }
+            (Session::Neighbour(_), Ordered::PromptTags(tagged)) => {
                 let paths = self.gossip.paths(self.cx.now());
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
@@ -117,6 +126,16 @@ impl PeerMachine {
             }
             (Session::Neighbour(_), Ordered::Start(tag, number)) => {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
+            }
+            (Session::Neighbour(_), Ordered::AskNew(tag, offset)) => {
+                if let Some(number) = self.gossip.first_since(&tag, offset) {
+                    self.cx.turn().send(conn, Ordered::New(tag, offset, number));
+                }
+            }
+            (Session::Neighbour(_), Ordered::New(tag, offset, number)) => {
+                self.with_order(|order, cx, from| {
+                    order.first_new_received(cx, from, tag, offset, number)
+                });
             }
             (Session::Neighbour(_), Ordered::Moving(notices)) => {
                 self.with_order(|order, cx, from| order.notices_received(cx, from, notices));

@@ -110,7 +110,7 @@ impl PeerMachine {
         let cx = &mut self.cx;
         match message {
             Broadcast::Gossip(gossip) => {
-                return self.gossip_received(conn, gossip, VersionVector::new());
+                return self.gossip_received(conn, gossip, Some(VersionVector::new()));
             }
             Broadcast::Have(have) => return self.gossip.on_have(&mut cx.turn(), conn, have),
             Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
@@ -123,12 +123,12 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles a published message.
+    /// Handles a published message. Without a past it does without the order.
     pub(super) fn gossip_received(
         &mut self,
         conn: Conn,
         gossip: Gossip,
-        past: VersionVector,
+        past: Option<VersionVector>,
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         let (origin, incarnation) = (gossip.origin, gossip.life);

@@ -349,7 +349,7 @@ impl PeerMachine {
                 Ok(())
             }
             (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
-                self.gossip_received(conn, gossip, VersionVector::new())
+                self.gossip_received(conn, gossip, Some(VersionVector::new()))
             }
             // A guest makes no offers, so it would send messages that are on their way.
             (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))

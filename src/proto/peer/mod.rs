@@ -14,7 +14,7 @@
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect` | requests for the data of other peers |
-//! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
+//! | `tag_table`, `tag_fetch`, `waiting_tags` | the tags of all members; when a starting peer has them; which of them the program sees |
 //! | `member_needs` | the signatures and the form of metadata that some member needs of all |
 //! | `member_watch` | the changes of members, for a host that follows them |
 //! | `claims` | the names that this peer holds or waits for |
@@ -57,6 +57,7 @@ mod sync_rounds;
 mod tag_fetch;
 mod tag_table;
 mod tree;
+mod waiting_tags;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -501,8 +502,13 @@ impl PeerMachine {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
         self.claims.follow_replica(&mut self.replica, self.data.is_synced());
-        let is_publishing =
-            matches!(input, Input::Command(ToPeerMachine::Base(PeerCommand::Publish { .. })));
+        let is_publishing = matches!(
+            input,
+            Input::Command(
+                ToPeerMachine::Base(PeerCommand::Publish { .. })
+                    | ToPeerMachine::PublishUnordered { .. }
+            )
+        );
         self.step(|peer| peer.input(input));
         if !is_publishing {
             self.gossip.send_due_burst(&mut self.cx.turn());

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::context::Context;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::plumtree::Plumtree;
 
 /// The generated messages of this peer.
@@ -45,7 +46,7 @@ impl OwnMessages {
         };
         let text = format!("{at}:{ip}:{}", self.published);
         // The text is far below every limit, so it cannot be refused.
-        let _ = gossip.publish(&mut cx.turn(), Bytes::from(text));
+        let _ = gossip.publish(&mut cx.turn(), Bytes::from(text), Some(VersionVector::new()));
         if self.published < count {
             self.next.set(cx.now() + interval);
         }

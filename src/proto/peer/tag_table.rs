@@ -6,12 +6,14 @@
 //! A neighbour of an earlier release gets each change, and the whole table if the sums differ.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::Context;
 use super::event::PeerEvent;
 use super::membership::seed_reports::{Changes, MemberChange};
 use super::tag_fetch::TagFetch;
+use super::waiting_tags::WaitingTags;
 use crate::proto::base::address::{Addr, Incarnation, RESTART_RISE};
 use crate::proto::base::frames::frames;
 use crate::proto::base::protocol_version::VERSION_12;
@@ -26,7 +28,7 @@ use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 use crate::proto::message::Breach;
 use crate::proto::message::lineage::fingerprint;
-use crate::proto::message::order::Ordered;
+use crate::proto::message::order::{MAX_PROMPT, Ordered, TagOrder};
 use crate::proto::message::tags::{TagSync, TaggedMember, Tags};
 
 /// Maximum number of members whose tags are kept: as many as a network may have members.
@@ -45,12 +47,10 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
     members: SortedMap<Addr, TaggedMember>,
-    /// The pasts of the entries that have one.
-    pasts: SortedMap<Addr, VersionVector>,
-    /// The earlier tags of a member. The program sees them while the latest ones wait for their past (`order`).
-    shown: SortedMap<Addr, Option<TaggedMember>>,
-    /// Those of them that a starting peer waits for before it knows the members.
-    first_waits: SortedSet<Addr>,
+    /// The order of each entry that has a past or prompt names.
+    orders: SortedMap<Addr, TagOrder>,
+    /// The members whose latest tags wait for their past (`order`).
+    waiting: SortedMap<Addr, WaitingTags>,
     /// The sum of the hashes of all entries.
     sum: u64,
     /// The member whose tags were sent last after a comparison.
@@ -91,7 +91,7 @@ impl TagTable {
 
     /// Whether this peer has received the tags of all members since its start.
     pub fn is_fetched(&self) -> bool {
-        self.fetch.is_complete() && self.first_waits.is_empty()
+        self.fetch.is_complete()
     }
 
     /// Stops waiting for the tags of other members.
@@ -105,8 +105,11 @@ impl TagTable {
 
     /// The tags of a member's present run.
     pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
-        let tagged =
-            self.shown.get(member).map_or_else(|| self.members.get(member), Option::as_ref);
+        let tagged = self
+            .waiting
+            .get(member)
+            .map(|waiting| &waiting.shown)
+            .or_else(|| self.members.get(member));
         let tagged = tagged.filter(|tagged| !is_outdated(members, tagged));
         tagged.map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
     }
@@ -137,34 +140,53 @@ impl TagTable {
     pub fn renew(&mut self, cx: &mut Context) {
         let own = self.members.get(&cx.me()).map(|own| own.tags.clone());
         if let Some(own) = own.filter(|own| !own.is_empty()) {
-            self.set(cx, cx.links(), own);
+            self.set(cx, own);
         }
     }
 
-    /// Sets the past of this peer's next tags.
-    pub fn set_own_past(&mut self, cx: &Context, past: VersionVector) {
-        self.set_past(cx.me(), past);
+    /// Sets the tags that the program has chosen. Without a past, the changes do without the order.
+    pub fn change(&mut self, cx: &mut Context, tags: TagMap, past: Option<VersionVector>) {
+        let known = self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
+        let removed = known.keys().filter(|name| !tags.contains_key(*name));
+        let set = tags
+            .iter()
+            .filter(|(name, value)| known.get(*name) != Some(value))
+            .map(|(name, _)| name);
+        let changed: Vec<Arc<str>> = removed.chain(set).cloned().collect();
+        let mut order = self.orders.remove(&cx.me()).unwrap_or_default();
+        order.prompt.retain(|name| !changed.contains(name));
+        match past {
+            Some(past) if !changed.is_empty() => order.past = past,
+            Some(_) => {}
+            None => order.prompt.extend(changed),
+        }
+        while order.prompt_bytes() > MAX_PROMPT {
+            let oldest_removed = order.prompt.iter().position(|name| !tags.contains_key(name));
+            order.prompt.remove(oldest_removed.unwrap_or(0));
+        }
+        self.set_order(cx.me(), order);
+        self.set(cx, tags);
     }
 
-    fn set_past(&mut self, member: Addr, past: VersionVector) {
-        if past.is_empty() {
-            self.pasts.remove(&member);
+    fn set_order(&mut self, member: Addr, order: TagOrder) {
+        if order == TagOrder::default() {
+            self.orders.remove(&member);
         } else {
-            self.pasts.insert(member, past);
+            self.orders.insert(member, order);
         }
     }
 
     /// The message with these entries.
     fn message_of(&self, entries: Vec<TaggedMember>) -> Ordered {
-        let with_past = |tagged: TaggedMember| {
-            let past = self.pasts.get(&tagged.member).cloned().unwrap_or_default();
-            (tagged, past)
+        let with_order = |tagged: TaggedMember| {
+            let order = self.orders.get(&tagged.member).cloned().unwrap_or_default();
+            (tagged, order)
         };
-        Ordered::Tags(entries.into_iter().map(with_past).collect())
+        Ordered::PromptTags(entries.into_iter().map(with_order).collect())
     }
 
     /// Sets the tags of this peer, and sends them to its neighbours.
-    pub fn set(&mut self, cx: &mut Context, links: Vec<Conn>, tags: TagMap) {
+    fn set(&mut self, cx: &mut Context, tags: TagMap) {
         let known = self.members.get(&cx.me());
         if known.map_or(tags.is_empty(), |known| {
             known.tags == tags && known.incarnation == cx.own.incarnation()
@@ -176,7 +198,7 @@ impl TagTable {
         cx.turn().reply(PeerReply::Tagged(own.member, own.tags.clone()));
         let was_empty = self.members.is_empty();
         self.insert(own.clone());
-        self.pass_on(cx, links, vec![own], was_empty);
+        self.pass_on(cx, cx.links(), vec![own], was_empty);
     }
 
     /// Sends new entries over these links. A table that was empty then starts the comparisons that
@@ -261,19 +283,19 @@ impl TagTable {
             }
             Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now(), conn),
             Tags::Changed(tagged) => {
-                let tagged = tagged.into_iter().map(|tagged| (tagged, VersionVector::new()));
+                let tagged = tagged.into_iter().map(|tagged| (tagged, TagOrder::default()));
                 return self.changes_received(cx, conn, tagged.collect(), paths);
             }
         }
         Ok(())
     }
 
-    /// Handles entries of a neighbour, each with its past.
+    /// Handles entries of a neighbour, each with its order.
     pub fn changes_received(
         &mut self,
         cx: &mut Context,
         conn: Conn,
-        tagged: Vec<(TaggedMember, VersionVector)>,
+        tagged: Vec<(TaggedMember, TagOrder)>,
         paths: &Paths,
     ) -> Result<(), Breach> {
         if tagged.iter().any(|(tagged, _)| size_of(&tagged.tags) > MAX_TAGS) {
@@ -283,7 +305,7 @@ impl TagTable {
         let (was_empty, is_full) = (self.members.is_empty(), tagged.len() >= PER_MESSAGE);
         let news: Vec<TaggedMember> = tagged
             .into_iter()
-            .filter_map(|(tagged, past)| self.learn(cx, &tagged, past).then_some(tagged))
+            .filter_map(|(tagged, order)| self.learn(cx, &tagged, order).then_some(tagged))
             .collect();
         if is_full && !news.is_empty() {
             self.fetch.part_received(cx.now(), conn);
@@ -294,7 +316,7 @@ impl TagTable {
             });
         if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
             // They are from before this peer's restart.
-            self.set(cx, cx.links(), own);
+            self.set(cx, own);
         }
         if !news.is_empty() {
             for link in lazy {
@@ -385,7 +407,7 @@ impl TagTable {
     }
 
     /// Takes over the tags of a member, if they are later than the known ones.
-    fn learn(&mut self, cx: &mut Context, tagged: &TaggedMember, past: VersionVector) -> bool {
+    fn learn(&mut self, cx: &mut Context, tagged: &TaggedMember, order: TagOrder) -> bool {
         let known = self.members.get(&tagged.member);
         let is_late = known.is_some_and(|known| known.number >= tagged.number);
         let is_full = known.is_none() && self.members.len() >= MAX_TAGGED;
@@ -402,31 +424,40 @@ impl TagTable {
             self.insert(tagged.clone());
             return true;
         }
-        if past.is_empty() && !self.shown.contains_key(&member) {
-            report(cx, tagged);
-        } else {
-            self.shown.entry(member).or_insert_with(|| known.cloned());
-            if !self.fetch.is_complete() {
-                self.first_waits.insert(member);
+        // The first list of a starting peer waits for no writes. Its store holds clients back until it has the data.
+        let may_wait = self.fetch.is_complete()
+            && (!order.past.is_empty() || self.waiting.contains_key(&member));
+        let waiting = self.waiting.remove(&member);
+        let mut waiting =
+            may_wait.then(|| waiting.unwrap_or_else(|| WaitingTags::new(known, tagged)));
+        let has_changed =
+            waiting.as_mut().is_some_and(|waiting| waiting.add_prompt(tagged, &order.prompt));
+        match waiting.filter(|waiting| !waiting.shows(tagged)) {
+            Some(waiting) => {
+                if has_changed {
+                    report(cx, &waiting.shown);
+                }
+                self.waiting.insert(member, waiting);
+                cx.report(PeerEvent::TagsArrived(tagged.clone(), order.past.clone()));
             }
-            cx.report(PeerEvent::TagsArrived(tagged.clone(), past.clone()));
+            None => report(cx, tagged),
         }
-        self.set_past(member, past);
+        self.set_order(member, order);
         self.insert(tagged.clone());
         true
     }
 
     /// Shows the program tags that have waited.
     pub fn show(&mut self, cx: &mut Context, tagged: TaggedMember) {
-        let member = tagged.member;
+        let (member, number) = (tagged.member, tagged.number);
         // The member may be gone by now.
-        let Some(shown) = self.shown.get_mut(&member) else { return };
-        report(cx, &tagged);
-        self.first_waits.remove(&member);
-        if self.members.get(&member).is_some_and(|latest| latest.number > tagged.number) {
-            *shown = Some(tagged);
-        } else {
-            self.shown.remove(&member);
+        let Some(waiting) = self.waiting.get_mut(&member) else { return };
+        if !waiting.show(tagged) {
+            return;
+        }
+        report(cx, &waiting.shown);
+        if self.members.get(&member).is_none_or(|latest| latest.number <= number) {
+            self.waiting.remove(&member);
         }
         if let Some(changed) = &mut self.changed {
             changed.insert(member);
@@ -455,9 +486,8 @@ impl TagTable {
             self.former.insert(*member, (record.incarnation, tags.clone()));
         }
         self.remove(member);
-        self.pasts.remove(member);
-        self.shown.remove(member);
-        self.first_waits.remove(member);
+        self.orders.remove(member);
+        self.waiting.remove(member);
         if self.former.len() > 2 * cx.members.len() {
             self.former.retain(|member, _| cx.members.get(member).is_some());
         }

@@ -3,8 +3,12 @@
 //! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its past, and for the
 //! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
 //! same, and marked as incomplete.
+//!
+//! This file has the lines and that rule. `messages` and `grant_waits` add what only one kind needs.
 
+mod grant_waits;
 pub(super) mod grants;
+mod messages;
 mod notices;
 pub(super) mod poll;
 mod sequences;
@@ -13,7 +17,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use self::grants::{CaughtUp, Grant, Inherited, WonName};
+use self::grants::{CaughtUp, Grant, Inherited};
 use self::notices::Notices;
 use self::poll::Poll;
 use self::sequences::Sequences;
@@ -27,14 +31,13 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::kv::replica::Replication;
-use crate::proto::kv::store::StoreState;
-use crate::proto::machine::Conn;
 use crate::proto::machine::calls::ReceivedCall;
-use crate::proto::machine::claims::{HeldName, MissingWrites};
+use crate::proto::machine::claims::HeldName;
+use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::Tag;
 use crate::proto::message::claims::FencingToken;
 use crate::proto::message::order::{Cargo, Notice};
@@ -54,7 +57,7 @@ const SLOW: Duration = Duration::from_millis(500);
 /// Something for the program.
 #[derive(Debug)]
 enum Item {
-    Message(Arrival),
+    Message(Arrival, Audience),
     Call(ReceivedCall),
     Tags(TaggedMember),
     Grant(Box<Grant>),
@@ -77,7 +80,7 @@ impl Item {
     fn bytes(&self) -> usize {
         MAX_BYTES.1
             + match self {
-                Self::Message(arrival) => arrival.gossip.payload.len(),
+                Self::Message(arrival, _) => arrival.gossip.payload.len(),
                 Self::Call(received) => received.call.payload_size(),
                 Self::Tags(_) | Self::Grant(_) => 0,
             }
@@ -87,8 +90,8 @@ impl Item {
 /// A delivery whose wait is over.
 #[derive(Debug)]
 pub(super) enum Due {
+    Message(Arrival, Option<Incomplete>, Audience),
     /// With whether it is incomplete.
-    Message(Arrival, bool),
     Call(ReceivedCall, bool),
     Tags(TaggedMember),
     Grant(HeldName, Box<Inherited>),
@@ -119,9 +122,31 @@ struct Line {
     progress: Time,
     /// Number of writes that the first delivery lacked at the last check.
     missing: Option<u64>,
+    new: Option<NewMessages>,
+}
+
+/// The messages of a publisher that pass its history, for the subscribers that have begun at `since` or later.
+#[derive(Debug)]
+struct NewMessages {
+    since: Time,
+    /// The messages with a lower offset were published before that time.
+    offset: i64,
+    /// The number of the next one. None until a neighbour has answered.
+    next: Option<u64>,
+    /// Whether one was delivered.
+    has_begun: bool,
+    /// When the neighbours were last asked for the first number.
+    asked: Time,
 }
 
 impl Line {
+    fn messages(&self) -> impl DoubleEndedIterator<Item = &Arrival> {
+        self.waiting.values().filter_map(|waiting| match &waiting.item {
+            Item::Message(arrival, _) => Some(arrival),
+            _ => None,
+        })
+    }
+
     /// Notes the progress of the writes that the first delivery waits for.
     fn check_writes(
         &mut self,
@@ -186,6 +211,10 @@ pub(super) struct DeliveryOrder {
     last_look: Time,
     poll: Poll<Grant>,
     caught_up: Option<CaughtUp>,
+    /// The earliest start of a subscriber that wants only new messages.
+    new_since: Option<Time>,
+    /// Bytes that the list has taken since the waiting messages were checked for being dropped soon.
+    unchecked_bytes: usize,
     due: VecDeque<Due>,
     bytes: usize,
     arrivals: u64,
@@ -203,27 +232,6 @@ pub(super) struct DeliveryOrder {
 impl DeliveryOrder {
     pub fn start(&mut self, now: Time) {
         self.started = now;
-    }
-
-    /// Notes that the replica has all writes that the network had at this peer's start.
-    pub fn mark_synced(&mut self, store: &StoreState) {
-        self.caught_up
-            .get_or_insert_with(|| CaughtUp { at: self.started, writes: store.cover().clone() });
-    }
-
-    /// Takes a message. Only those of other members wait.
-    pub fn add_message(&mut self, cx: &mut Context, from: Sources<'_>, mut arrival: Arrival) {
-        let (name, past) =
-            ((arrival.tag, arrival.gossip.number), std::mem::take(&mut arrival.past));
-        let Some(link) = arrival.from else {
-            return self.due.push_back(Due::Message(arrival, false));
-        };
-        // All messages of a run that began after this peer's start are owed to it, unless they are too old to be kept.
-        let since_start = u64::try_from(arrival.gossip.offset).unwrap_or(u64::MAX);
-        let run_age = Duration::from_millis(arrival.gossip.age.saturating_add(since_start));
-        let is_later_run = run_age <= arrival.at.since(self.started).min(MAX_AGE);
-        self.sequences.arrived(cx, from.gossip, name, link.conn, is_later_run);
-        self.add(cx, from, (LineId::Publisher(name.0), name.1), Item::Message(arrival), past);
     }
 
     pub fn add_call(
@@ -246,132 +254,15 @@ impl DeliveryOrder {
         self.add(cx, from, (LineId::Tags(tags.member), 0), Item::Tags(tags), past);
     }
 
-    /// Takes a name that was won. The members are asked first if its past may not be all that is needed, or may be lost.
-    pub fn add_grant(&mut self, cx: &mut Context, from: Sources<'_>, mut won: WonName) {
-        let store = from.replica.store();
-        won.needed.all |=
-            self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty();
-        let grant = Grant::new(cx, store, won, self.caught_up.as_ref());
-        let may_be_lost = || {
-            from.has_member_list
-                && grant.lacks_ended_run(cx, store)
-                && !is_at_neighbour(from, grant.past())
-        };
-        if !cx.config.store.replicates {
-            self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
-        } else if !grant.waits() {
-            self.end_grant(cx, store, grant);
-        } else if self.flaw != OrderFlaw::SkipsPoll && (!grant.is_whole() || may_be_lost()) {
-            self.poll.add(cx.now(), grant);
-            self.advance_poll(cx, from);
-        } else {
-            self.await_grant(cx, from, grant, Duration::ZERO);
-        }
-    }
-
-    /// Waits for the past of a grant, whose missing writes have made no progress for the time `stalled`.
-    fn await_grant(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        grant: Grant,
-        mut stalled: Duration,
-    ) {
-        if grant.has_waited_in_vain(from.replica.store()) {
-            // One more check shows whether they are on their way by now.
-            stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
-        }
-        let (id, past) = (LineId::Grant(grant.held.token), grant.past().clone());
-        let waiting = Waiting {
-            item: Item::Grant(Box::new(grant)),
-            past,
-            since: cx.now().saturating_sub(stalled),
-        };
-        self.add_waiting(cx, from, (id, 0), waiting);
-    }
-
-    fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: Grant) {
-        let held = grant.held.clone();
-        let mut inherited = grant.end(cx, store, &mut self.caught_up);
-        if self.flaw == OrderFlaw::HidesMark {
-            inherited = Inherited::default();
-        }
-        self.due.push_back(Due::Grant(held, Box::new(inherited)));
-    }
-
-    /// Ends the wait of a grant that no claim needs any more.
-    pub fn remove_grant(&mut self, token: FencingToken) {
-        self.poll.retain(|grant| grant.held.token != token);
-        if let Some(line) = self.lines.remove(&LineId::Grant(token)) {
-            self.bytes -= line.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
-        }
-    }
-
-    /// The writes for which a grant still waits.
-    pub fn missing_for(&self, store: &StoreState, token: FencingToken) -> MissingWrites {
-        let line = self.lines.get(&LineId::Grant(token));
-        match line.and_then(|line| line.waiting.values().next()) {
-            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(store, Vec::new()),
-            _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
-                .map_or_else(MissingWrites::default, |(grant, silent)| {
-                    grant.missing(store, silent)
-                }),
-        }
-    }
-
-    pub fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
-        let silence = "a member that may have writes of the last holder does not answer";
-        self.count_incomplete(
-            cx,
-            Kind::Grant,
-            Some(if lacks_writes { LACKS_WRITES } else { silence }),
-        );
-    }
-
-    /// Counts an incomplete delivery, and warns of it if there is a `reason`.
+    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never waits expects marks.
     fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, reason: Option<&str>) {
         self.incomplete[kind as usize] += 1;
-        if let Some(reason) = reason {
+        if let Some(reason) = reason
+            && !cx.config.delivery_wait.is_zero()
+        {
             let keys =
                 vec![("kind", KINDS[kind as usize].to_owned()), ("reason", reason.to_owned())];
             cx.warn_once("delivered incomplete", keys);
-        }
-    }
-
-    /// Handles the answer of a member that was asked for its writes. None if there is none.
-    pub fn answered(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        peer: Addr,
-        writes: Option<&VersionVector>,
-    ) {
-        self.poll.answered(peer, writes);
-        self.advance_poll(cx, from);
-    }
-
-    fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some((grants, findings)) = self.poll.advance(cx, from.has_member_list) {
-            for mut grant in grants {
-                let stalled = grant.add_findings(cx, from.replica.store(), &findings);
-                self.await_grant(cx, from, grant, stalled);
-            }
-        }
-    }
-
-    /// Handles a neighbour's question where the messages of an origin start.
-    pub fn start_asked(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, conn: Conn) {
-        self.sequences.asked(cx, from.gossip, tag, conn);
-    }
-
-    /// Handles the answer.
-    pub fn start_received(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, number: u64) {
-        let id = LineId::Publisher(tag);
-        if let Some(((first, _), _)) =
-            self.lines.get(&id).and_then(|line| line.waiting.first_key_value())
-        {
-            self.sequences.start(cx, from.gossip, tag, number.min(*first));
-            self.advance(cx, from, id);
         }
     }
 
@@ -501,7 +392,7 @@ impl DeliveryOrder {
             let Some(first) = line.waiting.values().next() else { continue };
             if may_repair && now.since(line.progress.max(first.since)) >= REPAIR_AFTER {
                 needs_repair = true;
-                if let Item::Message(Arrival { tag, from: Some(link), .. }) = &first.item {
+                if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
                     self.sequences.ask(cx, *tag, link.conn);
                 }
             }
@@ -511,6 +402,7 @@ impl DeliveryOrder {
             cx.report(PeerEvent::DeliveryStalled);
         }
         self.advance_all(cx, from);
+        self.ask_for_new(cx);
         self.next_check.cancel();
         if !self.lines.is_empty() {
             self.next_check.set(now + CHECK_INTERVAL);
@@ -544,11 +436,14 @@ impl DeliveryOrder {
         {
             self.release_first(cx, from, id);
         }
+        if let LineId::Publisher(tag) = id {
+            self.deliver_new(cx, from, tag);
+        }
     }
 
     fn may_deliver(&self, cx: &Context, from: Sources<'_>, id: LineId, waiting: &Waiting) -> bool {
         let is_next = match (id, &waiting.item) {
-            (LineId::Publisher(tag), Item::Message(arrival)) => {
+            (LineId::Publisher(tag), Item::Message(arrival, _)) => {
                 self.sequences.next(&tag).is_some_and(|next| arrival.gossip.number <= next)
             }
             _ => true,
@@ -565,7 +460,14 @@ impl DeliveryOrder {
 
     fn release_first(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
         let Some(line) = self.lines.get_mut(&id) else { return };
-        let first = line.waiting.pop_first();
+        let mut first = line.waiting.pop_first();
+        // Its age may be too low, so that a subscriber would take it for a new message that is out of turn.
+        if let (Some((_, Waiting { item: Item::Message(arrival, audience), .. })), Some(new)) =
+            (&mut first, &line.new)
+            && arrival.gossip.offset < new.offset
+        {
+            *audience = Audience::Before(new.since);
+        }
         line.missing = None;
         let is_last = line.waiting.is_empty();
         if let Some((_, waiting)) = first {
@@ -592,7 +494,9 @@ impl DeliveryOrder {
         let lacks_writes = !self.has_past(cx, from, &past);
         let shows_mark = self.flaw != OrderFlaw::HidesMark;
         let (kind, due) = match item {
-            Item::Message(arrival) => return self.release_message(cx, from, arrival, lacks_writes),
+            Item::Message(arrival, audience) => {
+                return self.release_message(cx, from, (arrival, audience), lacks_writes);
+            }
             Item::Grant(grant) => return self.end_grant(cx, from.replica.store(), *grant),
             Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
             Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
@@ -601,31 +505,6 @@ impl DeliveryOrder {
             self.count_incomplete(cx, kind, Some(LACKS_WRITES));
         }
         self.due.push_back(due);
-    }
-
-    fn release_message(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        arrival: Arrival,
-        lacks_writes: bool,
-    ) {
-        let Arrival { tag, gossip, at, .. } = &arrival;
-        let mut lack = lacks_writes.then_some(LACKS_WRITES);
-        let is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
-        let is_in_turn = match self.sequences.next(tag) {
-            Some(next) if gossip.number < next => false,
-            next => next == Some(gossip.number) || !is_owed,
-        };
-        if !is_in_turn && self.flaw != OrderFlaw::IgnoresNumbers {
-            lack = Some("a message of its publisher has not arrived in its turn");
-        }
-        self.sequences.delivered(cx, from.gossip, (*tag, gossip.number));
-        if lack.is_some() {
-            self.count_incomplete(cx, Kind::Message, lack.filter(|_| is_owed));
-        }
-        self.due
-            .push_back(Due::Message(arrival, lack.is_some() && self.flaw != OrderFlaw::HidesMark));
     }
 }
 
@@ -647,6 +526,10 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
         // The program needs some of the caller's time.
         Item::Call(ReceivedCall { time_left, .. }) => {
             (since + limit.min(*time_left / 2)).min(waiting.since + time_left.mul_f64(0.8))
+        }
+        // The list drops it at its maximum age.
+        Item::Message(arrival, _) => {
+            (since + limit).min(arrival.published() + (MAX_AGE - AGE_ERROR / 2))
         }
         _ => since + limit,
     }

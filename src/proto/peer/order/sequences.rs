@@ -5,6 +5,8 @@
 
 use crate::proto::base::protocol_version::VERSION_13;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
@@ -18,8 +20,10 @@ const FEW_ORIGINS: usize = 64;
 struct Sequence {
     /// The number of the next message. None until the start is known.
     next: Option<u64>,
-    /// Whether a message was delivered.
-    has_begun: bool,
+    /// The lowest number that has arrived.
+    lowest: u64,
+    /// The time of publication of the last message that was delivered in this sequence. None before the first one.
+    last_published: Option<Time>,
     /// The links that wait for the start.
     askers: Vec<Conn>,
 }
@@ -37,6 +41,11 @@ impl Sequences {
         self.origins.get(tag)?.next
     }
 
+    /// Whether a message was delivered that was published at this time or later.
+    pub fn has_reached(&self, tag: &Tag, time: Time) -> bool {
+        self.origins.get(tag).is_some_and(|sequence| sequence.last_published >= Some(time))
+    }
+
     /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
     pub fn arrived(
         &mut self,
@@ -46,19 +55,21 @@ impl Sequences {
         from: Conn,
         is_later_run: bool,
     ) {
-        let sequence = self.origins.get(&tag);
-        if let Some(next) = sequence.and_then(|sequence| sequence.next) {
-            // Another neighbour may have earlier messages than the one that was asked.
-            if number < next {
-                self.start(cx, gossip, tag, number);
+        if let Some(sequence) = self.origins.get_mut(&tag) {
+            sequence.lowest = sequence.lowest.min(number);
+            if let Some(next) = sequence.next {
+                sequence.next = Some(gossip.skip_unordered(&tag, next));
+                // Another neighbour may have earlier messages than the one that was asked.
+                if number < next {
+                    self.start(cx, gossip, tag, number);
+                }
+                return;
+            } else if number > 1 {
+                return;
             }
-            return;
-        }
-        if sequence.is_none() {
+        } else {
             self.forget_old(gossip);
-            self.origins.insert(tag, Sequence::default());
-        } else if number > 1 {
-            return;
+            self.origins.insert(tag, Sequence { lowest: number, ..Sequence::default() });
         }
         if number == 1 || is_later_run {
             self.start(cx, gossip, tag, 1);
@@ -73,7 +84,7 @@ impl Sequences {
         let can_wait = !cx.config.delivery_wait.is_zero();
         if can_answer
             && can_wait
-            && self.origins.get(&tag).is_some_and(|sequence| !sequence.has_begun)
+            && self.origins.get(&tag).is_some_and(|sequence| sequence.last_published.is_none())
         {
             cx.turn().send(conn, Ordered::AskStart(tag));
         }
@@ -96,16 +107,19 @@ impl Sequences {
 
     /// Sets the first number of an origin, unless a message was delivered.
     pub fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
-        if let Some(sequence) = self.origins.get_mut(&tag).filter(|sequence| !sequence.has_begun) {
-            sequence.next = Some(number);
+        if let Some(sequence) =
+            self.origins.get_mut(&tag).filter(|sequence| sequence.last_published.is_none())
+        {
+            sequence.next = Some(gossip.skip_unordered(&tag, number.min(sequence.lowest)));
             self.answer_askers(cx, gossip, tag);
         }
     }
 
-    pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, (tag, number): (Tag, u64)) {
+    pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
+        let (tag, after) = (message.tag, message.gossip.number.saturating_add(1));
         let sequence = self.origins.entry(tag).or_default();
-        sequence.next = sequence.next.max(Some(number.saturating_add(1)));
-        sequence.has_begun = true;
+        sequence.next = sequence.next.max(Some(gossip.skip_unordered(&tag, after)));
+        sequence.last_published = sequence.last_published.max(Some(message.published()));
         if !sequence.askers.is_empty() {
             self.answer_askers(cx, gossip, tag);
         }

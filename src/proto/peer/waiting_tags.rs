@@ -1,0 +1,70 @@
+//! The tags that the program sees of a member while its latest ones wait for their past (docs/design/order.md).
+//!
+//! A member always sends all its tags. A change without an order must not show the others early, so it is copied into
+//! the earlier tags.
+
+use std::sync::Arc;
+
+use crate::proto::base::address::RESTART_RISE;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::tags::TaggedMember;
+
+#[derive(Debug)]
+pub(super) struct WaitingTags {
+    /// The last entry that has waited for its past, with the later changes that need not.
+    pub shown: TaggedMember,
+    /// The names of those changes, each with the number of the latest entry that has it.
+    prompt: SortedMap<Arc<str>, u64>,
+}
+
+impl WaitingTags {
+    /// Begins with the entry that was shown before `next`, if there was one.
+    pub fn new(known: Option<&TaggedMember>, next: &TaggedMember) -> Self {
+        let empty = || TaggedMember { number: 0, tags: TagMap::new(), ..*next };
+        Self { shown: known.cloned().unwrap_or_else(empty), prompt: SortedMap::new() }
+    }
+
+    /// Shows the changes of an entry that wait for nothing. Returns whether that changes the shown tags.
+    pub fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) -> bool {
+        let before = self.shown.tags.clone();
+        if !names.is_empty() && !self.is_of_same_run(next) {
+            self.shown = TaggedMember { number: self.shown.number, tags: TagMap::new(), ..*next };
+        }
+        for name in names {
+            copy(name, &next.tags, &mut self.shown.tags);
+            self.prompt.insert(Arc::clone(name), next.number);
+        }
+        self.shown.tags != before
+    }
+
+    /// Whether an entry has nothing that is not shown already.
+    pub fn shows(&self, next: &TaggedMember) -> bool {
+        self.is_of_same_run(next) && self.shown.tags == next.tags
+    }
+
+    fn is_of_same_run(&self, next: &TaggedMember) -> bool {
+        next.incarnation.saturating_sub(self.shown.incarnation) <= RESTART_RISE
+    }
+
+    /// Shows an entry whose wait is over. Returns false if a later one was shown.
+    pub fn show(&mut self, mut tagged: TaggedMember) -> bool {
+        if tagged.number <= self.shown.number {
+            return false;
+        }
+        self.prompt.retain(|_, number| *number > tagged.number);
+        for name in self.prompt.keys() {
+            copy(name, &self.shown.tags, &mut tagged.tags);
+        }
+        self.shown = tagged;
+        true
+    }
+}
+
+/// Gives a name the value that it has in `from`, or removes it.
+fn copy(name: &Arc<str>, from: &TagMap, to: &mut TagMap) {
+    match from.get(name) {
+        Some(value) => to.insert(Arc::clone(name), Arc::clone(value)),
+        None => to.remove(name),
+    };
+}
