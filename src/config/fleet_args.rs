@@ -153,6 +153,13 @@ pub(crate) struct Filter {
     pub tags: Vec<(String, String)>,
 }
 
+#[derive(Args, Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Order {
+    /// Do not wait for this peer's earlier writes or messages to reach the receivers
+    #[arg(long)]
+    pub unordered: bool,
+}
+
 /// The commands that give one answer. They also work at a prompt.
 #[derive(Subcommand, Clone, Debug, PartialEq)]
 pub(crate) enum FleetCommand {
@@ -169,6 +176,8 @@ pub(crate) enum FleetCommand {
         /// Time for all answers
         #[arg(long, value_name = "DUR", default_value = "5s", value_parser = values::duration)]
         timeout: Duration,
+        #[command(flatten)]
+        order: Order,
     },
     /// Prints the tags of the peer, or changes them; changes without --ttl outlast a restart
     #[command(alias = "tags")]
@@ -176,17 +185,19 @@ pub(crate) enum FleetCommand {
         #[command(subcommand)]
         change: Option<TagChange>,
     },
-    /// Gossips a text with a topic
+    /// Gossips a text with a topic, or without the order
     Publish {
         /// The topic
         #[arg(long, value_name = "NAME")]
-        topic: String,
+        topic: Option<String>,
         /// The text
         #[arg(value_name = "TEXT", required = true, allow_negative_numbers = true)]
         text: Vec<String>,
         /// Fail unless another peer has the message within this time
         #[arg(long, value_name = "DUR", value_parser = values::duration)]
         wait: Option<Duration>,
+        #[command(flatten)]
+        order: Order,
     },
     /// Prints the fingerprints of the network keys that the node has
     Fingerprints,
@@ -201,11 +212,15 @@ pub(crate) enum TagChange {
         /// Remove them after this time, unless they are set again; they do not outlast a restart
         #[arg(long, value_name = "DUR", value_parser = values::duration)]
         ttl: Option<Duration>,
+        #[command(flatten)]
+        order: Order,
     },
     /// Removes these tags
     Unset {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        order: Order,
     },
 }
 
@@ -253,7 +268,9 @@ impl AttachSyntax {
         with_value.push("topic");
         let own =
             args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
-        let has_topic = own.clone().any(|word| word == "--topic" || word.starts_with("--topic="));
+        let is_of_fleet = own
+            .clone()
+            .any(|word| word == "--topic" || word.starts_with("--topic=") || word == "--unordered");
         let mut words = own;
         while let Some(word) = words.next() {
             match word.strip_prefix("--") {
@@ -263,7 +280,7 @@ impl AttachSyntax {
                 None if word == "on" || word == "answer" || FLEET_WORDS.contains(&&*word) => {
                     return Self::Fleet;
                 }
-                None if word == "publish" && has_topic => return Self::Fleet,
+                None if word == "publish" && is_of_fleet => return Self::Fleet,
                 None => break,
             }
         }

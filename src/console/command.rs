@@ -20,6 +20,7 @@ peers, members        the members, which of them are neighbours, and when the go
 publish TEXT          gossip a text to everybody; publish --topic NAME TEXT gives it a topic
 tag                   the tags of this peer; tag set NAME=VALUE... [--ttl DUR] and tag unset NAME... change them
 query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout DUR limits the wait
+                      --unordered lets publish, tag and query pass this peer's earlier writes
 messages [N]          the messages held, the newest last; with N the last N
 claim NAME            hold a name that no other member holds at the same time
 release NAME          give it up

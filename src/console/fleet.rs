@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::answer::{Failure, Output, all, plain, published, table};
 use super::command::word;
 use crate::client::{Client, ClientError, encoded};
-use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, TagChange};
+use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
 use crate::json::printable;
 use crate::proto::base::sorted::SortedMap;
 
@@ -19,14 +19,7 @@ const LATE_ANSWER: Duration = Duration::from_secs(2);
 pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
     let (name, rest) = word(line.trim()).ok()?;
     if name == "publish" {
-        let (topic, text) = match word(rest) {
-            Ok((option, rest)) if option == "--topic" => word(rest).unwrap_or_default(),
-            _ => return None,
-        };
-        if text.is_empty() {
-            return Some(Err(NO_TEXT.to_owned()));
-        }
-        return Some(Ok(FleetCommand::Publish { topic, text: vec![text.to_owned()], wait: None }));
+        return publish_of(rest);
     }
     FLEET_WORDS.contains(&name.as_str()).then(|| {
         let (mut words, mut rest) = (vec![name], rest);
@@ -37,6 +30,32 @@ pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
         }
         FleetCommand::of_words(words)
     })
+}
+
+/// Parses the options and the text of `publish`. None if it has no option.
+fn publish_of(mut text: &str) -> Option<Result<FleetCommand, String>> {
+    let (mut topic, mut order) = (None, Order::default());
+    loop {
+        match word(text) {
+            Ok((option, rest)) if option == "--topic" && topic.is_none() => {
+                let (name, rest) = word(rest).unwrap_or_default();
+                (topic, text) = (Some(name), rest);
+            }
+            Ok((option, rest)) if option == "--unordered" && !order.unordered => {
+                (order.unordered, text) = (true, rest)
+            }
+            _ if topic.is_none() && !order.unordered => return None,
+            _ if text.is_empty() => return Some(Err(NO_TEXT.to_owned())),
+            _ => {
+                return Some(Ok(FleetCommand::Publish {
+                    topic,
+                    text: vec![text.to_owned()],
+                    wait: None,
+                    order,
+                }));
+            }
+        }
+    }
 }
 
 /// Splits off a word. The value of a `NAME=VALUE` may be quoted by itself.
@@ -101,9 +120,12 @@ pub fn failure_of(error: &ClientError) -> Failure {
 
 async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {
     let (method, path, body) = match command {
-        FleetCommand::Query { query, text, filter, timeout } => {
+        FleetCommand::Query { query, text, filter, timeout, order } => {
             let (query, millis) = (encoded(query), timeout.as_millis());
-            let path = format!("/queries/{query}?timeout={millis}ms{}", parameters_of(filter));
+            let path = in_order(
+                &format!("/queries/{query}?timeout={millis}ms{}", parameters_of(filter)),
+                *order,
+            );
             let body = json!({ "payload": text.join(" ") });
             let mut client = client.waiting_for(*timeout);
             let answer =
@@ -111,23 +133,33 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
             let silent = "the peer has not answered in time; is it stopped or overloaded?";
             return answer.await.unwrap_or_else(|_| Err(ClientError::Nonsense(silent.to_owned())));
         }
-        FleetCommand::Tag { change: None } => ("GET", "/tags", Value::Null),
-        FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl }) } => {
+        FleetCommand::Tag { change: None } => ("GET", "/tags".to_owned(), Value::Null),
+        FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl, order }) } => {
             let patch = tags.iter().map(|(name, value)| (name.clone(), json!(value)));
             let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
-            let patch = patch.collect::<Map<_, _>>().into();
-            return client.ask("PATCH", &format!("/tags{ttl}"), &patch).await;
+            ("PATCH", in_order(&format!("/tags{ttl}"), *order), patch.collect::<Map<_, _>>().into())
         }
-        FleetCommand::Tag { change: Some(TagChange::Unset { names }) } => {
+        FleetCommand::Tag { change: Some(TagChange::Unset { names, order }) } => {
             let patch = names.iter().map(|name| (name.clone(), Value::Null));
-            ("PATCH", "/tags", patch.collect::<Map<_, _>>().into())
+            ("PATCH", in_order("/tags", *order), patch.collect::<Map<_, _>>().into())
         }
-        FleetCommand::Publish { topic, text, .. } => {
-            ("POST", "/gossip", json!({ "topic": topic, "payload": text.join(" ").trim() }))
-        }
-        FleetCommand::Fingerprints => ("GET", "/fingerprints", Value::Null),
+        FleetCommand::Publish { topic, text, order, .. } => (
+            "POST",
+            in_order("/gossip", *order),
+            json!({ "topic": topic, "payload": text.join(" ").trim() }),
+        ),
+        FleetCommand::Fingerprints => ("GET", "/fingerprints".to_owned(), Value::Null),
     };
-    client.ask(method, path, &body).await
+    client.ask(method, &path, &body).await
+}
+
+/// Adds the parameter for `--unordered` to a path.
+fn in_order(path: &str, order: Order) -> String {
+    match (order.unordered, path.contains('?')) {
+        (false, _) => path.to_owned(),
+        (true, false) => format!("{path}?unordered=true"),
+        (true, true) => format!("{path}&unordered=true"),
+    }
 }
 
 fn tags(tags: &Value) -> Output {
@@ -188,9 +220,10 @@ mod tests {
 
     #[test]
     fn a_line_keeps_the_text_after_a_topic_and_leaves_other_commands_alone() {
-        let (topic, text) = ("a b".to_owned(), vec![r#"{"x":  "y"}"#.to_owned()]);
-        let line = r#"publish --topic "a b" {"x":  "y"}"#;
-        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text, wait: None })));
+        let (topic, text) = (Some("a b".to_owned()), vec![r#"{"x":  "y"}"#.to_owned()]);
+        let line = r#"publish --unordered --topic "a b" {"x":  "y"}"#;
+        let order = Order { unordered: true };
+        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text, wait: None, order })));
         assert_eq!((parse("publish --topical"), parse("members"), parse("")), (None, None, None));
         assert_eq!(parse(r#"tag set a="b c" d=e"#), parse(r#"tag set "a=b c" d=e"#));
         let error = parse("tag set role").unwrap().unwrap_err();

@@ -12,7 +12,7 @@ use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::answer::{ApiError, Served, bad, ok, parameters_of, path_of};
+use super::answer::{ApiError, Served, bad, ok, ordered_as_asked, parameters_of, path_of};
 use super::answerers::{Answer, Answerers, Query, not_served};
 use super::budget::BUDGET;
 use super::client_socket::ClientSocket;
@@ -84,6 +84,7 @@ fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
 /// Asks all matching members, and answers once each has answered or the timeout is over.
 async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) -> Served {
     let (query, deadline) = (name_of(name)?, Instant::now() + timeout_of(&uri)?);
+    let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
     let payload = match body_of(&body, &["payload"])?.json {
         Value::Null => String::new(),

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use serde_json::{Map, Value, json};
 
-use super::answer::{ApiError, Served, TAG, bad, ok, pairs_of, parameters_of};
+use super::answer::{ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of};
 use super::request_body::{Tree, as_documented, without_mark};
 use super::routing::{get, patch, put};
 use crate::json;
@@ -61,12 +61,12 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
     answer(&peer.tags_of(peer.address()).await?)
 }
 
-async fn replace(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
     let _charge = Tree::charge(&body, "the body")?;
     let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
-    edit(&peer, TagEdit::Replace(new)).await
+    edit(&peer, &uri, TagEdit::Replace(new)).await
 }
 
 /// Applies a JSON merge patch (RFC 7396): a text sets a tag, and null removes it.
@@ -89,7 +89,7 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
             json::parse_duration(&text).ok().filter(|ttl| !ttl.is_zero() && *ttl <= MAX_TAG_TTL);
         ttl.ok_or_else(|| bad("ttl is a time of up to 30 days, such as 10s"))
     });
-    edit(&peer, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await
+    edit(&peer, &uri, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await
 }
 
 /// A tag with control characters can still be removed, because earlier releases have stored such tags.
@@ -101,7 +101,8 @@ fn check(name: &str, value: Option<&str>) -> Result<(), ApiError> {
     }
 }
 
-async fn edit(peer: &PeerHandle, edit: TagEdit) -> Served {
+async fn edit(peer: &PeerHandle, uri: &Uri, edit: TagEdit) -> Served {
+    let peer = ordered_as_asked(peer, &mut parameters_of(uri)?)?;
     let tags = peer.edit_tags(edit).await.map_err(|error| match error {
         TagError::Invalid(_) => bad(error.to_string()),
         TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
