@@ -183,7 +183,7 @@ fn is_since_13(envelope: &Envelope) -> bool {
 }
 
 fn is_since_14(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Ordered(message) if matches!(**message, Ordered::AskNew(..) | Ordered::New(..)))
+    matches!(envelope, Envelope::Ordered(message) if matches!(**message, Ordered::FirstNew(..) | Ordered::WantsNew(_)))
 }
 
 /// Serialises a message for this protocol version.

@@ -626,6 +626,25 @@ mod tests {
         assert_eq!(again.records()[99], (addr(6100), record(100, Status::Alive)));
     }
 
+    /// The rows are from a seed of that release.
+    #[test]
+    fn the_last_holders_of_0_1_3_keep_their_meaning_and_their_form() {
+        let released = r#"{"release":{"token":1798681084643,"past":[["10.9.0.2:6000@1798681084573",1]],"is_whole":true,"is_finished":true},"lost":0,"unknown":0,"forgotten":[],"is_partial":false}"#;
+        let lost = r#"{"release":null,"lost":1798681084647,"unknown":0,"forgotten":[],"is_partial":false}"#;
+        let read = |row: &[u8]| serde_json::from_slice::<HoldersRow>(row).unwrap().read();
+        let holders = read(released.as_bytes());
+        let needed = &holders.release.as_ref().unwrap().needed;
+        assert!(needed.is_whole() && needed.past.get("10.9.0.2:6000@1798681084573") == 1);
+        assert_eq!(json(&HoldersRow::of(&holders)), released.as_bytes());
+
+        let mut holders = read(lost.as_bytes());
+        assert_eq!((holders.lost, holders.unknown), (1798681084647, 1798681084647));
+        holders.add_lost(addr(6000), 1798681084650);
+        let row = json(&HoldersRow::of(&holders));
+        assert_eq!(read(&row), holders);
+        assert_eq!(serde_json::from_slice::<LastHolders13>(&row).unwrap().lost, 1798681084650);
+    }
+
     #[test]
     fn only_records_that_ended_in_the_named_incarnation_are_forgotten() {
         let dir = tempfile::tempdir().unwrap();

@@ -47,9 +47,10 @@ impl Plumtree {
 
     /// Sends the next owed messages of a stream. Returns whether more may follow now.
     fn send_part(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
-        let link = self.links.get_mut(&conn).filter(|link| link.owed.paused_until <= turn.now);
-        let Some(link) = link else { return false };
-        let Some(offer) = link.owed.next_offer(&self.list, &link.known, STREAM_BYTES) else {
+        if self.links.get(&conn).is_none_or(|link| turn.now < link.owed.paused_until) {
+            return false;
+        }
+        let Some(offer) = self.next_offer(turn, conn, STREAM_BYTES) else {
             return false;
         };
         let positions = self.positions_of(&offer.tag, &offer.runs);

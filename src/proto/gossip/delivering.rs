@@ -63,12 +63,6 @@ impl Plumtree {
         number
     }
 
-    /// The number after that of an origin's last held message whose offset is less than this one.
-    pub(crate) fn first_since(&self, tag: &Tag, offset: i64) -> Option<u64> {
-        let mut newest_first = self.list.held_of(self.list.by_tag(tag)?).rev();
-        Some(newest_first.find(|message| message.offset() < offset)?.number() + 1)
-    }
-
     /// The lowest number of an origin that a new neighbour gets from this peer.
     pub(crate) fn lowest_compared(&self, tag: &Tag) -> Option<u64> {
         self.list.lowest_compared(self.list.by_tag(tag)?)

@@ -101,10 +101,6 @@ impl HeldMessage<'_> {
         self.arrival.header.number
     }
 
-    pub(super) fn offset(&self) -> i64 {
-        self.arrival.header.offset
-    }
-
     /// Time of arrival.
     pub fn received(&self) -> Time {
         self.arrival.header.received

@@ -16,6 +16,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
 
@@ -39,13 +40,35 @@ impl Plumtree {
 
     /// Makes the next offer over a link, which has room for `pipe` bytes because of its length.
     pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, pipe: usize) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        if let Some(offer) = link.owed.next_offer(&self.list, &link.known, pipe) {
+        if let Some(offer) = self.next_offer(turn, conn, pipe) {
             return self.send_offer(turn, conn, offer);
         }
+        let Some(link) = self.links.get_mut(&conn) else { return };
         self.creditors.remove(&conn);
         if std::mem::take(&mut link.owed.resumes_sync) {
             self.next_round(turn, conn, false);
+        }
+    }
+
+    /// Takes the next offer for a link, and tells the neighbour first where the origin's history ends.
+    pub(super) fn next_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        pipe: usize,
+    ) -> Option<Offer> {
+        let link = self.links.get_mut(&conn)?;
+        let (offer, first_new) = link.owed.next_offer(&self.list, &link.known, pipe)?;
+        if let Some(number) = first_new {
+            turn.send(conn, Ordered::FirstNew(offer.tag, number));
+        }
+        Some(offer)
+    }
+
+    /// Notes the time from which some subscribers of a neighbour want messages.
+    pub(crate) fn set_new_since(&mut self, conn: Conn, time: Time) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.owed.new_since = Some(time);
         }
     }
 

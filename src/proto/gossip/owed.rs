@@ -2,12 +2,12 @@
 //!
 //! A large message is owed to every neighbour that is not known to have it. A small one is owed if its
 //! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
-//! neighbour requests or declines them.
+//! neighbour requests or declines them. If it has subscribers that want only new messages, every second offer has those.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use super::list::MessageList;
+use super::list::{HeldMessage, MessageList};
 use super::runs::{BitWindow, gather, is_sane};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
@@ -32,6 +32,8 @@ struct OwedRange {
     is_due: bool,
     /// Whether the neighbour has requested or declined some. They may still be on their way to it.
     has_moved: bool,
+    /// The last number that the neighbour was told to be that of the first new message.
+    first_new: u64,
 }
 
 #[derive(Debug)]
@@ -43,6 +45,10 @@ pub(super) struct Owed {
     last_origin: Tag,
     /// The first log position after the link came up.
     first_due: u64,
+    /// The time from which some subscribers of the neighbour want messages.
+    pub new_since: Option<Time>,
+    /// Whether the last offer had new messages, although older ones of their origin were owed.
+    has_passed_history: bool,
     /// Number of offers in a row that were put off, and the time of the first.
     put_off: Option<(u32, Time)>,
     /// The time before which the neighbour gets no offer.
@@ -58,6 +64,8 @@ impl Owed {
             origins: SortedMap::new(),
             last_origin: Tag::default(),
             first_due: list.next_position(),
+            new_since: None,
+            has_passed_history: false,
             put_off: None,
             paused_until: Time::default(),
             resumes_sync: false,
@@ -70,6 +78,7 @@ impl Owed {
             next: number,
             is_due: false,
             has_moved: false,
+            first_new: 0,
         });
         range.next = range.next.min(number);
         range.is_due |= position >= self.first_due;
@@ -104,42 +113,73 @@ impl Owed {
     }
 
     /// The next offer, which may be longer by `pipe` bytes. None if nothing is owed.
+    ///
+    /// If old messages are owed, the number of the first new one comes with the offer once.
     pub fn next_offer(
         &mut self,
         list: &MessageList,
         known: &BitWindow,
         pipe: usize,
-    ) -> Option<Offer> {
-        let most = OFFER_BYTES + pipe;
+    ) -> Option<(Offer, Option<u64>)> {
+        // New messages that were put off keep their turn.
+        let is_turn_of_new = !self.has_passed_history || self.put_off.is_some();
         while let Some((tag, range)) = self.next_origin() {
             self.last_origin = tag;
             let index = list.by_tag(&tag).unwrap_or(usize::MAX);
-            let (mut numbers, mut bytes) = (Vec::new(), 0);
-            let held = list.positions_in(index, range.next, u64::MAX);
-            let owed =
-                held.filter(|position| self.positions.get(*position) && !known.get(*position));
-            for entry in owed.filter_map(|position| list.entry(position)) {
-                if bytes > 0 && bytes + entry.cost() > most
-                    || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED)
-                {
-                    break;
-                }
-                bytes += entry.cost();
-                numbers.push(entry.number());
+            let owed_from = |first| self.owed_from(list, known, (index, first), OFFER_BYTES + pipe);
+            let (mut numbers, mut bytes) = owed_from(range.next);
+            let lowest = numbers.first().copied();
+            let first_new = self
+                .new_since
+                .zip(lowest)
+                .and_then(|(since, lowest)| first_new_after(list, index, lowest, since));
+            let new = first_new
+                .filter(|_| is_turn_of_new)
+                .map(owed_from)
+                .filter(|(numbers, _)| !numbers.is_empty());
+            self.has_passed_history = new.is_some();
+            if let Some(new) = new {
+                (numbers, bytes) = new;
             }
             let held_from = list.lowest_held(index);
             let dropped_from = if range.is_due { range.next.min(held_from) } else { held_from };
-            match numbers.first() {
-                Some(next) => self.origins.insert(tag, OwedRange { next: *next, ..range }),
+            match lowest {
+                Some(next) => self
+                    .origins
+                    .insert(tag, OwedRange { next, first_new: first_new.unwrap_or(0), ..range }),
                 None => self.origins.remove(&tag),
             };
             if bytes > 0 || dropped_from < held_from {
                 let runs = gather(numbers);
-                return Some(Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs });
+                let offer = Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs };
+                return Some((offer, first_new.filter(|number| *number != range.first_new)));
             }
         }
         self.put_off = None;
         None
+    }
+
+    /// The owed numbers of the origin with this index from `first` on, as many as fit into `most` bytes, and their bytes.
+    fn owed_from(
+        &self,
+        list: &MessageList,
+        known: &BitWindow,
+        (index, first): (usize, u64),
+        most: usize,
+    ) -> (Vec<u64>, usize) {
+        let (mut numbers, mut bytes) = (Vec::new(), 0);
+        let held = list.positions_in(index, first, u64::MAX);
+        let owed = held.filter(|position| self.positions.get(*position) && !known.get(*position));
+        for entry in owed.filter_map(|position| list.entry(position)) {
+            if bytes > 0 && bytes + entry.cost() > most
+                || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED)
+            {
+                break;
+            }
+            bytes += entry.cost();
+            numbers.push(entry.number());
+        }
+        (numbers, bytes)
     }
 
     /// Notes that messages of an origin were sent without an offer.
@@ -165,6 +205,13 @@ impl Owed {
             range.has_moved |= self.put_off.is_none();
         }
     }
+}
+
+/// The number after that of an origin's last message from before `since`, if message `old` is such a one.
+fn first_new_after(list: &MessageList, index: usize, old: u64, since: Time) -> Option<u64> {
+    let is_old = |message: &HeldMessage<'_>| message.published_by_age() < since;
+    list.entry(list.positions_in(index, old, 1).next()?).filter(is_old)?;
+    list.held_of(index).rev().find(is_old).map(|message| message.number() + 1)
 }
 
 /// Whether received runs are valid, and name no more messages than an offer has.

@@ -1,11 +1,11 @@
 //! The messages about claims, between a peer and a seed and between seeds.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use super::fencing_token::FencingToken;
 use super::last_holders::{Gap, LastHolders, LastHolders13, Release, Release13};
 use super::order::is_past;
 use crate::proto::base::address::Addr;
@@ -24,16 +24,6 @@ pub(crate) const MAX_NAMES: usize = 4_096;
 pub(crate) const REPEAT: Duration = Duration::from_millis(200);
 /// Minimum time in which a quorum has to answer, also if the caller does not wait for the name.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The number of one grant of a name. It rises with each grant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct FencingToken(pub u64);
-
-impl fmt::Display for FencingToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// One entry in the list of held names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

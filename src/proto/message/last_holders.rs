@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::claims::FencingToken;
+use super::fencing_token::FencingToken;
 use super::order::is_past;
 use crate::proto::base::address::Addr;
 use crate::proto::base::version_vector::VersionVector;

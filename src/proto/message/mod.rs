@@ -11,6 +11,7 @@ pub mod call;
 pub mod claims;
 #[doc(hidden)]
 pub mod custody;
+mod fencing_token;
 pub mod gossip;
 mod hello;
 pub mod id;
@@ -337,8 +338,8 @@ impl Envelope {
                     Ordered::AskStart(_)
                         | Ordered::Start(..)
                         | Ordered::Moving(_)
-                        | Ordered::AskNew(..)
-                        | Ordered::New(..)
+                        | Ordered::FirstNew(..)
+                        | Ordered::WantsNew(_)
                 )
             }
             Self::Call(_)

@@ -2,6 +2,7 @@
 //! (docs/design/order.md). Since protocol version 13.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -45,11 +46,11 @@ pub enum Ordered {
     Unordered(Gossip),
     /// As `Tags`, if some changes wait for nothing. Since protocol version 14.
     PromptTags(Vec<(TaggedMember, TagOrder)>),
-    /// Requests the first number of an origin's messages that may have this offset or a greater one. Since protocol
-    /// version 14.
-    AskNew(Tag, i64),
-    /// The answer, with the same offset. It is not sent if no older message is known.
-    New(Tag, i64, u64),
+    /// Says that subscribers of the sender want only the messages up to this age, so that these should not wait for
+    /// older ones. Since protocol version 14.
+    WantsNew(Duration),
+    /// The lower numbers of this origin are older than that. It precedes an offer of them. Since protocol version 14.
+    FirstNew(Tag, u64),
 }
 
 /// When a receiver shows the tags of a member.
@@ -110,8 +111,8 @@ impl Ordered {
             Self::AskStart(_)
             | Self::Start(..)
             | Self::Unordered(_)
-            | Self::AskNew(..)
-            | Self::New(..) => true,
+            | Self::FirstNew(..)
+            | Self::WantsNew(_) => true,
             Self::Moving(notices) => {
                 notices.len() <= MAX_NOTICES && notices.iter().all(Notice::is_sane)
             }

@@ -95,7 +95,7 @@ impl PeerMachine {
                 self.publish(token, payload, None)
             }
             ToPeerMachine::TagUnordered(tags) => self.tags.change(&mut self.cx, tags, None),
-            ToPeerMachine::NewSince(time) => self.order.set_new_since(time),
+            ToPeerMachine::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
             ToPeerMachine::Watch { prefix, resumes } => {
                 self.replica.watch(prefix);
                 if resumes {

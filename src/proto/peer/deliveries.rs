@@ -127,15 +127,11 @@ impl PeerMachine {
             (Session::Neighbour(_), Ordered::Start(tag, number)) => {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
             }
-            (Session::Neighbour(_), Ordered::AskNew(tag, offset)) => {
-                if let Some(number) = self.gossip.first_since(&tag, offset) {
-                    self.cx.turn().send(conn, Ordered::New(tag, offset, number));
-                }
+            (Session::Neighbour(_), Ordered::FirstNew(tag, number)) => {
+                self.with_order(|order, cx, from| order.first_new_received(cx, from, tag, number));
             }
-            (Session::Neighbour(_), Ordered::New(tag, offset, number)) => {
-                self.with_order(|order, cx, from| {
-                    order.first_new_received(cx, from, tag, offset, number)
-                });
+            (Session::Neighbour(_), Ordered::WantsNew(age)) => {
+                self.gossip.set_new_since(conn, self.cx.now().saturating_sub(age));
             }
             (Session::Neighbour(_), Ordered::Moving(notices)) => {
                 self.with_order(|order, cx, from| order.notices_received(cx, from, notices));

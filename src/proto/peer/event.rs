@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use super::membership::seed_reports::{Changes, SeedReport};
-use super::order::grants::WonName;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::{Conn, OpenError, Remote, RequestId};
 use crate::proto::membership::registry::Record;
 use crate::proto::message::claims::{FencingToken, ToVoter};
+use crate::proto::message::last_holders::NeededWrites;
 use crate::proto::message::tags::TaggedMember;
 
 /// A fact that a part reports.
@@ -134,6 +135,8 @@ pub(super) enum PeerEvent {
     // Deliveries.
     /// Tags have arrived, and have to wait for their past or for the member's earlier tags.
     TagsArrived(TaggedMember, VersionVector),
+    /// Tags with this past were shown without a wait.
+    TagsShownEarly(VersionVector),
     /// The seeds have given this peer a name, and the writes of its last holders are needed.
     NameWon(Box<WonName>),
     /// Those writes are no longer needed for this token.
@@ -155,4 +158,24 @@ pub(super) enum AwaitedReply {
     SendList,
     /// The neighbour sent the context of its store, which may have data to fetch.
     Fetch { context: VersionVector, caught_up: bool },
+}
+
+/// A name for which the seeds have voted, with what its last holders have left.
+#[derive(Clone, Debug)]
+pub(crate) struct WonName {
+    pub held: HeldName,
+    pub needed: NeededWrites,
+    /// The time before which the seeds may have missed a holder.
+    pub gap: Option<Time>,
+    pub patience: Patience,
+}
+
+/// How long a grant waits for missing writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// Not at all, and no member is asked.
+    None,
+    Full,
+    /// An earlier wait for these writes was in vain. While they are missing, only progress prolongs this one.
+    UsedUpFor(VersionVector),
 }

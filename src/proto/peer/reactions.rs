@@ -236,6 +236,9 @@ impl PeerMachine {
             PeerEvent::TagsArrived(tagged, past) => {
                 self.with_order(|order, cx, from| order.add_tags(cx, from, tagged, past))
             }
+            PeerEvent::TagsShownEarly(past) => {
+                self.with_order(|order, cx, from| order.count_early_tags(cx, from, &past))
+            }
             PeerEvent::NameWon(won) => {
                 self.with_order(|order, cx, from| order.add_grant(cx, from, *won))
             }
@@ -287,6 +290,7 @@ impl PeerMachine {
         if version >= VERSION_11 {
             self.replica.offer_to(&mut cx.turn(), conn);
         }
+        self.order.request_new_first(cx, vec![conn]);
         self.tags.link_up(cx, conn);
         self.own_messages.link_up(cx, &mut self.gossip);
     }

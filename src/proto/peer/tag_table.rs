@@ -424,23 +424,24 @@ impl TagTable {
             self.insert(tagged.clone());
             return true;
         }
-        // The first list of a starting peer waits for no writes. Its store holds clients back until it has the data.
-        let may_wait = self.fetch.is_complete()
-            && (!order.past.is_empty() || self.waiting.contains_key(&member));
         let waiting = self.waiting.remove(&member);
-        let mut waiting =
-            may_wait.then(|| waiting.unwrap_or_else(|| WaitingTags::new(known, tagged)));
-        let has_changed =
-            waiting.as_mut().is_some_and(|waiting| waiting.add_prompt(tagged, &order.prompt));
-        match waiting.filter(|waiting| !waiting.shows(tagged)) {
-            Some(waiting) => {
-                if has_changed {
-                    report(cx, &waiting.shown);
-                }
+        if order.past.is_empty() && waiting.is_none() {
+            report(cx, tagged);
+        } else if !self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full) {
+            // The first list of a starting peer waits for no writes.
+            cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
+            report(cx, tagged);
+        } else {
+            let mut waiting = waiting.unwrap_or_else(|| WaitingTags::new(known, tagged));
+            if waiting.add_prompt(tagged, &order.prompt) && !waiting.shows(tagged) {
+                report(cx, &waiting.shown);
+            }
+            if waiting.shows(tagged) {
+                report(cx, tagged);
+            } else {
                 self.waiting.insert(member, waiting);
                 cx.report(PeerEvent::TagsArrived(tagged.clone(), order.past.clone()));
             }
-            None => report(cx, tagged),
         }
         self.set_order(member, order);
         self.insert(tagged.clone());

@@ -480,11 +480,8 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
     for conn in &conns {
         stage.hear(*conn, Message::Broadcast(Broadcast::Gossip(gossip.clone())));
     }
-    let delivered = stage
-        .effects
-        .iter()
-        .filter(|e| matches!(e, Effect::Reply(ToHost::Base(PeerReply::Deliver(_)))))
-        .count();
+    let delivered =
+        stage.effects.iter().filter(|e| matches!(e, Effect::Reply(ToHost::Delivered(_)))).count();
     assert_eq!(delivered, 1);
     let sent = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));
     assert!(sent < conns.len(), "to those that had not brought it: {sent}");

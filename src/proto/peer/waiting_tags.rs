@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::proto::base::address::RESTART_RISE;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::tags::TagMap;
+use crate::proto::message::order::MAX_PROMPT;
 use crate::proto::message::tags::TaggedMember;
 
 #[derive(Debug)]
@@ -36,6 +37,11 @@ impl WaitingTags {
             self.prompt.insert(Arc::clone(name), next.number);
         }
         self.shown.tags != before
+    }
+
+    /// Whether it remembers more names than a member may send at a time.
+    pub fn is_full(&self) -> bool {
+        self.prompt.len() > MAX_PROMPT
     }
 
     /// Whether an entry has nothing that is not shown already.

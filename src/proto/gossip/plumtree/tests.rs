@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::gossip::MAX_AGE;
+use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
@@ -47,13 +48,15 @@ impl TestPeer {
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.said };
         let result = act(&mut self.plumtree, turn);
         while let Some(arrival) = self.plumtree.next_arrival() {
-            self.plumtree.deliver(turn, arrival, false);
+            self.plumtree.deliver(turn, arrival, None, Audience::All);
         }
         result
     }
 
     fn publish(&mut self, bytes: usize) {
-        let result = self.act(|plumtree, turn| plumtree.publish(turn, Bytes::from(vec![7; bytes])));
+        let result = self.act(|plumtree, turn| {
+            plumtree.publish(turn, Bytes::from(vec![7; bytes]), Some(VersionVector::new()))
+        });
         assert!(result.is_ok());
     }
 
@@ -75,7 +78,7 @@ impl TestPeer {
             plumtree.on_gossip(
                 turn,
                 FAST,
-                (gossip, VersionVector::new()),
+                (gossip, Some(VersionVector::new())),
                 &|_: &Addr, _: Incarnation| true,
             )
         });
@@ -236,7 +239,12 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };
             assert!(
                 plumtree
-                    .on_gossip(turn, 1, (gossip.clone(), VersionVector::new()), &|_: &Addr, _| true)
+                    .on_gossip(
+                        turn,
+                        1,
+                        (gossip.clone(), Some(VersionVector::new())),
+                        &|_: &Addr, _| true
+                    )
                     .is_ok()
             );
             plumtree.tick(turn, rng);

@@ -10,8 +10,8 @@ use crate::proto::base::time::{Time, backoff};
 use crate::proto::machine::claims::{DataWait, HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
 use crate::proto::peer::context::Context;
-use crate::proto::peer::event::PeerEvent;
-use crate::proto::peer::order::grants::{Inherited, Patience, WonName};
+use crate::proto::peer::event::{Patience, PeerEvent, WonName};
+use crate::proto::peer::order::grants::Inherited;
 use crate::proto::peer::order::poll::ANSWER_TIME;
 
 /// First and longest time for which a waiter keeps the votes while writes are missing. The time doubles with each return,

@@ -15,7 +15,8 @@ use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply, HeldName, LastHolder, Work};
 use crate::proto::message::last_holders::{NeededWrites, Release};
 use crate::proto::peer::context::Context;
-use crate::proto::peer::order::grants::{Inherited, Patience};
+use crate::proto::peer::event::Patience;
+use crate::proto::peer::order::grants::Inherited;
 
 /// A command that waits until a new time to live is covered.
 #[derive(Debug)]

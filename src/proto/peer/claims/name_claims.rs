@@ -36,9 +36,9 @@ use crate::proto::message::claims::{
 };
 use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites};
 use crate::proto::peer::context::Context;
-use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::membership::own_state::SeedQuorum;
-use crate::proto::peer::order::grants::{Inherited, Patience};
+use crate::proto::peer::order::grants::Inherited;
 
 /// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
 /// failure, for slow links and disks.

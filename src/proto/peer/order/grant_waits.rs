@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::grants::{CaughtUp, Grant, Inherited, WonName};
+use super::grants::{CaughtUp, Grant, Inherited};
 use super::{
     CHECK_INTERVAL, DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting,
     is_at_neighbour, wait_limit,
@@ -14,6 +14,7 @@ use crate::proto::kv::store::StoreState;
 use crate::proto::machine::claims::MissingWrites;
 use crate::proto::message::claims::FencingToken;
 use crate::proto::peer::context::Context;
+use crate::proto::peer::event::WonName;
 
 impl DeliveryOrder {
     /// Notes that the replica has all writes that the network had at this peer's start.

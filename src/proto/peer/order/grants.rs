@@ -14,26 +14,7 @@ use crate::proto::membership::registry::Status;
 use crate::proto::message::last_holders::NeededWrites;
 use crate::proto::message::order::SHORT_PAST;
 use crate::proto::peer::context::Context;
-
-/// A name for which the seeds have voted, with what its last holders have left.
-#[derive(Clone, Debug)]
-pub(crate) struct WonName {
-    pub held: HeldName,
-    pub needed: NeededWrites,
-    /// The time before which the seeds may have missed a holder.
-    pub gap: Option<Time>,
-    pub patience: Patience,
-}
-
-/// How long a grant waits for missing writes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
-    /// Not at all, and no member is asked.
-    None,
-    Full,
-    /// An earlier wait for these writes was in vain. While they are missing, only progress prolongs this one.
-    UsedUpFor(VersionVector),
-}
+use crate::proto::peer::event::{Patience, WonName};
 
 /// How the wait for the writes of the last holders has ended.
 #[derive(Clone, Debug, Default)]

@@ -3,10 +3,7 @@
 
 use std::time::Duration;
 
-use super::{
-    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, NewMessages, REPAIR_AFTER, Sources,
-    Waiting,
-};
+use super::{DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting};
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::VERSION_14;
 use crate::proto::base::time::Time;
@@ -21,6 +18,10 @@ use crate::proto::peer::context::Context;
 
 /// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
 const RISK_CHECK_BYTES: usize = 1 << 20;
+/// Maximum number of publishers whose new messages can pass their history at a time.
+const MAX_HISTORIES: usize = 4_096;
+/// Time that the request for new messages may spend on its link. Without it the first of them could count as old.
+const REQUEST_DELAY: Duration = Duration::from_secs(1);
 
 impl DeliveryOrder {
     /// Takes a message. Own ones do not wait, and nor do those without a past.
@@ -91,6 +92,8 @@ impl DeliveryOrder {
         (arrival, audience): (Arrival, Audience),
         lacks_writes: bool,
     ) {
+        let audience =
+            if audience == Audience::All { self.new.audience_of(&arrival) } else { audience };
         let is_owed = self.started <= arrival.published();
         let is_in_turn = match self.sequences.next(&arrival.tag) {
             Some(next) if arrival.gossip.number < next => false,
@@ -127,77 +130,57 @@ impl DeliveryOrder {
 
 /// The subscribers that want only new messages.
 impl DeliveryOrder {
-    /// Notes that these subscribers have all begun at this time or later.
-    pub fn set_new_since(&mut self, time: Time) {
-        self.new_since = Some(time);
-    }
-
-    /// Asks the neighbours for the first new message of each publisher whose new messages may wait behind old ones.
-    pub(super) fn ask_for_new(&mut self, cx: &mut Context) {
-        let Some(since) = self.new_since.filter(|_| self.flaw != OrderFlaw::AwaitsHistory) else {
-            return;
-        };
-        for line in self.lines.values_mut() {
-            let Some(newest) =
-                line.messages().next_back().filter(|newest| since <= newest.published())
-            else {
-                continue;
-            };
-            let (tag, sender) = (newest.tag, newest.from.map(|link| link.conn));
-            // By the origin's clock. The age of a message may be too low, and that only adds messages.
-            let later_by =
-                i64::try_from(newest.published().since(since).as_millis()).unwrap_or(i64::MAX);
-            let offset = newest.gossip.offset.saturating_sub(later_by).saturating_sub(1);
-            let mut links = match &line.new {
-                _ if self.sequences.has_reached(&tag, since) => continue,
-                None => Vec::from_iter(sender),
-                Some(new) if !new.has_begun && cx.now().since(new.asked) >= REPAIR_AFTER => {
-                    cx.links()
-                }
-                Some(_) => continue,
-            };
-            let new = line.new.get_or_insert(NewMessages {
-                since,
-                offset,
-                next: None,
-                has_begun: false,
-                asked: cx.now(),
-            });
-            new.asked = cx.now();
-            links.retain(|conn| {
-                cx.connections.is_link(*conn) && cx.connections.speaks(*conn, VERSION_14)
-            });
-            cx.turn().send_many(links, Ordered::AskNew(tag, new.offset));
+    /// Notes that the subscribers that want only new messages have all begun at this time or later.
+    pub fn set_new_since(&mut self, cx: &mut Context, time: Time) {
+        if self.new.since.replace(time) != Some(time) {
+            self.request_new_first(cx, cx.links());
         }
     }
 
-    /// Handles the answer.
+    /// Lets these neighbours offer new messages without a wait for the old ones.
+    pub fn request_new_first(&self, cx: &mut Context, mut links: Vec<Conn>) {
+        let Some(since) = self.new.since.filter(|_| self.flaw != OrderFlaw::AwaitsHistory) else {
+            return;
+        };
+        links.retain(|conn| cx.connections.speaks(*conn, VERSION_14));
+        let age = cx.now().since(since) + REQUEST_DELAY;
+        cx.turn().send_many(links, Ordered::WantsNew(age));
+    }
+
+    /// Handles a neighbour's word that the lower numbers of a publisher are old.
     pub fn first_new_received(
         &mut self,
         cx: &mut Context,
         from: Sources<'_>,
         tag: Tag,
-        offset: i64,
         number: u64,
     ) {
-        let new = self.lines.get_mut(&LineId::Publisher(tag)).and_then(|line| line.new.as_mut());
-        if let Some(new) = new.filter(|new| new.offset == offset) {
-            new.next = new.next.max(Some(number));
+        let origins = &mut self.new.origins;
+        if origins.len() >= MAX_HISTORIES {
+            origins.retain(|tag, end| {
+                self.sequences.next(tag).is_some_and(|next| next < end.first_new)
+            });
+        }
+        if origins.len() < MAX_HISTORIES {
+            let end = origins.entry(tag).or_default();
+            end.first_new = end.first_new.max(number);
             self.advance(cx, from, LineId::Publisher(tag));
         }
     }
 
     /// Gives those subscribers the new messages of a publisher that wait only for old ones.
     pub(super) fn deliver_new(&mut self, cx: &Context, from: Sources<'_>, tag: Tag) {
-        let Some(line) = self.lines.get_mut(&LineId::Publisher(tag)) else { return };
-        let Some(NewMessages { since, next: Some(next), has_begun, .. }) = &mut line.new else {
+        let (Some(since), Some(end), Some(line)) = (
+            self.new.since,
+            self.new.origins.get_mut(&tag),
+            self.lines.get_mut(&LineId::Publisher(tag)),
+        ) else {
             return;
         };
         loop {
-            *next =
-                from.gossip.skip_unordered(&tag, self.sequences.next(&tag).unwrap_or(0).max(*next));
-            let key =
-                line.waiting.range((*next, 0)..=(*next, u64::MAX)).next().map(|(key, _)| *key);
+            let least = end.first_new.max(end.passed).max(self.sequences.next(&tag).unwrap_or(0));
+            let next = from.gossip.skip_unordered(&tag, least);
+            let key = line.waiting.range((next, 0)..=(next, u64::MAX)).next().map(|(key, _)| *key);
             let Some(Waiting { item: Item::Message(arrival, audience), past, .. }) =
                 key.and_then(|key| line.waiting.get_mut(&key))
             else {
@@ -206,9 +189,8 @@ impl DeliveryOrder {
             if cx.config.store.replicates && !from.replica.store().covers(past) {
                 return;
             }
-            self.due.push_back(Due::Message(arrival.clone(), None, Audience::Since(*since)));
-            (*audience, arrival.was_logged) = (Audience::Before(*since), true);
-            (*next, *has_begun) = (*next + 1, true);
+            self.due.push_back(Due::Message(arrival.clone(), None, Audience::Since(since)));
+            (*audience, arrival.was_logged, end.passed) = (Audience::Before(since), true, next + 1);
         }
     }
 }

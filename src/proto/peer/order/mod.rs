@@ -9,6 +9,7 @@
 mod grant_waits;
 pub(super) mod grants;
 mod messages;
+mod new_messages;
 mod notices;
 pub(super) mod poll;
 mod sequences;
@@ -18,6 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use self::grants::{CaughtUp, Grant, Inherited};
+use self::new_messages::NewMessages;
 use self::notices::Notices;
 use self::poll::Poll;
 use self::sequences::Sequences;
@@ -122,21 +124,6 @@ struct Line {
     progress: Time,
     /// Number of writes that the first delivery lacked at the last check.
     missing: Option<u64>,
-    new: Option<NewMessages>,
-}
-
-/// The messages of a publisher that pass its history, for the subscribers that have begun at `since` or later.
-#[derive(Debug)]
-struct NewMessages {
-    since: Time,
-    /// The messages with a lower offset were published before that time.
-    offset: i64,
-    /// The number of the next one. None until a neighbour has answered.
-    next: Option<u64>,
-    /// Whether one was delivered.
-    has_begun: bool,
-    /// When the neighbours were last asked for the first number.
-    asked: Time,
 }
 
 impl Line {
@@ -211,8 +198,7 @@ pub(super) struct DeliveryOrder {
     last_look: Time,
     poll: Poll<Grant>,
     caught_up: Option<CaughtUp>,
-    /// The earliest start of a subscriber that wants only new messages.
-    new_since: Option<Time>,
+    new: NewMessages,
     /// Bytes that the list has taken since the waiting messages were checked for being dropped soon.
     unchecked_bytes: usize,
     due: VecDeque<Due>,
@@ -252,6 +238,13 @@ impl DeliveryOrder {
         past: VersionVector,
     ) {
         self.add(cx, from, (LineId::Tags(tags.member), 0), Item::Tags(tags), past);
+    }
+
+    /// Counts tags that have not waited, if a read can miss their past. A replica on hold lets the read wait instead.
+    pub fn count_early_tags(&mut self, cx: &mut Context, from: Sources<'_>, past: &VersionVector) {
+        if !from.replica.is_on_hold() && !self.has_past(cx, from, past) {
+            self.count_incomplete(cx, Kind::Tags, None);
+        }
     }
 
     /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never waits expects marks.
@@ -402,7 +395,6 @@ impl DeliveryOrder {
             cx.report(PeerEvent::DeliveryStalled);
         }
         self.advance_all(cx, from);
-        self.ask_for_new(cx);
         self.next_check.cancel();
         if !self.lines.is_empty() {
             self.next_check.set(now + CHECK_INTERVAL);
@@ -460,14 +452,7 @@ impl DeliveryOrder {
 
     fn release_first(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
         let Some(line) = self.lines.get_mut(&id) else { return };
-        let mut first = line.waiting.pop_first();
-        // Its age may be too low, so that a subscriber would take it for a new message that is out of turn.
-        if let (Some((_, Waiting { item: Item::Message(arrival, audience), .. })), Some(new)) =
-            (&mut first, &line.new)
-            && arrival.gossip.offset < new.offset
-        {
-            *audience = Audience::Before(new.since);
-        }
+        let first = line.waiting.pop_first();
         line.missing = None;
         let is_last = line.waiting.is_empty();
         if let Some((_, waiting)) = first {

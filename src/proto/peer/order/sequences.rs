@@ -5,7 +5,6 @@
 
 use crate::proto::base::protocol_version::VERSION_13;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::Time;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::Conn;
@@ -22,8 +21,8 @@ struct Sequence {
     next: Option<u64>,
     /// The lowest number that has arrived.
     lowest: u64,
-    /// The time of publication of the last message that was delivered in this sequence. None before the first one.
-    last_published: Option<Time>,
+    /// Whether a message was delivered in this sequence.
+    has_delivered: bool,
     /// The links that wait for the start.
     askers: Vec<Conn>,
 }
@@ -39,11 +38,6 @@ impl Sequences {
     /// The number of an origin's next message, if that is known.
     pub fn next(&self, tag: &Tag) -> Option<u64> {
         self.origins.get(tag)?.next
-    }
-
-    /// Whether a message was delivered that was published at this time or later.
-    pub fn has_reached(&self, tag: &Tag, time: Time) -> bool {
-        self.origins.get(tag).is_some_and(|sequence| sequence.last_published >= Some(time))
     }
 
     /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
@@ -84,7 +78,7 @@ impl Sequences {
         let can_wait = !cx.config.delivery_wait.is_zero();
         if can_answer
             && can_wait
-            && self.origins.get(&tag).is_some_and(|sequence| sequence.last_published.is_none())
+            && self.origins.get(&tag).is_some_and(|sequence| !sequence.has_delivered)
         {
             cx.turn().send(conn, Ordered::AskStart(tag));
         }
@@ -108,7 +102,7 @@ impl Sequences {
     /// Sets the first number of an origin, unless a message was delivered.
     pub fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
         if let Some(sequence) =
-            self.origins.get_mut(&tag).filter(|sequence| sequence.last_published.is_none())
+            self.origins.get_mut(&tag).filter(|sequence| !sequence.has_delivered)
         {
             sequence.next = Some(gossip.skip_unordered(&tag, number.min(sequence.lowest)));
             self.answer_askers(cx, gossip, tag);
@@ -119,7 +113,7 @@ impl Sequences {
         let (tag, after) = (message.tag, message.gossip.number.saturating_add(1));
         let sequence = self.origins.entry(tag).or_default();
         sequence.next = sequence.next.max(Some(gossip.skip_unordered(&tag, after)));
-        sequence.last_published = sequence.last_published.max(Some(message.published()));
+        sequence.has_delivered = true;
         if !sequence.askers.is_empty() {
             self.answer_askers(cx, gossip, tag);
         }

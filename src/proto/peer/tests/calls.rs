@@ -171,8 +171,14 @@ fn a_long_time_limit_keeps_the_connection_open_at_both_ends() {
     let (mut caller, mut server) = (Stage::new(3, 0), Stage::new(3, 0));
     let conn = call(&mut caller, 0, 1, 1).unwrap();
     let (to, payload, limit) = (addr(1), "?".into(), SECOND * 90);
-    let command =
-        CallCommand::Call { request: RequestId(1), to, kind: CallKind::Program, payload, limit };
+    let command = CallCommand::Call {
+        request: RequestId(1),
+        to,
+        kind: CallKind::Program,
+        payload,
+        limit,
+        is_ordered: true,
+    };
     caller.give(Input::Command(command.into()));
     let Some(Effect::Send { message, .. }) = caller.effects.pop() else { panic!("it is sent") };
     called_by(&mut server, 1, 901);

@@ -140,7 +140,7 @@ fn said(network: &Network, number: u64, signer: u8) -> Gossip {
 /// The numbers of the delivered messages, and how many were passed on.
 fn spread(stage: &Stage) -> (Vec<u64>, usize) {
     let delivered = |effect: &Effect| match effect {
-        Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => Some(delivery.gossip.number),
+        Effect::Reply(ToHost::Delivered(delivered)) => Some(delivered.message.gossip.number),
         _ => None,
     };
     let passed_on = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));

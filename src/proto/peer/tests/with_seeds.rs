@@ -786,7 +786,10 @@ fn rounds_until_held(answers_try: bool) -> Option<u32> {
             let VoteRequest { name, token, sent, .. } = request;
             Some(ToClaimant::Vote { name, token, sent, vote: ClaimVote::Granted })
         }
-        ToVoter::Release { .. } | ToVoter::ReleaseAfter { .. } | ToVoter::List { .. } => None,
+        ToVoter::Release { .. }
+        | ToVoter::ReleaseAfter { .. }
+        | ToVoter::ReleaseWith { .. }
+        | ToVoter::List { .. } => None,
     };
     (1..=5).find(|_| {
         let mut answers: Vec<(Conn, ToClaimant)> = std::mem::take(&mut voted.stage.effects)

@@ -24,7 +24,9 @@ impl Stage {
     fn give(&mut self, (from, conn): (u16, Conn), message: ToVoter) {
         let list = self.fixture.electorate.network().told_number();
         let mut cx = self.fixture.context(NOW);
-        self.votes.peer_message(&mut cx, conn, peer(from), true, list, message).unwrap();
+        self.votes
+            .peer_message(&mut cx, Remote { conn, addr: peer(from) }, true, None, list, message)
+            .unwrap();
     }
 
     /// Requests a vote, and returns the answer if it needs no write.
@@ -43,6 +45,7 @@ impl Stage {
         );
         self.sent().into_iter().find_map(|message| match message {
             ToClaimant::Vote { vote, .. } => Some(vote),
+            ToClaimant::VoteWith { .. } => Some(ClaimVote::Granted),
             _ => None,
         })
     }
@@ -94,7 +97,7 @@ impl Stage {
         self.sent();
         self.votes = ClaimVotes::default();
         self.votes.recover(self.disk.values().cloned());
-        self.votes.start(NOW);
+        self.votes.start(&mut self.fixture.context(NOW));
     }
 }
 
