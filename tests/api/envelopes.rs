@@ -1,4 +1,4 @@
-//! The messages that versions 11 to 13 have added keep their bytes, and their meaning in earlier versions.
+//! The messages that versions 11 to 14 have added keep their bytes, and their meaning in earlier versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rumormill::net::codec::{
     self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
-    VERSION_12, VERSION_13, VersionRange,
+    VERSION_12, VERSION_13, VERSION_14, VersionRange,
 };
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::Signature;
@@ -16,14 +16,17 @@ use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::burst::Burst;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::proto::message::claims::{
-    ClaimVote, FencingToken, LastHolders, LineState, NamedClaim, Release, Report, ReportedVote,
-    ToClaimant, ToVoter, VoteRequest,
+    ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
+    VoteRequest,
 };
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
+use rumormill::proto::message::last_holders::{
+    Gap, LastHolders, LastHolders13, NeededWrites, Release, Release13,
+};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::needs::{Need, NeedyMember};
-use rumormill::proto::message::order::{Cargo, Notice, Ordered};
+use rumormill::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
 use rumormill::proto::message::progress::{AnchorChain, Progress};
 use rumormill::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
@@ -121,6 +124,12 @@ kinds! {
     "Ordered::Moving" Envelope::Ordered(it) if matches!(**it, Ordered::Moving(_)),
     "ToVoter::ReleaseAfter" Envelope::ToVoter { message: ToVoter::ReleaseAfter { .. }, .. },
     "ToClaimant::VoteAfter" Envelope::ToClaimant(ToClaimant::VoteAfter { .. }),
+    "ToVoter::ReleaseWith" Envelope::ToVoter { message: ToVoter::ReleaseWith { .. }, .. },
+    "ToClaimant::VoteWith" Envelope::ToClaimant(ToClaimant::VoteWith { .. }),
+    "Ordered::Unordered" Envelope::Ordered(it) if matches!(**it, Ordered::Unordered(_)),
+    "Ordered::PromptTags" Envelope::Ordered(it) if matches!(**it, Ordered::PromptTags(_)),
+    "Ordered::FirstNew" Envelope::Ordered(it) if matches!(**it, Ordered::FirstNew(..)),
+    "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
 
 fn founding() -> Founding {
@@ -206,8 +215,8 @@ fn of_version_13() -> Vec<Envelope> {
 fn with_pasts() -> Vec<(Envelope, Envelope)> {
     let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
     let reply = || Call::Reply { number: 3, result: Ok("ho".into()) };
-    let release = Release { token, past: clock(), is_whole: true, is_finished: true };
-    let last = LastHolders {
+    let release = Release13 { token, past: clock(), is_whole: true, is_finished: true };
+    let last = LastHolders13 {
         release: Some(release.clone()),
         lost: 3,
         unknown: 4,
@@ -228,6 +237,58 @@ fn with_pasts() -> Vec<(Envelope, Envelope)> {
             ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
         ),
     ]
+}
+
+/// The messages of version 14 that version 13 has another form for, each with that form.
+fn narrowed() -> Vec<(Envelope, Envelope)> {
+    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
+    let needed = NeededWrites {
+        past: clock(),
+        given_up: clock(),
+        lost_holders: vec![addr(6001)],
+        all: false,
+    };
+    let release = Release { token, needed, is_finished: None };
+    let release_13 = Release13 { token, past: clock(), is_whole: false, is_finished: true };
+    let last = Box::new(LastHolders {
+        release: Some(release.clone()),
+        lost: 9,
+        lost_holders: vec![(addr(6002), 9)],
+        unknown: 4,
+    });
+    let gap = Some(Gap { age: Duration::from_secs(2), had_holders: true });
+    let last_13 = Box::new(LastHolders13 {
+        release: Some(release_13.clone()),
+        lost: 9,
+        unknown: 4,
+        is_partial: true,
+        ..LastHolders13::default()
+    });
+    let to_voter = |message| Envelope::ToVoter { list: 0, message };
+    let line = |state| ToClaimant::Line { name: name(), ticket: 7, state }.into();
+    let (by, order) = (addr(6001), TagOrder { past: clock(), prompt: vec!["state".into()] });
+    vec![
+        (Ordered::Unordered(gossip()).into(), Broadcast::Gossip(gossip()).into()),
+        (
+            Ordered::PromptTags(vec![(tagged(), order)]).into(),
+            Ordered::Tags(vec![(tagged(), clock())]).into(),
+        ),
+        (
+            to_voter(ToVoter::ReleaseWith { name: name(), release: Box::new(release) }),
+            to_voter(ToVoter::ReleaseAfter { name: name(), release: release_13 }),
+        ),
+        (
+            ToClaimant::VoteWith { name: name(), token, sent, last, gap }.into(),
+            ToClaimant::VoteAfter { name: name(), token, sent, last: last_13 }.into(),
+        ),
+        (line(LineState::Candidate { by, token }), line(LineState::Voted { by, token })),
+    ]
+}
+
+fn of_version_14() -> Vec<Envelope> {
+    let new =
+        [Ordered::FirstNew([7; 8], 3).into(), Ordered::WantsNew(Duration::from_secs(2)).into()];
+    narrowed().into_iter().map(|(message, _)| message).chain(new).collect()
 }
 
 fn of_version_12() -> Vec<Envelope> {
@@ -310,7 +371,17 @@ pub fn examples() -> Vec<Envelope> {
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
     let pasts = with_pasts().into_iter().map(|(message, _)| message).collect();
-    [of_flow(), of_claims(), others, of_version_12(), numbered(), of_version_13(), pasts].concat()
+    [
+        of_flow(),
+        of_claims(),
+        others,
+        of_version_12(),
+        numbered(),
+        of_version_13(),
+        pasts,
+        of_version_14(),
+    ]
+    .concat()
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.
@@ -335,7 +406,11 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
 
     for message in examples() {
         let mut frame = Vec::new();
-        if version < VERSION_13 && with_pasts().iter().any(|(with, _)| *with == message) {
+        let is_among =
+            |pairs: Vec<(Envelope, Envelope)>| pairs.iter().any(|(later, _)| *later == message);
+        if version < VERSION_13 && is_among(with_pasts())
+            || version < VERSION_14 && is_among(narrowed())
+        {
             continue;
         }
         match codec::encode_envelope(&message, version, &mut frame) {
@@ -360,8 +435,8 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_13() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13] {
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_14() {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14] {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
     }
 }
@@ -374,15 +449,16 @@ fn version_9_has_no_form_for_claims_and_calls() {
 }
 
 #[test]
-fn an_earlier_version_gets_a_message_without_its_past() {
-    for version in [VERSION_10, VERSION_11, VERSION_12] {
-        for (with, without) in with_pasts() {
-            let [with, without] = [with, without].map(|message| {
+fn an_earlier_version_gets_its_own_form_of_a_message() {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13] {
+        let pasts = if version < VERSION_13 { with_pasts() } else { Vec::new() };
+        for (later, earlier) in pasts.into_iter().chain(narrowed()) {
+            let [later, earlier] = [later, earlier].map(|message| {
                 let mut frame = Vec::new();
                 codec::encode_envelope(&message, version, &mut frame).unwrap();
                 frame
             });
-            assert_eq!(with, without, "in version {version}");
+            assert_eq!(later, earlier, "in version {version}");
         }
     }
 }

@@ -67,7 +67,9 @@ impl Lines {
                 let is_turn = matches!(state, LineState::Turn { .. });
                 waiter.stands |= seed;
                 waiter.turns = waiter.turns & !seed | if is_turn { seed } else { 0 };
-                self.is_blocked |= matches!(state, LineState::Voted { .. }) && !is_requested;
+                self.is_blocked |=
+                    matches!(state, LineState::Voted { .. } | LineState::Candidate { .. })
+                        && !is_requested;
             }
             ToClaimant::Released { .. } => waiter.requested &= !seed,
             _ => {}

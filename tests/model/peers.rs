@@ -219,7 +219,7 @@ impl World {
     pub fn hear_answer(&mut self, scenario: &Scenario, message: Envelope) -> bool {
         if let Envelope::ToClaimant(
             ToClaimant::Vote { token, sent, vote: ClaimVote::Granted, .. }
-            | ToClaimant::VoteAfter { token, sent, .. },
+            | ToClaimant::VoteWith { token, sent, .. },
         ) = message
         {
             self.granted(token.0, sent.micros());

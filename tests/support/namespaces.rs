@@ -105,8 +105,13 @@ impl Namespaces {
     /// Limits the uplink and the downlink of a host.
     pub fn limit(&self, place: usize, mbit: u32) {
         let rate = format!("root tbf rate {mbit}mbit burst 32kb latency 100ms");
-        let done = ip(&format!("netns exec {} tc qdisc add dev eth0 {rate}", self.hosts[place]))
-            && ip(&format!("netns exec {} tc qdisc add dev v{} {rate}", self.hub, place + 1));
+        let done =
+            ip(&format!("netns exec {} tc qdisc replace dev eth0 {rate}", self.hosts[place]))
+                && ip(&format!(
+                    "netns exec {} tc qdisc replace dev v{} {rate}",
+                    self.hub,
+                    place + 1
+                ));
         assert!(done, "links can be limited where hosts were made");
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use rumormill::http::{Gate, Source, over_limits_of, peer_routes, serve};
-use rumormill::{Client, Condition, EventLog, Listing, PeerHandle, VersionVector};
+use rumormill::{Client, Condition, DataWait, EventLog, Listing, PeerHandle, VersionVector};
 
 use super::*;
 
@@ -51,6 +51,7 @@ fn methods() -> Vec<Method> {
         peer.request_reply(other, "?", TIMEOUT).await.unwrap(),
         peer.claim("job").await.unwrap(),
         peer.claim_with(request()).await.unwrap().store().put_as("k", &1).await.unwrap(),
+        peer.claim_with_data(request(), DataWait::default().required()).await.unwrap(),
         peer.claims().await.unwrap(),
         peer.holder_of("job").await.unwrap(),
         peer.store().put("k", value(1.into()), None).await.unwrap(),
