@@ -233,8 +233,10 @@ impl Checks {
                     self.dials.insert((id, *conn), *to);
                 }
                 Effect::Log(event) => self.logs(now, id, node, event, tally),
-                Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
-                    self.delivers(now, id, node, delivery, tally)
+                Effect::Reply(ToHost::Delivered(delivered)) => {
+                    if let Some(message) = delivered.in_turn() {
+                        self.delivers(now, id, node, message, tally);
+                    }
                 }
                 Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Registered))) => {
                     self.registered.entry((id, node.life)).or_insert(now);

@@ -12,18 +12,18 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::{Addr, Incarnation};
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::{Reply, Request, StoreError};
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::RequestId;
 use rumormill::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
 use rumormill::proto::machine::claims::{
-    ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, HeldName, LastHolder,
+    ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
-use rumormill::proto::machine::commands::{
-    Delivery, PeerCommand, PeerReply, ToHost, ToPeerMachine,
-};
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
+use rumormill::proto::membership::tags::TagMap;
 use rumormill::proto::message::call::CallKind;
 
 use super::check::ProcessId;
@@ -34,7 +34,9 @@ use super::world::World;
 const FIRST_TOKEN: u64 = 1 << 50;
 /// The beginning of each report's key.
 const REPORT: &str = "report ";
+const ALARM: &str = "alarm";
 const TAG: &str = "ready";
+const STATE_TAG: &str = "state";
 const LEASE: Duration = Duration::from_secs(2);
 /// The longest wait for a name or a reply.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -48,23 +50,30 @@ pub enum Use {
     Count,
     /// It takes the lock, and writes nothing.
     Look,
+    /// It takes the lock and runs nothing, or does without the order.
+    Pass,
     Notice,
     Tag,
     Request,
 }
 
-pub const ALL_USES: [Use; 7] =
-    [Use::Count, Use::Count, Use::Count, Use::Look, Use::Notice, Use::Tag, Use::Request];
+pub const ALL_USES: [Use; 8] =
+    [Use::Count, Use::Count, Use::Count, Use::Look, Use::Pass, Use::Notice, Use::Tag, Use::Request];
 
 #[derive(Clone, Debug)]
 enum Step {
-    Claim(Arc<str>),
+    Claim(Arc<str>, Option<DataWait>),
+    Decline,
     ReadCounter,
     WriteReport,
     WriteCounter,
     Release,
     Publish,
+    /// A message without the order.
+    Alarm,
     Tag,
+    /// A change of another tag, without the order.
+    State,
     Call,
     Reply(ReplyTo),
 }
@@ -130,13 +139,19 @@ pub struct Clients {
     /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just before it.
     inherited: (LastHolder, bool),
     valid_until: Time,
-    is_next_incomplete: bool,
     /// The start of each process as far as it was seen.
     processes: SortedMap<ProcessId, Time>,
     /// The number of incomplete tags at each process, and when it last rose.
     incomplete_tags: SortedMap<ProcessId, (u64, Time)>,
-    /// The greatest number that each process has delivered of each publisher's run.
-    greatest: SortedMap<(ProcessId, Addr, Incarnation), u64>,
+    /// The tags that each process has set.
+    tags: SortedMap<ProcessId, TagMap>,
+    /// The last report that each process has seen in the tags of each member.
+    shown_tags: SortedMap<(ProcessId, Addr), Arc<str>>,
+    /// The greatest number of an ordered message that each subscriber has got of each publisher's run. A process has
+    /// one subscriber that wants all messages, and one that wants those since its start.
+    greatest: SortedMap<(ProcessId, Time, Addr, Incarnation), u64>,
+    /// The messages without an order, by their publisher's run and their number.
+    alarms: SortedSet<(Addr, Incarnation, u64)>,
 }
 
 impl Clients {
@@ -156,10 +171,12 @@ impl Clients {
             locks: SortedMap::new(),
             inherited: (LastHolder::Unknown, false),
             valid_until: Time::default(),
-            is_next_incomplete: false,
             processes: SortedMap::new(),
             incomplete_tags: SortedMap::new(),
+            tags: SortedMap::new(),
+            shown_tags: SortedMap::new(),
             greatest: SortedMap::new(),
+            alarms: SortedSet::new(),
         }
     }
 
@@ -205,6 +222,13 @@ impl Clients {
             is_fenced: self.rng.random_bool(0.2),
             count: 0,
         }
+    }
+
+    /// Lets a tag name the report of a job, and returns all tags of its process.
+    fn set_tag(&mut self, job: &Job, name: &str) -> TagMap {
+        let tags = self.tags.entry(job.process).or_default();
+        tags.insert(name.into(), Arc::clone(&job.report));
+        tags.clone()
     }
 
     fn size(&mut self) -> usize {
@@ -258,6 +282,7 @@ impl World {
             if !self.clients().processes.contains_key(&process) {
                 self.clients().processes.insert(process, now);
                 self.command(*id, CallCommand::Serve);
+                self.command(*id, ToPeerMachine::NewSince(self.nodes[*id].clock(now)));
             }
         }
         let has_seeds = self.nodes.iter().any(|node| node.is_seed());
@@ -276,16 +301,26 @@ impl World {
         } else {
             clients.rng.random_range(0..clients.names)
         };
-        let claim = Step::Claim(NAMES[place].into());
-        let steps = match clients.uses.choose(&mut clients.rng).unwrap() {
+        let (usual, rng) = (DataWait::default(), &mut clients.rng);
+        let data = [usual, usual, usual.required(), usual.at_most(LEASE / 4)].choose(rng).copied();
+        let claim = |data| Step::Claim(NAMES[place].into(), data);
+        let steps = match clients.uses.choose(rng).unwrap() {
             Use::Count if has_seeds => {
-                vec![claim, Step::ReadCounter, Step::WriteReport, Step::WriteCounter, Step::Release]
+                vec![
+                    claim(data),
+                    Step::ReadCounter,
+                    Step::WriteReport,
+                    Step::WriteCounter,
+                    Step::Release,
+                ]
             }
-            Use::Look if has_seeds => vec![claim, Step::ReadCounter, Step::Release],
-            Use::Count | Use::Look | Use::Notice => {
-                vec![Step::WriteReport, Step::Publish, Step::Publish, Step::Publish]
+            Use::Look if has_seeds => vec![claim(data), Step::ReadCounter, Step::Release],
+            Use::Pass if has_seeds && rng.random() => vec![claim(None), Step::Release],
+            Use::Pass if has_seeds => vec![claim(data), Step::Decline, Step::Release],
+            Use::Count | Use::Look | Use::Pass | Use::Notice => {
+                vec![Step::WriteReport, Step::Publish, Step::Alarm, Step::Publish, Step::Publish]
             }
-            Use::Tag => vec![Step::WriteReport, Step::Tag],
+            Use::Tag => vec![Step::WriteReport, Step::Tag, Step::State],
             Use::Request => vec![Step::WriteReport, Step::Call],
         };
         let process = (id, self.nodes[id].life);
@@ -306,17 +341,22 @@ impl World {
         };
         let name = job.held.as_ref().map(|held| Arc::clone(&held.name)).unwrap_or_default();
         let (command, is_answered): (ToPeerMachine, _) = match step {
-            Step::Claim(name) => {
+            Step::Claim(name, data) => {
                 let claim = ClaimRequest { name, lease: LEASE, wait: PATIENCE };
                 (
                     ClaimCommand::Claim {
                         request: RequestId(token),
                         claim,
                         term: ClaimTerm::Program,
+                        data,
                     }
                     .into(),
                     true,
                 )
+            }
+            Step::Decline => {
+                let held = job.held.clone().unwrap();
+                (ClaimCommand::Finish { held, work: Work::NotBegun }.into(), false)
             }
             Step::ReadCounter => (store(Request::Get(name)), true),
             Step::WriteReport => {
@@ -342,24 +382,36 @@ impl World {
                 let payload = format!("{}.{}", job.report, " ".repeat(clients.size() / 4)).into();
                 (PeerCommand::Publish { token, payload }.into(), true)
             }
-            Step::Tag => {
-                (PeerCommand::Tag([(TAG.into(), Arc::clone(&job.report))].into()).into(), false)
-            }
+            Step::Alarm => (ToPeerMachine::PublishUnordered { token, payload: ALARM.into() }, true),
+            Step::Tag => (PeerCommand::Tag(clients.set_tag(&job, TAG)).into(), false),
+            Step::State => (ToPeerMachine::TagUnordered(clients.set_tag(&job, STATE_TAG)), false),
             Step::Call => {
                 let (request, kind) = (RequestId(token), CallKind::Program);
                 (
-                    CallCommand::Call { request, to, kind, payload: key, limit: PATIENCE }.into(),
+                    CallCommand::Call {
+                        request,
+                        to,
+                        kind,
+                        payload: key,
+                        limit: PATIENCE,
+                        is_ordered: true,
+                    }
+                    .into(),
                     true,
                 )
             }
             Step::Reply(to) => (CallCommand::Reply { to, payload: key }.into(), false),
         };
-        let is_running = self.runs(job.process);
-        if is_answered && is_running {
-            self.clients().token(Awaited::Job(job));
+        if !self.runs(job.process) {
+            return;
         }
-        if is_running {
+        if is_answered {
+            self.clients().token(Awaited::Job(job));
             self.command(id, command);
+        } else {
+            self.command(id, command);
+            job.steps.pop_front();
+            self.take_step(job);
         }
     }
 
@@ -378,22 +430,27 @@ impl World {
                     self.take_step(job);
                 }
             }
-            ToHost::Incomplete(_) => self.clients().is_next_incomplete = true,
-            ToHost::Base(PeerReply::Deliver(delivery)) => self.delivered(process, &delivery),
-            ToHost::Base(PeerReply::Tagged(_, tags)) => {
+            ToHost::Delivered(delivered) => self.delivered(process, &delivered),
+            ToHost::Base(PeerReply::Tagged(member, tags)) => {
                 // Tags have no mark but the counter.
                 let marks = self.nodes[process.0]
                     .peer()
                     .into_iter()
                     .flat_map(|peer| peer.incomplete_deliveries());
                 let marks = marks.filter(|(kind, _)| *kind == "tags").map(|(_, count)| count).sum();
+                // The first tags of a starting peer do not wait. A read waits instead, but only for a limited time.
+                let is_starting =
+                    self.nodes[process.0].peer().is_some_and(|peer| peer.replica().is_on_hold());
                 let now = self.now;
                 let (known, rose) = self.clients().incomplete_tags.entry(process).or_default();
                 if *known < marks {
                     (*known, *rose) = (marks, now);
                 }
-                let is_incomplete = marks > 0 && *rose == now;
-                if let Some(report) = tags.get(TAG) {
+                let is_incomplete = is_starting || marks > 0 && *rose == now;
+                let shown = &mut self.clients().shown_tags;
+                if let Some(report) = tags.get(TAG)
+                    && shown.insert((process, member), Arc::clone(report)).as_ref() != Some(report)
+                {
                     self.expect(process, report.as_bytes(), is_incomplete, "a tag");
                 }
             }
@@ -427,10 +484,11 @@ impl World {
                 self.clients().inherited = (last_holder, is_incomplete);
             }
             ClaimReply::Claimed { request, result } => {
-                if let (Some((mut job, Step::Claim(name))), Ok(token)) =
+                if let (Some((mut job, Step::Claim(name, _))), Ok(token)) =
                     (self.job_of(request.0), result)
                 {
-                    self.granted(process, &name, token.0);
+                    let is_reader = matches!(job.steps.front(), Some(Step::ReadCounter));
+                    self.granted(process, &name, token.0, is_reader);
                     job.held = Some(HeldName { name, token });
                     self.take_step(job);
                 }
@@ -523,33 +581,45 @@ impl World {
         );
     }
 
-    fn delivered(&mut self, process: ProcessId, Delivery { id, gossip, .. }: &Delivery) {
+    fn delivered(&mut self, process: ProcessId, delivered: &Delivered) {
+        let Delivery { id, gossip, .. } = &delivered.message;
+        // A message that is only out of turn has its writes.
+        let lacks_writes = delivered.mark == Some(Incomplete::Writes);
+        self.expect(process, &gossip.payload, lacks_writes, "a message");
+        let (origin, life, number) = (gossip.origin, gossip.life, gossip.number);
+        if gossip.payload == ALARM {
+            self.clients().alarms.insert((origin, life, number));
+            return;
+        }
         let published =
             self.checks.as_ref().and_then(|checks| checks.published.get(id)).map(|it| it.at);
-        let clients = self.clients();
-        let is_incomplete = std::mem::take(&mut clients.is_next_incomplete);
-        let started = clients.processes.get(&process).copied();
-        let greatest = clients.greatest.entry((process, gossip.origin, gossip.life)).or_default();
-        let before = std::mem::replace(greatest, gossip.number.max(*greatest));
+        let started = self.clients().processes.get(&process).copied().unwrap_or(self.now);
         // A process is not owed the messages from before its start.
-        if !is_incomplete
-            && before > 0
-            && gossip.number != before + 1
-            && started.is_some()
-            && started < published
-        {
-            self.break_order(
-                process,
-                format!("gets message {} of {} after {before}", gossip.number, gossip.origin),
-            );
+        let is_owed = Some(started) < published;
+        for began in [Audience::WITH_HISTORY, self.nodes[process.0].clock(started)] {
+            if !delivered.audience.has(began) || began != Audience::WITH_HISTORY && !is_owed {
+                continue;
+            }
+            let clients = self.clients();
+            let greatest = clients.greatest.entry((process, began, origin, life)).or_default();
+            let before = std::mem::replace(greatest, number.max(*greatest));
+            let is_alarm = |number| clients.alarms.contains(&(origin, life, number));
+            let is_next = before < number && (before + 1..number).all(is_alarm);
+            if delivered.mark.is_none() && before > 0 && is_owed && !is_next {
+                self.break_order(
+                    process,
+                    format!("gets message {number} of {origin} after {before}"),
+                );
+            }
         }
-        self.expect(process, &gossip.payload, is_incomplete, "a message");
     }
 
-    fn granted(&mut self, process: ProcessId, name: &Arc<str>, token: u64) {
+    fn granted(&mut self, process: ProcessId, name: &Arc<str>, token: u64, is_reader: bool) {
         let ((last_holder, is_incomplete), until) =
             (self.clients().inherited, self.clients().valid_until);
         let mut lock = self.clients().locks.remove(name).unwrap_or_default();
+        // Only a holder that goes on to its work can give writes up.
+        let is_incomplete = is_incomplete && is_reader;
         let is_released = last_holder == LastHolder::Released && self.tally.get("disks lost") == 0;
         self.tally.one(if last_holder == LastHolder::Lost {
             "grants after a loss"
@@ -572,8 +642,14 @@ impl World {
                 continue;
             }
             let why = format!("a grant of {name} with the last holder {last_holder:?}");
-            self.expect(process, owed.report.as_bytes(), is_incomplete, &why);
-            // This holder passes on what it has got, and otherwise what a running writer still has.
+            if is_reader {
+                self.expect(process, owed.report.as_bytes(), is_incomplete, &why);
+            }
+            // A holder that accepts the mark gives up the writes of lost holders.
+            if is_incomplete && !(owed.is_released && is_released) {
+                continue;
+            }
+            // It passes on what it has got, and otherwise what a running writer still has.
             owed.is_released &= !is_incomplete && is_released;
             kept.push(owed);
         }

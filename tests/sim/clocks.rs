@@ -68,7 +68,7 @@ fn publish(world: &mut World, id: NodeId, token: u64) {
 /// How often each payload was delivered at each peer.
 fn deliveries(world: &World) -> SortedMap<(String, String), usize> {
     let mut delivered = SortedMap::new();
-    for line in world.trace.words().lines().filter(|line| line.contains("-> Base(Deliver(")) {
+    for line in world.trace.words().lines().filter(|line| line.contains("-> Delivered(")) {
         let who = line.split_whitespace().nth(1).unwrap_or_default().to_owned();
         let said = line.split("said ").nth(1).unwrap_or_default();
         let said = said.chars().take_while(char::is_ascii_digit).collect();

@@ -130,8 +130,8 @@ impl Run {
         let (mut holders, mut answers) = (SortedMap::new(), 0);
         for (_, id, reply) in self.load.world.replies.take().unwrap() {
             match reply {
-                ToHost::Base(PeerReply::Deliver(it)) => {
-                    holders.entry(it.id).or_insert((id, 0)).1 +=
+                ToHost::Delivered(delivered) => {
+                    holders.entry(delivered.message.id).or_insert((id, 0)).1 +=
                         usize::from(self.staying.contains(&id));
                 }
                 ToHost::Base(PeerReply::Stored { .. }) => answers += 1,

@@ -28,6 +28,7 @@
 //!   [`restarts`] replicas without a disk.
 //! - [`claims`] has peers that want to hold the same name, and [`programs`] checks that only one does.
 //! - [`clients`] use several features together in a third of the random runs. [`order`] has the cases of their promises.
+//!   [`bystanders`] use one feature only, and must not pay for the order.
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -37,6 +38,8 @@ mod addresses;
 pub(crate) mod bandwidth;
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod bystanders;
 #[cfg(test)]
 mod chaos;
 mod check;

@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use rumormill::proto::base::bound::{Bound, Drawn};
 use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
+use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::{Request, StoreError};
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::RequestId;
 use rumormill::proto::machine::claims::{
-    ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, HeldName, LastHolder,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
+    Work,
 };
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::delivery::{Audience, Delivered, Incomplete};
 
 use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
@@ -17,22 +21,23 @@ use super::clients::{ALL_USES, Clients, NAMES, Use};
 use super::distance::Regions;
 use super::node::{Kind, NodeId, State};
 use super::workload::{Job, Workload, value};
+use super::world::START;
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: u8 = 3;
-/// Number of names that a seed remembers.
+/// Number of names for which a seed keeps votes.
 const MAX_NAMES: usize = 4_096;
 const NO_FLAWS: (ClaimFlaw, OrderFlaw) = (ClaimFlaw::None, OrderFlaw::None);
 
 /// A network of new peers only.
-fn network(number: u64, peers: usize, regions: Option<Regions>) -> Workload {
+pub fn network(number: u64, peers: usize, regions: Option<Regions>) -> Workload {
     // These numbers have no earlier release, and every second one has a key.
     let mut load = Workload::apart(8 * number + 6 + number % 2, SEEDS, peers, regions);
     (load.world.disks_survive, load.other_replies) = (true, Some(Vec::new()));
     load
 }
 
-fn violations(load: &Workload) -> Vec<String> {
+pub fn violations(load: &Workload) -> Vec<String> {
     load.world
         .checks
         .iter()
@@ -101,7 +106,8 @@ fn run_with_faults(
         };
         match (rounds % 100, load.peers.iter().copied().find(holds)) {
             (5, _) => load.world.cut_between(1 << load.peers[0], u64::MAX << load.peers[1]),
-            (80, _) => load.world.heal(),
+            (40 | 80, _) => load.world.heal(),
+            (41..50, Some(id)) => load.world.cut(1 << id),
             (1.., Some(id)) if rounds % 4 == 0 && load.world.peers_up().len() > 3 => {
                 load.world.crash(id)
             }
@@ -115,6 +121,7 @@ fn run_with_faults(
             _ => {}
         }
     });
+    load.write_trace("order-faults");
     violations(&load)
 }
 
@@ -152,22 +159,34 @@ fn reply<T>(load: &mut Workload, id: NodeId, pick: impl Fn(&ToHost) -> Option<T>
     found
 }
 
-/// Claims a name, and returns the grant with its last holder and its mark.
-fn take(load: &mut Workload, id: NodeId, name: &str) -> (HeldName, LastHolder, bool) {
-    let claim = ClaimRequest { name: name.into(), lease: 2 * SECOND, wait: 120 * SECOND };
-    load.world.command(
-        id,
-        ClaimCommand::Claim { request: RequestId(1), claim, term: ClaimTerm::Program },
-    );
+/// A grant with its last holder and its mark.
+type Grant = (HeldName, LastHolder, bool);
+
+fn claim(
+    load: &mut Workload,
+    id: NodeId,
+    name: &str,
+    wait: Duration,
+    data: Option<DataWait>,
+) -> Result<Grant, ClaimError> {
+    let claim = ClaimRequest { name: name.into(), lease: 2 * SECOND, wait };
+    let (request, term) = (RequestId(u64::MAX), ClaimTerm::Program);
+    load.world.command(id, ClaimCommand::Claim { request, claim, term, data });
     reply(load, id, |reply| match reply {
         ToHost::Claim(ClaimReply::Inherited { held, last_holder, is_incomplete }) => {
-            Some((held.clone(), *last_holder, *is_incomplete))
+            Some(Ok((held.clone(), *last_holder, *is_incomplete)))
         }
+        ToHost::Claim(ClaimReply::Claimed { result: Err(error), .. }) => Some(Err(error.clone())),
         _ => None,
     })
 }
 
-fn release(load: &mut Workload, id: NodeId, HeldName { name, token }: HeldName) {
+/// Waits for a name in the usual way.
+pub fn take(load: &mut Workload, id: NodeId, name: &str) -> Grant {
+    claim(load, id, name, 120 * SECOND, Some(DataWait::default())).unwrap()
+}
+
+pub fn release(load: &mut Workload, id: NodeId, HeldName { name, token }: HeldName) {
     load.world.command(id, ClaimCommand::Release { name, token });
 }
 
@@ -224,9 +243,6 @@ fn a_holder_is_told_of_a_cut_store_also_after_an_idle_holder_and_a_restart_of_th
     assert!(is_incomplete);
     load.world.heal();
     load.run_for(20 * SECOND);
-    // This request makes the peer ask the silent members again.
-    assert_eq!(as_holder(&mut load, third, &held, read()), Err(StoreError::Behind));
-    load.run_for(SECOND);
     assert_eq!(as_holder(&mut load, third, &held, read()), Ok(1));
 }
 
@@ -258,42 +274,182 @@ fn a_peer_that_has_just_started_asks_the_members_once_it_knows_them() {
     assert!(take(&mut load, newcomer, "job").2, "the writer is cut off, and cannot have answered");
 }
 
-#[test]
-fn the_seeds_need_bounded_room_for_any_number_of_names_and_keep_their_pasts() {
-    let mut load = network(0, 3, None);
-    (load.world.checks, load.world.conditions.disk) = (None, Default::default());
-    let other = load.peers[1];
-    write_apart(&mut load, "job");
-    let began = load.world.now;
-    // Each name has a past, which the seeds merge with that of "job" when they forget both.
-    load.offer(other, &Job::Write(value(1)), 1, Duration::ZERO);
-    for round in 0..MAX_NAMES / 100 + 5 {
+/// Lets a peer hold so many new names, each for a second.
+fn use_names(load: &mut Workload, id: NodeId, count: usize) {
+    for round in 0..count.div_ceil(100) {
         for place in 0..100 {
-            let claim = ClaimRequest {
-                name: format!("{round} {place}").into(),
-                lease: SECOND,
-                wait: 20 * SECOND,
-            };
-            let term = ClaimTerm::Ttl(SECOND);
-            load.world.command(
-                load.peers[0],
-                ClaimCommand::Claim { request: RequestId(place), claim, term },
-            );
+            let name = format!("{round} {place}").into();
+            let claim = ClaimRequest { name, lease: SECOND, wait: 20 * SECOND };
+            let (request, term) = (RequestId(place), ClaimTerm::Ttl(SECOND));
+            let data = Some(DataWait::default());
+            load.world.command(id, ClaimCommand::Claim { request, claim, term, data });
         }
         load.run_for(SECOND / 2);
     }
     load.run_for(2 * SECOND);
-    for disk in load.world.disks.values() {
-        let kept = &disk.kept.last_holders;
-        assert!(
-            !kept.contains_key("job") && (MAX_NAMES / 2..=MAX_NAMES + 1).contains(&kept.len()),
-            "{}",
-            kept.len()
-        );
-    }
-    assert!(load.world.now.since(began) < 60 * SECOND);
     load.other_replies = Some(Vec::new());
-    assert!(take(&mut load, other, "job").2, "the forgotten name has lost its past");
+}
+
+/// Takes and releases a name. Returns whether that took longer than some round trips, and whether it had the mark.
+fn is_late_or_marked(load: &mut Workload, id: NodeId, name: &str) -> (bool, bool) {
+    let began = load.world.now;
+    let (held, _, is_incomplete) = take(load, id, name);
+    release(load, id, held);
+    (load.world.now.since(began) > SECOND / 10, is_incomplete)
+}
+
+#[test]
+fn a_name_keeps_its_past_among_thousands_and_a_new_name_has_none() {
+    let mut load = network(0, 3, None);
+    (load.world.checks, load.world.conditions.disk) = (None, Default::default());
+    let [writer, other, _] = load.peers[..] else { unreachable!() };
+    write_apart(&mut load, "job");
+    use_names(&mut load, writer, MAX_NAMES + 400);
+    assert_eq!(is_late_or_marked(&mut load, other, "new"), (false, false));
+    (0..usize::from(SEEDS)).for_each(|seed| load.world.crash(seed));
+    (0..usize::from(SEEDS)).for_each(|seed| load.world.start(seed));
+    assert!(take(&mut load, other, "job").2, "the name has lost its past");
+}
+
+#[test]
+fn seeds_without_room_for_further_names_cost_each_peer_one_wait() {
+    let _bounds = Drawn::new(|bound| {
+        matches!(bound, Bound::Names | Bound::FormerNames).then_some(bound.least() * 100)
+    });
+    let mut load = network(0, 3, None);
+    let [writer, other, _] = load.peers[..] else { unreachable!() };
+    write_apart(&mut load, "job");
+    use_names(&mut load, writer, 1_500);
+    assert!(Bound::FormerNames.was_reached());
+    assert!(load.world.disks.values().all(|disk| disk.kept.last_holders.len() < 600));
+    let (held, _, is_incomplete) = take(&mut load, other, "job");
+    assert!(is_incomplete, "the seeds have dropped its past, and the writer is cut off");
+    release(&mut load, other, held);
+    load.world.heal();
+    load.run_for(20 * SECOND);
+    assert!(!is_late_or_marked(&mut load, other, "first").1);
+    load.world.hang(writer);
+    assert_eq!(is_late_or_marked(&mut load, other, "second"), (false, false));
+}
+
+#[test]
+fn a_write_that_is_lost_with_its_machine_is_not_waited_for_by_each_name() {
+    let mut load = network(0, 3, None);
+    let [writer, other, _] = load.peers[..] else { unreachable!() };
+    write_apart(&mut load, "job");
+    for name in ["first", "second"] {
+        is_late_or_marked(&mut load, writer, name);
+    }
+    load.run_for(SECOND);
+    load.world.crash(writer);
+    load.run_for(30 * SECOND);
+    for name in ["first", "second"] {
+        let began = load.world.now;
+        assert!(take(&mut load, other, name).2);
+        assert!(load.world.now.since(began) < SECOND, "{name}");
+    }
+}
+
+#[test]
+fn only_a_holder_that_runs_gives_up_the_write_of_a_sleeping_laptop() {
+    let mut load = network(0, 3, None);
+    let [laptop, second, third] = load.peers[..] else { unreachable!() };
+    write_apart(&mut load, "job");
+    load.world.hang(laptop);
+    load.run_for(30 * SECOND);
+    let required = Some(DataWait::default().required());
+    for id in [second, third, second] {
+        let Err(ClaimError::Behind(missing)) = claim(&mut load, id, "job", 8 * SECOND, required)
+        else {
+            panic!("the claim has not waited for the write")
+        };
+        assert_eq!((missing.count, missing.writers), (1, vec![load.world.nodes[laptop].addr]));
+    }
+    let (held, _, is_incomplete) = take(&mut load, second, "job");
+    assert!(is_incomplete);
+    load.world.command(second, ClaimCommand::Finish { held: held.clone(), work: Work::NotBegun });
+    release(&mut load, second, held);
+    let (held, ..) = claim(&mut load, third, "job", SECOND, None).unwrap();
+    release(&mut load, third, held);
+
+    let (held, _, is_incomplete) = take(&mut load, third, "job");
+    assert!(is_incomplete, "no holder has accepted the mark yet");
+    release(&mut load, third, held);
+    assert!(claim(&mut load, second, "job", SECOND, required).is_ok());
+}
+
+#[test]
+fn standbys_that_require_the_data_wait_until_a_leader_without_power_is_removed() {
+    let mut load = network(0, 3, None);
+    let [leader, standby, _] = load.peers[..] else { unreachable!() };
+    take(&mut load, leader, "job");
+    load.world.hang(leader);
+    let required = Some(DataWait::default().required());
+    let (_, last_holder, is_incomplete) =
+        claim(&mut load, standby, "job", 100 * SECOND, required).unwrap();
+    assert_eq!((last_holder, is_incomplete), (LastHolder::Lost, false));
+}
+
+#[test]
+fn a_holder_that_ran_nothing_passes_on_that_the_name_was_lost() {
+    let mut load = network(0, 2, None);
+    let mut told = Vec::new();
+    for work in [
+        Work::NotBegun,
+        Work::Unfinished,
+        Work::NotBegun,
+        Work::Finished,
+        Work::NotBegun,
+        Work::Finished,
+    ] {
+        let id = load.peers[told.len() % 2];
+        let (held, last_holder, _) = take(&mut load, id, "job");
+        load.world.command(id, ClaimCommand::Finish { held: held.clone(), work });
+        release(&mut load, id, held);
+        told.push(last_holder);
+    }
+    let (unknown, lost, released) = (LastHolder::Unknown, LastHolder::Lost, LastHolder::Released);
+    assert_eq!(told, [unknown, unknown, lost, lost, released, released]);
+}
+
+#[test]
+fn a_laptop_that_has_missed_the_end_of_all_seeds_reads_no_old_value_without_a_mark() {
+    for pause in [30 * SECOND, 700 * SECOND] {
+        let mut load = network(0, 3, None);
+        let [writer, _, laptop] = load.peers[..] else { unreachable!() };
+        load.world.checks = None;
+        load.world.cut(1 << laptop);
+        let (held, ..) = take(&mut load, writer, "job");
+        assert_eq!(as_holder(&mut load, writer, &held, Request::put("k", value(1))), Ok(0));
+        release(&mut load, writer, held);
+        for seed in 0..usize::from(SEEDS) {
+            load.world.crash(seed);
+            load.world.lose_disk(seed);
+        }
+        (0..usize::from(SEEDS)).for_each(|seed| load.world.start(seed));
+        load.run_for(pause);
+        load.world.heal();
+        load.world.cut_between(1 << laptop, 0b11 << writer);
+        assert!(take(&mut load, laptop, "job").2, "after {pause:?}");
+    }
+}
+
+#[test]
+fn a_claim_with_a_bound_on_its_wait_is_told_what_is_missing() {
+    let mut load = network(0, 2, None);
+    let [writer, reader] = load.peers[..] else { unreachable!() };
+    load.set_all_rates(Rates::mbit(1.0));
+    let (held, ..) = take(&mut load, writer, "job");
+    load.offer(writer, &Job::Write(value(900_000)), 2, Duration::ZERO);
+    load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
+    release(&mut load, writer, held);
+    let (began, data) = (load.world.now, Some(DataWait::default().at_most(2 * SECOND)));
+    let result = claim(&mut load, reader, "job", 60 * SECOND, data);
+    assert!(
+        matches!(&result, Err(ClaimError::Behind(missing)) if missing.count == 2),
+        "{result:?}"
+    );
+    assert!((2 * SECOND..4 * SECOND).contains(&load.world.now.since(began)));
 }
 
 #[test]
@@ -337,6 +493,124 @@ fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
             assert!(peer.incomplete_deliveries().all(|(_, count)| count == 0), "number {number}");
         }
     });
+}
+
+/// The deliveries at a peer since the last call, for a subscriber that wants the messages from `began` on.
+fn deliveries(load: &mut Workload, id: NodeId, began: Time) -> Vec<Delivered> {
+    let replies = load.other_replies.replace(Vec::new()).unwrap_or_default().into_iter();
+    let of_peer = replies.filter_map(|reply| match reply {
+        (at, ToHost::Delivered(delivered)) if at == id => Some(delivered),
+        _ => None,
+    });
+    of_peer.filter(|delivered| delivered.audience.has(began)).collect()
+}
+
+/// The time in which a slow newcomer's subscriber gets three new messages of a publisher with 12 MB of old ones.
+fn time_behind_a_history(
+    number: u64,
+    (old_bytes, new_bytes): (usize, usize),
+    flaw: OrderFlaw,
+) -> Duration {
+    let mut load = network(number, 3, None);
+    let publisher = load.peers[0];
+    load.world.plant_both(ClaimFlaw::None, flaw);
+    let old = u32::try_from(12_000_000 / old_bytes).unwrap();
+    load.offer(publisher, &Job::Publish(old_bytes), old, Duration::ZERO);
+    load.run_for(10 * SECOND);
+    let newcomer = load.add_peer();
+    load.world.set_rates(newcomer, Rates::mbit(2.0));
+    let began = load.world.now;
+    load.world.command(newcomer, ToPeerMachine::NewSince(began));
+    load.run_for(3 * SECOND);
+    load.offer(publisher, &Job::Publish(new_bytes), 3, Duration::ZERO);
+    let (published, mut new) = (load.world.now, Vec::new());
+    while new.len() < 3 {
+        assert!(load.world.now.since(published) < 100 * SECOND, "{new:?}");
+        load.run_for(SECOND / 10);
+        let all = deliveries(&mut load, newcomer, began).into_iter();
+        new.extend(
+            all.map(|it| (it.message.gossip.number, it.mark))
+                .filter(|(number, _)| *number > old.into()),
+        );
+    }
+    assert_eq!(new, [1, 2, 3].map(|later| (u64::from(old) + later, None)));
+    let taken = load.world.now.since(published);
+    load.write_trace("behind-a-history");
+    load.run_for(90 * SECOND);
+    assert_eq!(load.undelivered(&load.peers), 0);
+    assert_eq!(violations(&load), [""; 0]);
+    taken
+}
+
+#[test]
+fn a_new_message_does_not_wait_for_a_history_that_its_subscriber_does_not_want() {
+    for (number, sizes) in
+        (0..).zip([(100_000, 100), (100_000, 50_000), (4_000, 100), (900_000, 100)])
+    {
+        let taken = time_behind_a_history(number, sizes, OrderFlaw::None);
+        println!("{sizes:?}: {taken:?}");
+        // The link has to finish the old messages that it has begun.
+        assert!(
+            taken < 2 * SECOND + Rates::mbit(2.0).link_time(3 * (sizes.0 + sizes.1)),
+            "{sizes:?}: {taken:?}"
+        );
+    }
+    assert!(time_behind_a_history(0, (100_000, 100), OrderFlaw::AwaitsHistory) > 30 * SECOND);
+}
+
+#[test]
+fn a_waiting_message_is_delivered_before_the_list_drops_it() {
+    let mut load = network(0, 2, None);
+    let publisher = load.peers[0];
+    load.offer(publisher, &Job::Write(value(900_000)), 66, Duration::ZERO);
+    load.run_for(10 * SECOND);
+    let newcomer = load.add_peer();
+    load.world.set_rates(newcomer, Rates::mbit(20.0));
+    load.run_for(SECOND);
+    load.offer(publisher, &Job::Publish(900_000), 30, SECOND / 2);
+    let mut marks = Vec::new();
+    while marks.len() < 30 {
+        assert!(load.world.now.since(START) < 200 * SECOND, "{marks:?}");
+        load.run_for(SECOND / 10);
+        let new = deliveries(&mut load, newcomer, Audience::WITH_HISTORY);
+        let list = load.world.nodes[newcomer].peer().unwrap().rumors();
+        assert!(
+            new.iter().all(|it| list.list().find(&it.message.id).is_some()),
+            "a stream would miss it"
+        );
+        marks.extend(new.iter().map(|it| it.mark));
+    }
+    assert!(marks.contains(&Some(Incomplete::Writes)), "no message had to pass the store");
+}
+
+#[test]
+fn an_unordered_tag_and_message_pass_an_upload_and_let_no_ordered_one_pass() {
+    let mut load = network(0, 2, None);
+    let [sender, receiver] = load.peers[..] else { unreachable!() };
+    load.set_all_rates(Rates::mbit(2.0));
+    load.offer(sender, &Job::Write(value(100_000)), 40, Duration::ZERO);
+    load.run_until(60 * SECOND, |load| load.unaccepted() == 0).unwrap();
+    let tags = |names: &[&str]| names.iter().map(|name| ((*name).into(), "".into())).collect();
+    load.world.command(sender, PeerCommand::Tag(tags(&["ready"])));
+    load.world.command(sender, ToPeerMachine::TagUnordered(tags(&["ready", "drained"])));
+    load.world.command(sender, PeerCommand::Publish { token: u64::MAX, payload: "report".into() });
+    load.world.command(
+        sender,
+        ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() },
+    );
+    for (pause, names, payload) in
+        [(2, &["drained"][..], "alarm"), (30, &["ready", "drained"], "report")]
+    {
+        load.run_for(pause * SECOND);
+        let peer = load.world.nodes[receiver].peer().unwrap();
+        assert_eq!(peer.tags_of(&load.world.nodes[sender].addr), Some(&tags(names)));
+        let got = deliveries(&mut load, receiver, Audience::WITH_HISTORY);
+        assert!(
+            got.into_iter()
+                .map(|it| (it.message.gossip.payload, it.mark))
+                .eq([(payload.into(), None)])
+        );
+    }
 }
 
 #[test]

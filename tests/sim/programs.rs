@@ -9,7 +9,9 @@ use std::time::Duration;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm};
+use rumormill::proto::machine::claims::{
+    ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait,
+};
 use rumormill::proto::machine::commands::ToHost;
 use rumormill::proto::message::Envelope;
 use rumormill::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
@@ -253,7 +255,12 @@ impl World {
         programs.open.push(id);
         self.command(
             node,
-            ClaimCommand::Claim { request: RequestId(id as u64), claim: request, term },
+            ClaimCommand::Claim {
+                request: RequestId(id as u64),
+                claim: request,
+                term,
+                data: Some(DataWait::default()),
+            },
         );
         id
     }

@@ -119,7 +119,7 @@ pub struct Stores {
     assumed: SortedMap<u64, SortedSet<Dot>>,
     /// The context of each write's replica right before it.
     context_before: SortedMap<Dot, VersionVector>,
-    /// Whether some nodes speak an earlier protocol version, so that metadata may have an earlier form.
+    /// Whether some nodes speak a protocol version before 13, so that metadata may have an earlier form.
     pub has_earlier_releases: bool,
     /// Whether a replica has served a client without remembering all its anchors.
     has_lacked_anchors: bool,

@@ -79,6 +79,8 @@ pub struct Workload {
     pub written: Vec<String>,
     /// The replies that are for none of these clients, if a test wants them.
     pub other_replies: Option<Vec<(NodeId, ToHost)>>,
+    /// Changes the configuration of each further peer, which it gets with the peer's place.
+    pub configure: Box<dyn Fn(usize, PeerConfig) -> PeerConfig>,
     network: Network,
     clients: SortedMap<NodeId, Client>,
     tokens: u64,
@@ -113,6 +115,7 @@ impl Workload {
             delivered,
             written,
             other_replies,
+            configure: Box::new(|_, config| config),
             network,
             clients,
             tokens: 0,
@@ -151,7 +154,7 @@ impl Workload {
         if self.network.seeds().is_empty() {
             config = config.membership(Membership::Open(contacts));
         }
-        let id = self.world.add(me, Kind::Peer(config));
+        let id = self.world.add(me, Kind::Peer((self.configure)(self.peers.len(), config)));
         self.world.start(id);
         self.peers.push(id);
         self.delivered.insert(id, SortedMap::new());
@@ -247,12 +250,11 @@ impl Workload {
 
     fn read_replies(&mut self) {
         for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
+            if let ToHost::Delivered(delivered) = &reply {
+                self.delivered.entry(id).or_default().entry(delivered.message.id).or_insert(at);
+            }
             let (token, is_accepted, message) = match reply {
-                ToHost::Base(PeerReply::Deliver(delivery)) => {
-                    self.delivered.entry(id).or_default().entry(delivery.id).or_insert(at);
-                    continue;
-                }
-                ToHost::Base(PeerReply::Published { token, result }) => {
+                ToHost::Base(PeerReply::Published { token, result }) if token <= self.tokens => {
                     assert!(matches!(result, Ok(_) | Err(PublishError::Busy)), "{result:?}");
                     (token, result.is_ok(), result.ok())
                 }

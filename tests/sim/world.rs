@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::net::codec::ProtocolVersion;
+use rumormill::net::codec::{ProtocolVersion, VERSION_13};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::sorted::SortedMap;
@@ -326,7 +326,8 @@ impl World {
         };
         let life = node.life;
         if let Some(checks) = &mut self.checks {
-            checks.stores.has_earlier_releases |= self.old_nodes != 0;
+            checks.stores.has_earlier_releases |=
+                self.old_nodes != 0 && self.old_version < VERSION_13;
         }
         self.note(id, || format!("== starts, life {life}"));
         self.give(id, Input::Start);
@@ -509,8 +510,10 @@ impl World {
         if let Some(watch) = &mut self.watch {
             match &effect {
                 Effect::Log(event) => watch.log(event),
-                Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
-                    watch.deliver(self.now, delivery.id)
+                Effect::Reply(ToHost::Delivered(delivered)) => {
+                    if let Some(message) = delivered.in_turn() {
+                        watch.deliver(self.now, message.id);
+                    }
                 }
                 _ => {}
             }
