@@ -78,6 +78,37 @@ fn at_least_runs_a_command_once_across_three_peers() {
     );
 }
 
+#[test]
+fn a_command_that_was_cut_short_counts_as_lost_until_one_has_run() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    let told = || {
+        let script = "echo $RUMORMILL_CLAIM_LAST_HOLDER";
+        code_and_text(lock(peer, &["--wait", "1m"], script).output().unwrap()).1
+    };
+    for signal in ["KILL", "HUP", "TERM"] {
+        let mut running = lock(peer, &["--wait", "1m"], "echo; exec sleep 60").spawn().unwrap();
+        BufReader::new(running.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        send_signal(&running, signal);
+        wait_for_exit(&mut running, "lock ends");
+        let mut missing = clean_command(PEER);
+        missing.args([
+            "--attach",
+            &peer.http.to_string(),
+            "lock",
+            "job",
+            "--wait",
+            "1m",
+            "--",
+            "/no/such/command",
+        ]);
+        assert_eq!(missing.output().unwrap().status.code(), Some(127));
+        assert_eq!([told(), told()], ["lost\n", "released\n"], "after SIG{signal}");
+    }
+    assert_eq!(lock(peer, &["--wait", "1m"], "exit 3").status().unwrap().code(), Some(3));
+    assert_eq!(told(), "released\n");
+}
+
 /// Runs a stubborn command, and checks that it has ended when another peer gets the name. `strike` gets
 /// the process of `lock`, and its guard. Returns the exit code of `lock`.
 fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Option<i32> {

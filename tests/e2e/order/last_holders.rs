@@ -1,6 +1,7 @@
 //! A grant tells its holder of a last holder that has crashed, and of writes that cannot be had.
 
 use std::net::SocketAddr;
+use std::thread;
 use std::time::Duration;
 
 use rumormill::{ClaimRequest, LastHolder, StoreError};
@@ -48,17 +49,48 @@ fn grants_are_marked_until_the_write_of_a_cut_holder_arrives() {
         assert_eq!((code, printed.as_str()), (0, "released true\n"), "{errors}");
         assert!(errors.contains("--require-data"), "{errors}");
         let script = format!("{PRINT_GRANT}; $ATTACH get counter");
-        let (code, printed, errors) = cluster.lock(third, &["--require-data"], &script);
+        let (code, printed, errors) =
+            cluster.lock(third, &["--require-data", "--data-wait", "2s"], &script);
         assert_eq!((code, printed.as_str()), (1, ""), "{errors}");
-        assert!(errors.contains("the command was not run"), "{errors}");
-        assert_eq!(incomplete_grants(third), 2);
+        assert!(
+            errors.contains("the command was not run") && errors.contains("no answer from"),
+            "{errors}"
+        );
+        assert_eq!(incomplete_grants(third), 1, "the refused claim has had no grant");
 
         cluster.cut(0, 1..3, false);
-        let printed = until("a grant with the data", || {
-            let (code, printed, _) = cluster.lock(third, &["--require-data"], &script);
-            (code == 0).then_some(printed)
+        let (code, printed, errors) = cluster.lock(third, &["--require-data"], &script);
+        assert_eq!((code, printed.as_str()), (0, "released false\n1\n"), "{errors}");
+    });
+}
+
+#[test]
+fn a_waiter_that_lacks_writes_says_so_and_lets_a_rival_pass() {
+    Cluster::on_hosts(3, |mut cluster| {
+        let [holder, rival, behind] = cluster.start_processes(0..3)[..] else { unreachable!() };
+        cluster.cut(2, 0..2, true);
+        let grant = claim(holder, "");
+        put(holder, "counter", 1);
+        release(holder, &grant);
+        let (status, refusal) = request(behind, "PUT /claims/job?data-wait=100ms", &Value::Null);
+        let missing = json!({ "writes": 1, "writers": [holder], "silent": [] });
+        assert_eq!((status, &refusal["missing"]), (503, &missing), "{refusal}");
+        thread::scope(|scope| {
+            let waiter = scope.spawn(|| claim(behind, ""));
+            until("the waiter fetches", || {
+                (request(behind, "GET /claims/job", &Value::Null).1["missing"] == missing)
+                    .then_some(())
+            });
+            let (status, grant) = request(rival, "PUT /claims/job", &Value::Null);
+            assert_eq!((status, get(rival, "counter")), (200, 1.into()), "{grant}");
+            release(rival, &grant);
+            let (code, printed, errors) = cluster.lock(behind, &["--unordered"], PRINT_GRANT);
+            assert_eq!((code, printed.as_str(), errors.as_str()), (0, "released true\n", ""));
+
+            cluster.cut(2, 0..2, false);
+            assert!(waiter.join().unwrap()["incomplete"].is_null());
+            assert_eq!(get(behind, "counter"), 1);
         });
-        assert_eq!(printed, "released false\n1\n");
     });
 }
 

@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 use std::thread;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::cluster::{Cluster, get, in_time, put, request, run};
 use crate::fleet::members::Stream;
+use crate::harness::output;
 use crate::support::cpu::heavy_load;
 use crate::support::depth::quick_or_deep;
 use crate::support::wait::until;
@@ -78,6 +79,32 @@ fn messages_of_mixed_sizes_arrive_in_the_order_of_their_publisher() {
         for (numbers, peer) in deliver(&peers, count, send, number).iter().zip(&peers) {
             assert!(numbers.iter().copied().eq(0..count), "{peer} delivers {numbers:?}");
         }
+    });
+}
+
+#[test]
+fn unordered_tags_and_messages_pass_an_upload() {
+    Cluster::on_hosts(2, |mut cluster| {
+        let [sender, receiver] = cluster.start_processes(0..2)[..] else { unreachable!() };
+        let mut stream = Stream::open(receiver, "/gossip?watch=true", None);
+        // The transfer takes minutes, which is longer than any wait of this test.
+        cluster.network.hosts().unwrap().limit(1, 1);
+        let on_sender = |words: &[&str]| {
+            let mut command = cluster.attach(sender, words);
+            assert!(output(&mut command).status.success(), "{words:?}");
+        };
+        (0..200).for_each(|key| put(sender, &format!("key-{key}"), "x".repeat(100_000)));
+        on_sender(&["tag", "set", "report=ready"]);
+        on_sender(&["publish", "report"]);
+        on_sender(&["tag", "set", "state=drained", "--unordered"]);
+        on_sender(&["publish", "--unordered", "alarm"]);
+        assert_eq!(stream.event().1["message"], "alarm");
+        let listed = |tag| {
+            request(receiver, &format!("GET /members?tag={tag}"), &Value::Null).1["members"]
+                != json!([])
+        };
+        until("the tag arrives", || listed("state=drained").then_some(()));
+        assert!(!listed("report=ready") && get(receiver, "key-199").is_null());
     });
 }
 
