@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::net::stream::prepare_to_last;
 use crate::task;
 
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
@@ -90,7 +91,7 @@ impl HttpConnection {
                 Server::Tcp(address) => {
                     let stream =
                         TcpStream::connect(address).await.map_err(ExchangeError::Unreachable)?;
-                    let _ = stream.set_nodelay(true);
+                    let _ = prepare_to_last(&stream);
                     Self::over(Box::new(stream)).await
                 }
                 #[cfg(feature = "programs")]

@@ -12,6 +12,7 @@ use super::error::ClientError;
 use super::events::Events;
 use super::servers::{ApiRequest, error_of};
 use super::store::Client;
+use crate::net::stream::prepare_to_last;
 
 impl Client {
     /// Sends a PUT to the current server, and waits for its answer without a time limit. Returns the
@@ -25,8 +26,9 @@ impl Client {
         let request =
             self.servers.request(&server, ApiRequest { method, path, body: "", header: None })?;
         let connect = async {
-            let stream =
-                timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??.into_std()?;
+            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+            prepare_to_last(&stream)?;
+            let stream = stream.into_std()?;
             Ok((TcpStream::from_std(stream.try_clone()?)?, stream))
         };
         let exchange = async {

@@ -159,6 +159,28 @@ pub async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
     timeout(BUDGET_WAIT, BUDGET.reserve(bytes)).await.map_err(|_| out_of_memory())
 }
 
+/// The charge of a body, which grows as its bytes arrive.
+#[derive(Debug, Default)]
+pub struct BodyCharge(Option<Charge>);
+
+impl BodyCharge {
+    /// Bytes up to which the charge of its connection covers a body.
+    pub const SHORT: usize = 4 << 10;
+
+    /// Covers so many bytes, of a body that takes at most `whole`. It waits a while if the budget is short.
+    pub async fn cover(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
+        match &mut self.0 {
+            _ if bytes <= Self::SHORT => {}
+            None => self.0 = Some(reserve(bytes).await?),
+            Some(charge) => {
+                let raised = BUDGET.raise(charge, bytes, whole);
+                timeout(BUDGET_WAIT, raised).await.map_err(|_| out_of_memory())?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl From<Stopped> for ApiError {
     fn from(stopped: Stopped) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, stopped.to_string())

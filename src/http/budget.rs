@@ -1,7 +1,8 @@
 //! The memory that all HTTP clients of this process share.
 //!
 //! Each buffer that a client causes is *charged* while it exists: its connection, the body of its request, and the
-//! parts of its answer. A stored value is charged once, however many answers show it.
+//! parts of its answer, also those in the system. Nothing is charged for what a client may still send. A stored value is
+//! charged once, however many answers show it.
 //!
 //! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do not read their answers
 //! are disconnected. The last quarter is for work that has begun, so that this work can end and free its share.
@@ -49,9 +50,10 @@ pub struct Budget {
     unsent: AtomicUsize,
     /// Wakes the first of each line when bytes are freed.
     freed: Notify,
-    /// The lines in which new work and begun work wait for room.
+    /// The lines in which new work, begun answers and begun bodies wait for room.
     new_work: tokio::sync::Mutex<()>,
     begun_work: tokio::sync::Mutex<()>,
+    begun_bodies: tokio::sync::Mutex<()>,
     /// The texts that answers share.
     shared: Mutex<HashMap<Place, Weak<SharedText>>>,
     refused: [AtomicU64; Overload::LABELS.len()],
@@ -59,8 +61,9 @@ pub struct Budget {
 
 impl Budget {
     fn new(most: usize) -> Self {
-        let (used, unsent, freed, new_work, begun_work, shared, refused) = Default::default();
-        Self { most, used, unsent, freed, new_work, begun_work, shared, refused }
+        let (used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused) =
+            Default::default();
+        Self { most, used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused }
     }
 
     pub fn used(&self) -> usize {
@@ -109,7 +112,20 @@ impl Budget {
         }
     }
 
-    async fn wait_while(&self, lacks_room: fn(&Self) -> bool) {
+    /// Raises the charge of a body that is arriving to `bytes`. While the budget is short, it waits until its `whole` size
+    /// fits. So some bodies always come to their end, however many have begun. Cancel safe.
+    pub async fn raise(&'static self, charge: &mut Charge, bytes: usize, whole: usize) {
+        let mut more = bytes.saturating_sub(charge.bytes);
+        if more > 0 && self.is_short() {
+            more = whole.max(bytes) - charge.bytes;
+            let _turn = self.begun_bodies.lock().await;
+            self.wait_while(|budget| budget.used() + more > budget.most).await;
+        }
+        self.used.fetch_add(more, Ordering::SeqCst);
+        charge.bytes += more;
+    }
+
+    async fn wait_while(&self, lacks_room: impl Fn(&Self) -> bool) {
         while lacks_room(self) {
             // The future is made before the second check, so that no notification between the two is lost.
             let freed = self.freed.notified();
@@ -119,24 +135,36 @@ impl Budget {
         }
     }
 
-    fn charge_text(&'static self, bytes: usize) -> TextCharge {
-        self.unsent.fetch_add(bytes, Ordering::SeqCst);
-        TextCharge(self.charge(bytes))
+    fn charge_text(&'static self, bytes: usize, is_unsent: bool) -> TextCharge {
+        let unsent = if is_unsent { bytes } else { 0 };
+        self.unsent.fetch_add(unsent, Ordering::SeqCst);
+        TextCharge { all: self.charge(bytes), unsent }
     }
 
     /// Charges a part of an answer until it has been sent.
     pub fn own(&'static self, text: Vec<u8>) -> Bytes {
-        Bytes::from_owner(OwnText { _charge: self.charge_text(text.capacity()), text })
+        Bytes::from_owner(OwnText { _charge: self.charge_text(text.capacity(), true), text })
     }
 
     /// Charges a text that other answers may show too, until all of them have sent it. The store may have
     /// dropped the text by then.
     pub fn share(&'static self, text: &Bytes) -> Bytes {
+        self.share_as(text, true)
+    }
+
+    /// The same for bytes from which answers are still to be made.
+    pub fn share_source(&'static self, bytes: &Bytes) -> Bytes {
+        self.share_as(bytes, false)
+    }
+
+    fn share_as(&'static self, text: &Bytes, is_unsent: bool) -> Bytes {
         let mut texts = self.shared();
         let entry = texts.entry(place_of(text)).or_default();
         let shared = entry.upgrade().unwrap_or_else(|| {
-            let shared =
-                Arc::new(SharedText { text: text.clone(), charge: self.charge_text(text.len()) });
+            let shared = Arc::new(SharedText {
+                text: text.clone(),
+                charge: self.charge_text(text.len(), is_unsent),
+            });
             *entry = Arc::downgrade(&shared);
             shared
         });
@@ -169,6 +197,12 @@ pub struct Charge {
     bytes: usize,
 }
 
+impl Charge {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for Charge {
     fn drop(&mut self) {
         if self.budget.used.fetch_sub(self.bytes, Ordering::SeqCst) >= self.budget.short_from() {
@@ -177,14 +211,17 @@ impl Drop for Charge {
     }
 }
 
-/// The charge of unsent text.
+/// The charge of a text.
 #[derive(Debug)]
-struct TextCharge(Charge);
+struct TextCharge {
+    all: Charge,
+    unsent: usize,
+}
 
 impl Drop for TextCharge {
     /// Runs before the drop of the inner charge, which wakes those that wait.
     fn drop(&mut self) {
-        self.0.budget.unsent.fetch_sub(self.0.bytes, Ordering::SeqCst);
+        self.all.budget.unsent.fetch_sub(self.unsent, Ordering::SeqCst);
     }
 }
 
@@ -207,7 +244,7 @@ struct SharedText {
 
 impl Drop for SharedText {
     fn drop(&mut self) {
-        let (mut texts, place) = (self.charge.0.budget.shared(), place_of(&self.text));
+        let (mut texts, place) = (self.charge.all.budget.shared(), place_of(&self.text));
         // Another answer may have begun to share the same text meanwhile.
         if texts.get(&place).is_some_and(|entry| entry.strong_count() == 0) {
             texts.remove(&place);
@@ -261,6 +298,20 @@ mod tests {
         assert!(begun.poll(cx).is_ready() && new.as_mut().poll(cx).is_pending());
         drop(first);
         assert!(new.poll(cx).is_ready());
+    }
+
+    #[test]
+    fn of_many_begun_bodies_one_comes_to_its_end() {
+        let (budget, cx) = (budget(), &mut Context::from_waker(Waker::noop()));
+        let [mut first, mut second] = [30, 30].map(|bytes| budget.charge(bytes));
+        assert!(pin!(budget.raise(&mut first, 45, 60)).poll(cx).is_ready());
+        assert_eq!(budget.used(), 75, "only the bytes that have arrived count");
+        assert!(pin!(budget.raise(&mut first, 46, 60)).poll(cx).is_ready());
+        let mut next = pin!(budget.raise(&mut second, 31, 60));
+        assert!(next.as_mut().poll(cx).is_pending());
+        assert!(pin!(budget.raise(&mut first, 60, 60)).poll(cx).is_ready());
+        drop(first);
+        assert!(next.poll(cx).is_ready());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use super::answer::{ApiError, OverLimit, no_such_path, out_of_memory, wrong_method};
 use super::auth::{Gate, guarded};
 use super::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
+use super::connection_limits::too_many_requests;
 use super::openapi;
 use super::request_body::{discard, with_whole_body};
 use super::routing::fallback;
@@ -61,8 +62,7 @@ impl CheckedRoutes {
     async fn route(&self, request: Request) -> Response {
         if request.extensions().get::<TooManyRequests>().is_some() {
             discard(&mut request.into_body().into_data_stream()).await;
-            let what = "too many requests are under way; try again, or ask another peer";
-            return ApiError::overloaded(Overload::Requests, what).into_response();
+            return ApiError::overloaded(Overload::Requests, &too_many_requests()).into_response();
         }
         let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
         let mut response = match with_whole_body(&self.over_limit, request).await {

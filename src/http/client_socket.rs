@@ -6,20 +6,25 @@ use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::budget::{BUDGET, Charge};
+use crate::net::stream::prepare_to_last;
 use crate::os;
 use crate::proto::base::mutex::lock;
 
-/// Time after which a connection is closed whose client reads nothing of its answer. The answer may
-/// contain the whole store.
-pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum bytes of an answer that wait in the system. The rest waits in this process, where it is shared and charged.
-const MAX_UNSENT: u32 = 128 << 10;
+/// Time after which the connection of a stream or a long answer ends if its client acknowledges nothing.
+pub const VANISHED_AFTER: Duration = Duration::from_secs(10);
+/// Interval at which a write renews that limit. A stream writes more often than the limit, if only a keep-alive.
+const RENEW_LIMIT: Duration = Duration::from_secs(2);
+/// Bytes of an answer from which the system takes no more. The rest waits in this process, where it is shared.
+const MAX_UNSENT: u32 = 32 << 10;
+/// Bytes that the system holds for a client that does not read. It completes a packet of up to 64 KiB beyond `MAX_UNSENT`.
+const BLOCKED_BYTES: usize = 80 << 10;
 
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has closed its side.
 #[derive(Clone, Debug)]
@@ -33,16 +38,34 @@ struct Socket {
     has_vanished: bool,
     /// Time after which the system gives up data that the client does not acknowledge. Zero for its default.
     patience: Duration,
+    /// When that limit was last set.
+    limited: Option<Instant>,
+    /// The bytes in the system, while it takes no more.
+    blocked: Option<Charge>,
+}
+
+impl Socket {
+    fn renew_limit(&mut self) {
+        if !self.patience.is_zero()
+            && self.limited.is_none_or(|at| at.elapsed() >= RENEW_LIMIT)
+            && let Some(stream) = &self.stream
+        {
+            os::limit_retransmission(stream, self.patience);
+            self.limited = Some(Instant::now());
+        }
+    }
 }
 
 impl ClientSocket {
     pub fn new(stream: TcpStream) -> Self {
-        let _ = stream.set_nodelay(true);
+        let _ = prepare_to_last(&stream);
         os::limit_unsent(&stream, MAX_UNSENT);
         Self(Arc::new(Mutex::new(Socket {
             stream: Some(stream),
             has_vanished: false,
             patience: Duration::ZERO,
+            limited: None,
+            blocked: None,
         })))
     }
 
@@ -97,24 +120,23 @@ impl ClientSocket {
         &self,
         write: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
+        self.lock().renew_limit();
         let written = self.poll(write);
-        // The system's limit would also end the stream of a client that is there but pauses, in the middle of an event.
-        if written.is_pending() && !self.lock().patience.is_zero() {
-            self.give_up_after(UNREAD_TIMEOUT);
+        let mut socket = self.lock();
+        if written.is_ready() {
+            socket.blocked = None;
+        } else if socket.blocked.is_none() {
+            socket.blocked = Some(BUDGET.charge(BLOCKED_BYTES));
+            socket.patience = socket.patience.max(VANISHED_AFTER);
         }
         written
     }
 
-    /// Ends the connection once the client has acknowledged nothing for this time. Of several times, the
-    /// longest counts.
+    /// Ends the connection once the client has acknowledged nothing for this time, from the next write on. Of several
+    /// times, the longest counts. A client that only reads nothing keeps its connection.
     pub fn give_up_after(&self, time: Duration) {
         let mut socket = self.lock();
-        if time > socket.patience
-            && let Some(stream) = &socket.stream
-        {
-            os::limit_retransmission(stream, time);
-            socket.patience = time;
-        }
+        (socket.patience, socket.limited) = (time.max(socket.patience), None);
     }
 
     /// Shows the client that nothing follows. A handler may keep the socket open for longer.

@@ -17,8 +17,8 @@ use super::lanes::{Lane, WantedLane};
 
 /// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the connection for good.
 const MAX_READ: usize = (8 << 10) - 1;
-/// Bytes that a head takes if it is longer than one read: its buffers, and the copies of its headers.
-const LONG_HEAD_BYTES: usize = 256 << 10;
+/// Bytes that each byte of a head takes if that is longer than one read: in its buffer, and in copies of its parts.
+const HEAD_COPIES: usize = 3;
 /// The answer to a long head for which the budget has had no room in time. It ends with the connection.
 const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
     content-type: application/json\r\n\r\n{\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
@@ -37,10 +37,11 @@ enum RequestHead {
 }
 
 /// The memory for long heads. hyper keeps its buffer until the connection ends.
-enum LongHead {
-    NotNeeded,
-    Awaited(Pin<Box<dyn Future<Output = Charge> + Send>>),
-    Charged { _charge: Charge },
+#[derive(Default)]
+struct LongHead {
+    charged: Option<Charge>,
+    /// The wait for a greater charge.
+    awaited: Option<Pin<Box<dyn Future<Output = Charge> + Send>>>,
 }
 
 /// A connection to a client, with three things that hyper lacks.
@@ -51,7 +52,7 @@ enum LongHead {
 ///   Idle connections may last, because clients reuse them. Incomplete requests may not, because a
 ///   client could block all connections with them.
 /// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
-///   may contain the whole store. This type closes such a connection.
+///   may contain the whole store. This type closes such a connection while other clients wait for memory.
 pub struct ClientStream<S> {
     stream: S,
     head: RequestHead,
@@ -61,34 +62,20 @@ pub struct ClientStream<S> {
     head_bytes: usize,
     long_head: LongHead,
     lane: Arc<WantedLane>,
-    /// Time in which the client has to read some of its answer.
-    unread_timeout: Duration,
-    /// The time since which the client has read nothing, and the timer of the next check.
-    unread: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// The timer of the next check, while the client reads nothing.
+    unread: Option<Pin<Box<Sleep>>>,
     /// The rest of an answer that replaces one of hyper's.
     answer: Bytes,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and the
-    /// first one within `head_timeout` of the connection. A client that reads nothing of its answer for
-    /// `unread_timeout` is disconnected.
-    pub fn new(stream: S, head_timeout: Duration, unread_timeout: Duration) -> Self {
+    /// first one within `head_timeout` of the connection.
+    pub fn new(stream: S, head_timeout: Duration) -> Self {
         let deadline = Box::pin(sleep(head_timeout));
         let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
-        let (head_bytes, long_head, lane, unread) = (0, LongHead::NotNeeded, Arc::default(), None);
-        Self {
-            stream,
-            head,
-            head_timeout,
-            deadline,
-            head_bytes,
-            long_head,
-            lane,
-            unread_timeout,
-            unread,
-            answer,
-        }
+        let (head_bytes, long_head, lane, unread) = (0, LongHead::default(), Arc::default(), None);
+        Self { stream, head, head_timeout, deadline, head_bytes, long_head, lane, unread, answer }
     }
 
     /// Lets a long head move the connection to the bulk lane.
@@ -127,23 +114,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        if matches!(self.long_head, LongHead::NotNeeded) {
-            self.long_head = LongHead::Awaited(Box::pin(BUDGET.reserve(LONG_HEAD_BYTES)));
-        }
-        if let LongHead::Awaited(room) = &mut self.long_head {
-            let Poll::Ready(_charge) = room.as_mut().poll(cx) else {
+        let LongHead { charged, awaited } = &mut self.long_head;
+        let bytes = HEAD_COPIES * self.head_bytes;
+        if charged.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
+            let room = awaited.get_or_insert_with(|| Box::pin(BUDGET.reserve(bytes)));
+            let Poll::Ready(charge) = room.as_mut().poll(cx) else {
                 ready!(self.deadline.as_mut().poll(cx));
                 BUDGET.count_refusal(Overload::Memory);
                 // hyper answers no request that it has not read.
                 let _ = Pin::new(&mut self.stream).poll_write(cx, NO_ROOM_FOR_HEAD.as_bytes());
                 return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
             };
-            self.long_head = LongHead::Charged { _charge };
+            (*charged, *awaited) = (Some(charge), None);
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Measures how long the client has read nothing, and disconnects it when the limit is reached.
+    /// Measures how long the client has read nothing, and disconnects it if others need its memory. The holder of a name
+    /// stays, because its answers are short.
     fn limit_unread<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -153,19 +141,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             self.unread = None;
             return done;
         }
-        let interval = self.unread_timeout.min(UNREAD_WHEN_SHORT);
-        let (since, check) =
-            self.unread.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
+        let check = self.unread.get_or_insert_with(|| Box::pin(sleep(UNREAD_WHEN_SHORT)));
         loop {
             ready!(check.as_mut().poll(cx));
-            if since.elapsed() >= self.unread_timeout {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            if BUDGET.is_short() {
+            if BUDGET.is_short() && self.lane.get() != Lane::Claims {
                 BUDGET.count_refusal(Overload::Stalled);
                 return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
             }
-            check.as_mut().reset(Instant::now() + interval / 2);
+            check.as_mut().reset(Instant::now() + UNREAD_WHEN_SHORT / 2);
         }
     }
 
@@ -297,7 +280,7 @@ mod tests {
     #[tokio::test]
     async fn an_idle_connection_outlasts_a_partial_request() {
         let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
+        let mut client = ClientStream::new(far, TIMEOUT);
         let mut bytes = [0; 64];
         near.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
         assert_eq!(client.read(&mut bytes).await.unwrap(), 27);
@@ -310,35 +293,25 @@ mod tests {
         assert_eq!(client.read(&mut bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(begun.elapsed() >= TIMEOUT);
         let (_near, far) = duplex(1_024);
-        let never = ClientStream::new(far, TIMEOUT, TIMEOUT).read(&mut bytes).await;
+        let never = ClientStream::new(far, TIMEOUT).read(&mut bytes).await;
         assert!(never.is_err(), "one that never begins");
     }
 
-    #[tokio::test]
-    async fn a_slow_reader_gets_its_response_and_a_stalled_one_is_disconnected() {
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_pause_for_any_time_while_nobody_needs_its_memory() {
         let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT, Duration::from_secs(3_600));
-        let (mut bytes, mut last) = ([0; 1_024], None);
-        client.write_all(&bytes).await.unwrap();
-        for _ in 0..3 {
-            assert!(tokio::time::timeout(TIMEOUT, client.write_all(&bytes)).await.is_err());
-            let since = client.unread.as_ref().map(|(since, _)| *since);
-            assert!(since > last, "each read gives the client its whole time again");
-            last = since;
-            near.read_exact(&mut bytes).await.unwrap();
-            client.write_all(&bytes).await.unwrap();
-        }
-        let (_near, far) = duplex(1_024);
-        let begun = Instant::now();
-        let unread = ClientStream::new(far, TIMEOUT, TIMEOUT).write_all(&[1; 4_096]).await;
-        assert_eq!(unread.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(begun.elapsed() >= TIMEOUT);
+        let mut client = ClientStream::new(far, TIMEOUT);
+        let read = async {
+            sleep(Duration::from_secs(3_600)).await;
+            near.read_exact(&mut [0; 4_096]).await
+        };
+        tokio::try_join!(client.write_all(&[1; 4_096]), read).unwrap();
     }
 
     #[tokio::test]
     async fn only_protocol_errors_get_a_json_body_added() {
         let (mut near, far) = duplex(1_024);
-        let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
+        let mut client = ClientStream::new(far, TIMEOUT);
         let fine =
             "HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";
         client.write_all(fine.as_bytes()).await.unwrap();

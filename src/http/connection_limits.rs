@@ -36,6 +36,24 @@ pub fn within_file_limit(limit: usize) -> usize {
     limit * connections / MAX_CONNECTIONS
 }
 
+/// The end of the error at such a limit. Empty unless the limit was lowered.
+pub fn about_file_limit(limit: usize) -> String {
+    match within_file_limit(limit) {
+        lowered if lowered < limit => format!(
+            "; the limit is {lowered} instead of {limit}, because this process may open only {} files: raise its ulimit -n or LimitNOFILE to {}",
+            os::file_limit(),
+            MAX_CONNECTIONS.div_ceil(3) * 4
+        ),
+        _ => String::new(),
+    }
+}
+
+/// Why a request was refused because of the others under way.
+pub fn too_many_requests() -> String {
+    "too many requests are under way; try again, or ask another peer".to_owned()
+        + &about_file_limit(MAX_REQUESTS)
+}
+
 /// The open connections of clients. When none is left, a new client replaces the one that has been idle for longest.
 #[derive(Debug)]
 pub struct ConnectionLimits {

@@ -16,17 +16,15 @@ use super::answer::{Served, bad, parameters_of};
 use super::long_requests::LongRequests;
 use super::request_body::as_documented;
 use super::routing::get;
-use super::sse::{Ended, Event, EventSender, KEEP_ALIVE};
+use super::sse::{Ended, Event, EventSender, KEEP_ALIVE, WRITE_BYTES};
 use super::text::Text;
 use crate::json::rfc3339;
+use crate::node::wakers::{MAX_PASSED, Wakeup};
 use crate::node::{EventLog, Follower, Logged, Missed, News};
 use crate::proto::message::Role;
 
 /// The id with which a client of the log requests all lines that are kept. It reports no gap.
 const FROM_START: u64 = 1;
-/// Number and bytes of items that a stream may leave out before it sends its position. Both are a sixteenth of the
-/// changes that are kept, so a client that resumes at once has missed nothing.
-const MAX_LEFT_OUT: (u64, usize) = (1_024, 1 << 20);
 
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
 /// matches no event, like an id from another run.
@@ -65,28 +63,38 @@ pub fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
 
-/// Sends a follower's gaps and items to a client, until that is gone or too slow. `show` formats an item, or leaves
-/// it out.
+/// Sends a follower's gaps and items to a client, until that is gone. `show` formats an item, or leaves it out. With a
+/// `wakeup`, the stream sleeps through the items that are not for it.
 pub async fn pass_on<T>(
     mut follower: Follower<T>,
+    mut wakeup: Option<Wakeup>,
     show: impl Fn(&T) -> Option<Text>,
     client: EventSender,
 ) -> Ended {
     // The first item that the client's last id does not cover, and the bytes of the items since then.
     let (mut resumes_at, mut left_out_bytes) = (follower.number(), 0);
-    let mut keep_alive_at = Instant::now() + KEEP_ALIVE;
+    let mut position_due = Instant::now() + KEEP_ALIVE;
     loop {
-        let has_news = if resumes_at == follower.number() {
-            Ok(follower.wait().await)
-        } else {
-            timeout_at(keep_alive_at, follower.wait()).await
+        let is_quiet = |wakeup: &&mut Wakeup| {
+            !follower.is_lost() && wakeup.skip_from(follower.number()).is_some()
+        };
+        let has_news = match wakeup.as_mut().filter(is_quiet) {
+            Some(wakeup) => timeout_at(position_due, wakeup.wait()).await,
+            None => timeout_at(position_due, follower.wait()).await,
         };
         if has_news == Ok(false) {
             return Ok(());
         }
         // Items are taken only when they can be sent, so that a client that waits holds none.
         let room = client.room().await?;
-        let (News { missed, items }, bytes) = follower.take();
+        let skipped = wakeup
+            .as_ref()
+            .filter(|_| !follower.is_lost())
+            .and_then(|wakeup| wakeup.skip_from(follower.number()));
+        if let Some(next) = skipped {
+            follower.skip_to(next);
+        }
+        let (News { missed, items }, bytes) = follower.take(WRITE_BYTES);
         let mut events = Event::default();
         if let Some(gap) = missed_event_of(missed) {
             resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
@@ -100,13 +108,14 @@ pub async fn pass_on<T>(
             }
         }
         let left_out = follower.number() - resumes_at;
-        let is_far = left_out >= MAX_LEFT_OUT.0 || left_out_bytes >= MAX_LEFT_OUT.1;
-        if left_out > 0 && (is_far || keep_alive_at <= Instant::now()) {
+        let is_far =
+            skipped.is_some() || left_out >= MAX_PASSED.0 || left_out_bytes >= MAX_PASSED.1;
+        if left_out > 0 && (is_far || position_due <= Instant::now()) {
             resumes_at = follower.number();
             events = events.then(position(resumes_at));
         }
         if resumes_at == follower.number() {
-            (left_out_bytes, keep_alive_at) = (0, Instant::now() + KEEP_ALIVE);
+            (left_out_bytes, position_due) = (0, Instant::now() + KEEP_ALIVE);
         }
         room.send(events);
     }
@@ -114,7 +123,7 @@ pub async fn pass_on<T>(
 
 /// Returns the route of the log.
 pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
-    let events = move |uri, headers| events(log, long_requests, uri, headers);
+    let events = move |uri, headers| events(log, long_requests.of_process(), uri, headers);
     Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
 }
 
@@ -136,7 +145,7 @@ async fn events(
     let first = opening(&follower);
     long_requests.stream(|client| async move {
         client.send_all(first).await?;
-        pass_on(follower, |line| Some(to_json(line).to_string().into()), client).await
+        pass_on(follower, None, |line| Some(to_json(line).to_string().into()), client).await
     })
 }
 

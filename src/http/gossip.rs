@@ -9,6 +9,8 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::answer::{
     ApiError, Served, bad, flag_of, json_of, ordered_as_asked, out_of_memory, parameters_of,
@@ -20,12 +22,11 @@ use super::event_stream::{last_id_of, missed_event_of};
 use super::long_requests::LongRequests;
 use super::request_body::{as_documented, body_of};
 use super::routing::{get, post};
-use super::sse::{Event, StreamEnd};
+use super::sse::{Event, KEEP_ALIVE};
 use crate::json;
 use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
-use crate::node::{Missed, PeerHandle};
+use crate::node::{PeerHandle, Stopped};
 use crate::proto::base::time::Time;
-use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::TopicError;
 use crate::proto::machine::delivery::Incomplete;
@@ -33,8 +34,8 @@ use crate::proto::message::topic::MAX_TOPIC;
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MessageView};
 
-/// Bytes that a stream may take for the messages that it reads at once, and for their text.
-const BATCH_BYTES: usize = 3 * MAX_PAYLOAD;
+/// The streams that may read messages at a time. Their text is charged only once it is made.
+static READING: Semaphore = Semaphore::const_new(32);
 
 pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
@@ -75,12 +76,18 @@ async fn messages(
     }
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
     let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
-    let newest =
+    let mut newest =
         peer.look(move |machine| views::marked_messages(machine, topic.as_deref(), most)).await?;
     drop(copies);
-    // The peer may drop the messages while the client reads.
-    let bytes = newest.iter().map(|(message, _)| size_of::<MessageView>() + message.payload.len());
-    let charge = BUDGET.try_charge(bytes.sum()).ok_or_else(out_of_memory)?;
+    // The peer may drop the messages while the client reads. All readers share the long payloads.
+    let mut copied = newest.len() * size_of::<MessageView>();
+    for (MessageView { payload, .. }, _) in &mut newest {
+        match payload.is_unique() {
+            true => copied += payload.len(),
+            false => *payload = BUDGET.share_source(payload),
+        }
+    }
+    let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
     let newest = joined(newest.into_iter(), |text, (message, mark)| {
         text.json(&with_mark(json::message(message), *mark));
     });
@@ -99,14 +106,26 @@ fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
         let position = |cursor: &Cursor| Event::default().id(cursor);
         // With this id a client can resume even if it disconnects before the first message.
         client.send_all(feed.cursor().map(position)).await?;
-        while feed.wait().await.is_ok() {
+        loop {
+            match timeout(KEEP_ALIVE, feed.wait()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(Stopped)) => break,
+                Err(_) => {
+                    if feed.skip() {
+                        client.send_all(feed.cursor().map(position)).await?;
+                    }
+                    continue;
+                }
+            }
             let room = client.room().await?;
-            let Ok(_charge) = reserve(BATCH_BYTES).await else { return Err(StreamEnd::Slow) };
+            let _turn = READING.acquire().await;
+            BUDGET.wait_for_room().await;
+            let before = feed.cursor().cloned();
             let Ok(Batch { missed, messages }) = feed.take(copy).await else { break };
             let mut events = missed_event_of(missed).unwrap_or_default();
-            if missed != Missed::Nothing
-                && messages.is_empty()
-                && let Some(cursor) = feed.cursor()
+            if messages.is_empty()
+                && let Some(cursor) =
+                    feed.cursor().filter(|cursor| Some(*cursor) != before.as_ref())
             {
                 events = events.then(position(cursor));
             }

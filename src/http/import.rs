@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::answer::{ApiError, Served, reserve};
-use super::import_lines::{KeyLine, Line, Lines, MAX_LINE};
+use super::import_lines::{KeyLine, Line, Lines, Unreadable};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use crate::node::PeerHandle;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
@@ -21,8 +21,6 @@ use crate::proto::kv::value::Value as StoredValue;
 const TOGETHER: (usize, usize) = (500, 1 << 20);
 /// Maximum number of refused lines that an answer lists. It counts all.
 const MAX_LISTED: usize = 100;
-/// Bytes that an import may hold: a line in its buffer, and the values of that line with those of a batch.
-const IMPORT_BYTES: usize = 2 * MAX_LINE + TOGETHER.1;
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
 
 /// Values that are written together.
@@ -65,11 +63,14 @@ impl Import<'_> {
     /// Writes all lines. Fails if it cannot go on.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
-            let line = match lines.next().await {
+            let line = match lines.next(self.batch.bytes).await {
                 Ok(Some(line)) => line,
                 Ok(None) if self.framed.is_none() => break,
                 Ok(None) => return self.abort(number, CUT).await,
-                Err(why) => return self.abort(number, &why).await,
+                Err(Unreadable::Body(why)) => return self.abort(number, why).await,
+                Err(Unreadable::NoMemory(failure)) => {
+                    return Err(self.ended_by(&refusal(number, failure)));
+                }
             };
             match (line, self.framed) {
                 (Ok(Line::Key(line)), framed) => {
@@ -203,8 +204,8 @@ impl Import<'_> {
     }
 }
 
-fn refusal(line: u64, error: StoreError) -> Refusal {
-    let failure = ApiError::from(error);
+fn refusal(line: u64, error: impl Into<ApiError>) -> Refusal {
+    let failure = error.into();
     let why = failure.field("error").and_then(Value::as_str).unwrap_or_default().to_owned();
     Refusal { line, status: failure.status(), why }
 }
@@ -214,9 +215,10 @@ pub async fn import(peer: &PeerHandle, brought: &RequestMetadata, body: Body) ->
     let mut lines = Lines::new(body);
     let begin = async {
         wait_for_past(peer, &brought.with_body(&[], &[])?.json).await?;
-        Ok((peer.look(|machine| machine.replica().max_key()).await?, reserve(IMPORT_BYTES).await?))
+        reserve(0).await?;
+        Ok(peer.look(|machine| machine.replica().max_key()).await?)
     };
-    let (max_key, _charge) = match begin.await {
+    let max_key = match begin.await {
         Ok(begun) => begun,
         Err(failure) => {
             lines.discard().await;

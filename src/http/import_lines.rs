@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
+use super::answer::{ApiError, BodyCharge};
 use super::export::{BEGIN, END, EXPIRES, MAX_SIBLINGS};
 use super::request_body::{MAX_BODY, discard, without_mark};
 use crate::json::{self, NotExactly, TTL};
@@ -145,19 +146,27 @@ pub struct Lines {
     buffer: BytesMut,
     /// Bytes at the start of the buffer that have no end of a line.
     searched: usize,
+    charge: BodyCharge,
+}
+
+/// Why the rest of a body cannot be read.
+pub enum Unreadable {
+    Body(&'static str),
+    NoMemory(ApiError),
 }
 
 impl Lines {
     pub fn new(body: Body) -> Self {
-        Self { body: body.into_data_stream(), buffer: BytesMut::new(), searched: 0 }
+        Self {
+            body: body.into_data_stream(),
+            buffer: BytesMut::new(),
+            searched: 0,
+            charge: BodyCharge::default(),
+        }
     }
 
-    /// The next line, or why it is invalid. None at the end of the body.
-    ///
-    /// # Errors
-    ///
-    /// If the rest of the body cannot be read.
-    pub async fn next(&mut self) -> Result<Option<Result<Line, String>>, String> {
+    /// The next line, or why it is invalid. None at the end of the body. The caller holds `held` bytes of earlier lines.
+    pub async fn next(&mut self, held: usize) -> Result<Option<Result<Line, String>>, Unreadable> {
         let mut is_too_long = false;
         let line = loop {
             if let Some(more) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n')
@@ -172,9 +181,17 @@ impl Lines {
             }
             self.searched = self.buffer.len();
             match timeout(STALL_TIMEOUT, self.body.next()).await {
-                Err(_) => return Err("the rest of the body did not come".to_owned()),
-                Ok(Some(Err(_))) => return Err("the body ends too early".to_owned()),
-                Ok(Some(Ok(part))) => self.buffer.extend_from_slice(&part),
+                Err(_) => return Err(Unreadable::Body("the rest of the body did not come")),
+                Ok(Some(Err(_))) => return Err(Unreadable::Body("the body ends too early")),
+                Ok(Some(Ok(part))) => {
+                    self.buffer.extend_from_slice(&part);
+                    // A line is there twice: in the buffer, and as its values.
+                    let bytes = held + 2 * self.buffer.len();
+                    self.charge
+                        .cover(bytes, held + 2 * MAX_LINE)
+                        .await
+                        .map_err(Unreadable::NoMemory)?;
+                }
                 Ok(None) if self.buffer.is_empty() && !is_too_long => return Ok(None),
                 Ok(None) => break self.buffer.split(),
             }
@@ -182,7 +199,7 @@ impl Lines {
         self.searched = 0;
         let line = without_mark(&line);
         if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
-            return Err("it is UTF-16; save the file as UTF-8".to_owned());
+            return Err(Unreadable::Body("it is UTF-16; save the file as UTF-8"));
         }
         Ok(Some(if is_too_long {
             Err(format!("it has more than {MAX_LINE} bytes; put one key on each line"))

@@ -105,30 +105,31 @@ pub async fn read(
 async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option<u64>) -> Served {
     let StoreRoutes { peer, long_requests, views } = routes;
     let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-    let watched = Some(prefix.as_str().into());
+    let watched = prefix.as_str().into();
     let show =
         move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_text(change));
     if !initial || last.is_some_and(|id| id != UNSYNCED) {
-        let follower = peer.store().changes_showing(watched, last).await?;
+        let (follower, wakeup) = peer.store().changes_of(watched, last).await?;
         return long_requests.stream(|client| async move {
             client.send_all(opening(&follower)).await?;
-            pass_on(follower, show, client).await
+            pass_on(follower, Some(wakeup), show, client).await
         });
     }
-    let follower = peer.store().changes_showing(watched, None).await?;
+    let (follower, wakeup) = peer.store().changes_of(watched, None).await?;
     let open = views.open(peer, None).await?;
     let seen = Store::seen_with(&open.view, &listing, None).await?;
     long_requests.stream(|client| async move {
         // Keys of an interrupted listing may have been deleted since.
         client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
         let mut event = position(UNSYNCED + 1);
-        for (key, versions) in open.view.entries(&listing) {
-            let room = client.room().await?;
-            if open.has_to_end() {
-                return Err(StreamEnd::Slow);
-            }
+        let entries = open.view.entries(&listing).take_while(|_| !open.has_to_end());
+        let events = entries.map(|(key, versions)| {
             let change = KeyChange { key, versions, seen: seen.clone() };
-            room.send(std::mem::take(&mut event).text(change_text(&change)));
+            std::mem::take(&mut event).text(change_text(&change))
+        });
+        client.send_all(events).await?;
+        if open.has_to_end() {
+            return Err(StreamEnd::Slow);
         }
         let listed = open.view.context().clone();
         drop(open);
@@ -139,7 +140,7 @@ async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option
         let show_later = move |change: &KeyChange| {
             if change.seen.is_within(&listed) { None } else { show(change) }
         };
-        pass_on(follower, show_later, client).await
+        pass_on(follower, Some(wakeup), show_later, client).await
     })
 }
 

@@ -17,8 +17,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::task;
 
-/// Maximum bytes of the body of a request outside the bulk lane, such as `{}`.
-const MAX_URGENT_BODY: u64 = 64;
+/// Maximum bytes of the body of a request outside the bulk lane, such as `{}`. A body without a length moves
+/// there once it exceeds them.
+pub const MAX_URGENT_BODY: u64 = 64;
 /// Maximum number of lookups of a holder or of the metrics in the front lane. `lock` looks up its name before its
 /// command, but so may a thousand clients that want the leader. Further ones are bulk work.
 const MAX_URGENT_LOOKUPS: usize = 64;
@@ -40,7 +41,7 @@ impl Lane {
 
     /// The lane of a request. The permit of a lookup has to be kept until its answer.
     pub fn of(request: &Request<impl HttpBody>) -> (Self, Option<SemaphorePermit<'static>>) {
-        if request.body().size_hint().upper().is_none_or(|bytes| bytes > MAX_URGENT_BODY) {
+        if request.body().size_hint().lower() > MAX_URGENT_BODY {
             return (Self::Bulk, None);
         }
         let (method, uri) = (request.method(), request.uri());
@@ -64,7 +65,7 @@ impl Lane {
 pub struct WantedLane(AtomicU8);
 
 impl WantedLane {
-    fn get(&self) -> Lane {
+    pub fn get(&self) -> Lane {
         Lane::ALL[usize::from(self.0.load(Ordering::Relaxed))]
     }
 

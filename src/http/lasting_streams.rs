@@ -20,8 +20,8 @@ use tokio_stream::{Stream, StreamExt};
 
 use super::accept;
 use super::answer::is_overloaded;
-use super::client_socket::ClientSocket;
-use super::sse::{EVENTS, HEADERS, SLOW, STILL_HERE};
+use super::client_socket::{ClientSocket, VANISHED_AFTER};
+use super::sse::{EVENTS, HEADERS, STILL_HERE};
 use super::stages::CurrentRoutes;
 use crate::task;
 
@@ -64,7 +64,7 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
     }
     let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS);
     let (true, Some(socket)) = (is_stream, socket) else { return response };
-    socket.give_up_after(SLOW);
+    socket.give_up_after(VANISHED_AFTER);
     if is_watched { response } else { response.map(|body| probed(body, socket)) }
 }
 

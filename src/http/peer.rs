@@ -11,8 +11,7 @@ use axum::middleware::from_fn;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, bad, describe, fingerprints, health, json_of, ok, over_limits_of, path_of,
-    readiness, text_of,
+    ApiError, Served, bad, describe, fingerprints, health, json_of, ok, path_of, readiness, text_of,
 };
 use super::inquiries::few_at_a_time;
 use super::long_requests::LongRequests;
@@ -41,7 +40,7 @@ type PathOf<T> = Result<Path<T>, PathRejection>;
 /// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
-    let (peer, long_requests) = (peer.for_bulk_work(), LongRequests::new(over_limits_of(&peer)));
+    let (peer, long_requests) = (peer.for_bulk_work(), LongRequests::new(&peer));
     let store = StoreRoutes {
         peer: peer.clone(),
         long_requests: long_requests.clone(),
@@ -69,10 +68,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .merge(tags::routes())
         .merge(gossip::routes(long_requests.clone()))
         .merge(queries::routes(long_requests.clone()))
-        .merge(claims::routes(
-            long_requests.clone(),
-            LongRequests::of_claims(over_limits_of(&peer)),
-        ))
+        .merge(claims::routes(long_requests.clone(), LongRequests::of_claims(&peer)))
         .with_state(peer)
         .merge(store::routes().with_state(Arc::new(store)))
         .merge(event_stream::routes(log, long_requests))

@@ -4,6 +4,7 @@
 //! (docs/reference/http.md).
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
@@ -13,13 +14,15 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt;
 
 use super::answer::{
-    ApiError, IMPORT, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of, reserve,
+    ApiError, BodyCharge, IMPORT, OverLimit, bad, is_import, out_of_memory, parameters_of,
+    prefix_of, reserve,
 };
 use super::budget::{BUDGET, Charge};
+use super::lanes::{Lane, MAX_URGENT_BODY, WantedLane};
 use super::openapi;
 use crate::json::{self, NotExactly, Structure, Taken};
 use crate::proto::base::limits::Limit;
@@ -29,56 +32,41 @@ pub const MAX_BODY: usize = 1 << 20;
 /// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that a client has to send the body of its request.
+/// Time that a client has to send the body of its request. Each `SLOWEST_RATE` bytes that arrive add a second.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of copies of its body that a request may hold: the body, its value or payload, and a part of the answer.
-const BODY_COPIES: usize = 3;
+const SLOWEST_RATE: f64 = 4_096.0;
+/// Number of copies of its body that a request holds once that is whole: the body, and its value or payload.
+const BODY_COPIES: usize = 2;
 /// Maximum number of objects in a request outside of its values, and bytes of its structure. An object takes 600 bytes
 /// in a tree, and no field but the metadata has one. The metadata of 10,000 replicas has half of those bytes.
 const MAX_STRUCTURE: (usize, usize) = (16, 128 << 10);
 /// Bytes that a tree of JSON and its copies may take for each byte of its structure.
 const TREE_BYTES: usize = 200;
-/// Bytes up to which a body or a tree needs no room in the budget, because the charge of its connection covers it.
-const SHORT: usize = 4 << 10;
 
 fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
 }
 
-/// Buffers the whole request body as [`split_body`] does, except for imports. A long body is read only once the
-/// budget has room, and is charged until the second result is dropped.
+/// Buffers the whole request body as [`split_body`] does, except for imports. It is charged until the second result is
+/// dropped.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
-) -> Result<(Request, Option<Charge>), ApiError> {
+) -> Result<(Request, BodyCharge), ApiError> {
+    let mut charge = BodyCharge::default();
     // The routes may be nested below any path. If this is a key after all, its route applies the limits.
     if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
-        return Ok((request, None));
+        return Ok((request, charge));
     }
-    let charge = match greatest_length(request.body()) {
-        ..=SHORT => None,
-        length => match reserve(BODY_COPIES * length).await {
-            Ok(charge) => Some(charge),
-            Err(failure) => {
-                // A client that waits for `100 Continue` has not sent its body.
-                if !request.headers().contains_key(header::EXPECT) {
-                    discard(&mut request.into_body().into_data_stream()).await;
-                }
-                return Err(failure);
-            }
-        },
-    };
-    let split = split_body(request).await;
+    let split = read_body(request, &mut charge).await;
     if split.as_ref().is_err_and(|failure| failure.status() == StatusCode::PAYLOAD_TOO_LARGE) {
         over_limit(Limit::Body);
     }
-    Ok((split?.0, charge))
-}
-
-/// The number of bytes that are kept of a body at most.
-fn greatest_length(body: &Body) -> usize {
-    let declared = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
-    declared.map_or(MAX_BODY, |length| length.min(MAX_BODY))
+    let (request, body) = split?;
+    if body.len() > BodyCharge::SHORT {
+        charge.cover(BODY_COPIES * body.len(), 0).await?;
+    }
+    Ok((request, charge))
 }
 
 /// Returns the request and a copy of its body.
@@ -87,6 +75,13 @@ fn greatest_length(body: &Body) -> usize {
 ///
 /// If the body is too long, ends too early or arrives too slowly.
 pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
+    read_body(request, &mut BodyCharge::default()).await
+}
+
+async fn read_body(
+    request: Request,
+    charge: &mut BodyCharge,
+) -> Result<(Request, Bytes), ApiError> {
     if request.body().is_end_stream() {
         return Ok((request, Bytes::new()));
     }
@@ -96,34 +91,55 @@ pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> 
     if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
         return Err(too_long());
     }
-    let length = body.size_hint().exact().map(|_| greatest_length(&body));
+    let length = body.size_hint().exact().map(|length| length.min(MAX_BODY as u64) as usize);
     let mut body = body.into_data_stream();
-    let read = async {
-        let mut bytes = Vec::new();
-        while let Some(part) = body.next().await {
-            let part = part?;
-            if bytes.is_empty() && Some(part.len()) == length && body.is_end_stream() {
-                return Ok(part);
-            }
-            bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));
-            bytes.extend_from_slice(&part);
-            if bytes.len() > MAX_BODY {
-                break;
-            }
-        }
-        Ok::<_, axum::Error>(Bytes::from(bytes))
-    };
-    match timeout(BODY_TIMEOUT, read).await {
-        Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
-            Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
-        }
-        Ok(Ok(_)) => {
-            discard(&mut body).await;
-            Err(too_long())
-        }
-        Ok(Err(_)) => Err(bad("the body ends too early")),
-        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
+    // A client that waits for `100 Continue` is refused before it sends its body.
+    if parts.headers.contains_key(header::EXPECT)
+        && length > Some(BodyCharge::SHORT)
+        && BUDGET.is_short()
+    {
+        reserve(0).await?;
     }
+    match read_parts(&mut body, length, parts.extensions.get(), charge).await {
+        Ok(bytes) => Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes)),
+        Err(failure) => {
+            *charge = BodyCharge::default();
+            if failure.status() != StatusCode::REQUEST_TIMEOUT {
+                discard(&mut body).await;
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// Reads a body, whose `length` may be known. A request that is outside the bulk lane has a `lane`.
+async fn read_parts(
+    body: &mut BodyDataStream,
+    length: Option<usize>,
+    lane: Option<&Arc<WantedLane>>,
+    charge: &mut BodyCharge,
+) -> Result<Bytes, ApiError> {
+    let (mut bytes, mut deadline) = (Vec::new(), Instant::now() + BODY_TIMEOUT);
+    let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come");
+    while let Some(part) = timeout_at(deadline, body.next()).await.map_err(late)? {
+        let part = part.map_err(|_| bad("the body ends too early"))?;
+        let (arrived, paused) = (bytes.len() + part.len(), Instant::now());
+        if arrived > MAX_BODY {
+            return Err(too_long());
+        }
+        if bytes.is_empty() && Some(arrived) == length && body.is_end_stream() {
+            return Ok(part);
+        }
+        if let Some(lane) = lane.filter(|_| arrived as u64 > MAX_URGENT_BODY) {
+            lane.enter(Lane::Bulk).await;
+        }
+        charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_BODY)).await?;
+        deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
+        // The pages that no byte has reached take no memory.
+        bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes.into())
 }
 
 /// Discards the rest of a body, up to a limit. Many clients read the answer only after they have sent
@@ -220,7 +236,7 @@ impl Tree {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
         }
         match TREE_BYTES * bytes {
-            ..=SHORT => Ok(None),
+            ..=BodyCharge::SHORT => Ok(None),
             bytes => BUDGET.try_charge(bytes).map(Some).ok_or_else(out_of_memory),
         }
     }

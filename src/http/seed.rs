@@ -10,8 +10,7 @@ use axum::response::IntoResponse;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, bad, describe, fingerprints, health, ok, over_limits_of, parameters_of,
-    path_of, readiness,
+    ApiError, Served, bad, describe, fingerprints, health, ok, parameters_of, path_of, readiness,
 };
 use super::long_requests::LongRequests;
 use super::request_body::as_documented;
@@ -32,7 +31,7 @@ use crate::{json, views};
 /// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
-    let long_requests = LongRequests::new(over_limits_of(&seed));
+    let long_requests = LongRequests::new(&seed);
     let page = dashboard::routes(Role::Seed, &seed.address());
     Router::new()
         .route("/openapi.json", get(|request| describe(Role::Seed, request)))

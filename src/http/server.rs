@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 use super::answer::OverLimit;
 use super::auth::Gate;
 use super::checked_routes::{CheckedRoutes, TooManyRequests};
-use super::client_socket::{ClientSocket, UNREAD_TIMEOUT};
+use super::client_socket::ClientSocket;
 use super::client_stream::ClientStream;
 use super::connection_limits::{ConnectionLimits, ConnectionSlot};
 use super::lanes::{Connection, Lane, Lanes, WantedLane};
@@ -144,6 +144,9 @@ async fn serve_one(
         let (lane, permit) = Lane::of(&request);
         let active = slot.request(lane);
         request.extensions_mut().insert(socket.clone());
+        if lane != Lane::Bulk && !request.body().is_end_stream() {
+            request.extensions_mut().insert(Arc::clone(&wanted));
+        }
         if permit.is_some() {
             request.extensions_mut().insert(lane);
         }
@@ -171,10 +174,7 @@ async fn serve_one(
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS);
     let connection = server.serve_connection(
-        TokioIo::new(
-            ClientStream::new(socket.clone(), HEAD_TIMEOUT, UNREAD_TIMEOUT)
-                .in_lane(Arc::clone(&wanted)),
-        ),
+        TokioIo::new(ClientStream::new(socket.clone(), HEAD_TIMEOUT).in_lane(Arc::clone(&wanted))),
         service,
     );
     tokio::pin!(connection);

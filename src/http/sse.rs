@@ -11,7 +11,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 
 use super::budget::BUDGET;
@@ -19,12 +19,12 @@ use super::text::{Parts, Text};
 
 pub const EVENTS: &str = "text/event-stream";
 /// Maximum number of writes that wait for one client. Older items wait in a buffer that all clients share.
-const WAITING: usize = 16;
-/// How long a client's queue may stay full before it is disconnected. The client can then resume.
-pub const SLOW: Duration = Duration::from_secs(10);
+const WAITING: usize = 2;
+/// Bytes after which a write ends, if it has several events. A client that pauses keeps a few writes in memory.
+pub const WRITE_BYTES: usize = 32 << 10;
 /// Interval of keep-alives, which stop proxies from closing an idle stream. They also show that a client has
-/// vanished.
-pub const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// vanished. Some clients, such as Python's httpx, give up after 5 s of silence.
+pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A comment, which clients ignore.
 pub const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
 /// The headers of a stream. nginx buffers an answer unless it has the last one.
@@ -75,6 +75,7 @@ impl Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamEnd {
     Gone,
+    /// It reads so slowly that it keeps too many replaced values.
     Slow,
 }
 
@@ -101,12 +102,9 @@ impl EventSender {
     /// Waits until the client's queue and the budget have room. A long event is made only then, because many streams
     /// may wait at once.
     pub async fn room(&self) -> Result<Room<'_>, StreamEnd> {
-        let room = async {
-            let permit = self.0.reserve().await.ok()?;
-            BUDGET.wait_for_room().await;
-            Some(Room(permit))
-        };
-        timeout(SLOW, room).await.map_err(|_| StreamEnd::Slow)?.ok_or(StreamEnd::Gone)
+        let permit = self.0.reserve().await.map_err(|_| StreamEnd::Gone)?;
+        BUDGET.wait_for_room().await;
+        Ok(Room(permit))
     }
 
     /// Sends a short event.
@@ -119,8 +117,13 @@ impl EventSender {
         let mut events = events.into_iter();
         loop {
             let room = self.room().await?;
-            let Some(event) = events.next() else { return Ok(()) };
-            room.send(event);
+            let Some(mut write) = events.next() else { return Ok(()) };
+            while write.0.len() < WRITE_BYTES
+                && let Some(next) = events.next()
+            {
+                write = write.then(next);
+            }
+            room.send(write);
         }
     }
 

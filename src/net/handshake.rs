@@ -277,7 +277,7 @@ impl Incomplete {
         // A probe needs no `TCP_NODELAY`: only the answer is sent, and Nagle's algorithm does not
         // delay it.
         if hello.purpose != Purpose::Probe {
-            stream.set_nodelay()?;
+            stream.prepare_to_last()?;
         }
         let (rest, session) = match session {
             None => (rest, None),
@@ -504,7 +504,7 @@ async fn dial(
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
     // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
     if !probe {
-        stream.set_nodelay()?;
+        stream.prepare_to_last()?;
     }
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
     match security {

@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -78,9 +80,9 @@ impl Stream {
         }
     }
 
-    /// Sends small writes at once (`TCP_NODELAY`).
-    pub(crate) fn set_nodelay(&self) -> io::Result<()> {
-        self.socket().map_or(Ok(()), |socket| socket.set_nodelay(true))
+    /// Sets the options of [`prepare_to_last`].
+    pub(crate) fn prepare_to_last(&self) -> io::Result<()> {
+        self.socket().map_or(Ok(()), prepare_to_last)
     }
 
     pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
@@ -95,6 +97,19 @@ impl Stream {
         }
         Ok(())
     }
+}
+
+/// Sets the options of a connection that may last. Small writes are sent at once (`TCP_NODELAY`). An idle connection is
+/// probed, so that firewalls keep it, and it ends if the other side has vanished.
+pub(crate) fn prepare_to_last(socket: &TcpStream) -> io::Result<()> {
+    /// Silence before the first probe, and the interval of further ones. Some firewalls forget a connection after 30 s.
+    const IDLE: Duration = Duration::from_secs(10);
+    const INTERVAL: Duration = Duration::from_secs(5);
+    const PROBES: u32 = 4;
+    let probes = TcpKeepalive::new().with_time(IDLE).with_interval(INTERVAL).with_retries(PROBES);
+    // An old system may lack one of the options.
+    let _ = SockRef::from(socket).set_tcp_keepalive(&probes);
+    socket.set_nodelay(true)
 }
 
 /// For a caller outside of a node, whose bytes nobody counts.

@@ -209,6 +209,12 @@ impl<M: Hosted> Handle<M> {
         Self { inbox: self.shared.inboxes.urgent.clone(), ..self.clone() }
     }
 
+    /// Waits until the node has ended.
+    #[cfg(feature = "http")]
+    pub(crate) async fn stopped(self) {
+        self.inbox.closed().await;
+    }
+
     /// Runs a read-only closure on the state machine, between two of its inputs.
     ///
     /// # Errors

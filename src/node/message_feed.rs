@@ -7,12 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use super::handle::Stopped;
 use super::peer::PeerHandle;
 use super::read_marks::{ReadMarks, WasRead, hex};
 use super::recent::Missed;
+use super::wakers::Wakeup;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
@@ -23,7 +22,7 @@ use std::ops::Range;
 
 /// Maximum positions and bytes that are read at once, except for a single larger message. The peer
 /// handles no input meanwhile.
-const MAX_BATCH: (u64, usize) = (4_096, 256 << 10);
+const MAX_BATCH: (u64, usize) = (4_096, 64 << 10);
 
 /// Approximate bytes that a message takes in a batch beyond its payload, mostly for its cursor.
 const EVENT_BYTES: usize = 512;
@@ -199,7 +198,9 @@ type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
 pub struct MessageFeed {
     peer: PeerHandle,
     reader: Reader,
-    arrivals: watch::Receiver<()>,
+    wakeup: Wakeup,
+    /// Whether the list has to be read, whatever has arrived.
+    is_behind: bool,
     is_lost: bool,
     /// Set if it wants only new messages. The host counts it meanwhile.
     _entry: Option<Arc<()>>,
@@ -213,15 +214,16 @@ impl MessageFeed {
         topic: Option<Arc<str>>,
     ) -> Result<Self, Stopped> {
         let opened = peer.with_machine(move |machine, waiting, now| {
+            let filter = topic.clone().unwrap_or_default();
+            let wakeup = waiting.message_streams.add_stream(filter, waiting.deliveries);
             let (reader, is_lost) = Reader::new(machine, now, start, topic);
             let began = reader.cursor.began;
             let entry =
                 (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
-            (reader, is_lost, waiting.arrivals.subscribe(), entry)
+            (reader, is_lost, wakeup, entry)
         });
-        let (reader, is_lost, mut arrivals, _entry) = opened.await?;
-        arrivals.mark_changed();
-        Ok(Self { peer, reader, arrivals, is_lost, _entry })
+        let (reader, is_lost, wakeup, _entry) = opened.await?;
+        Ok(Self { peer, reader, wakeup, is_behind: true, is_lost, _entry })
     }
 
     /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its
@@ -230,9 +232,20 @@ impl MessageFeed {
         (!self.is_lost).then_some(&self.reader.cursor)
     }
 
-    /// Waits until there may be something to [take](Self::take).
+    /// Waits until there may be something to [take](Self::take). Cancel safe.
     pub async fn wait(&mut self) -> Result<(), Stopped> {
-        if self.is_lost { Ok(()) } else { self.arrivals.changed().await.map_err(|_| Stopped) }
+        if self.is_lost || self.is_behind || self.wakeup.wait().await {
+            Ok(())
+        } else {
+            Err(Stopped)
+        }
+    }
+
+    /// Moves past the messages of other topics, if no wanted one is among them. Returns whether there were any.
+    pub fn skip(&mut self) -> bool {
+        let position = &mut self.reader.cursor.position;
+        let next = self.wakeup.skip_from(*position).filter(|_| !self.is_lost && !self.is_behind);
+        next.is_some_and(|next| std::mem::replace(position, next) != next)
     }
 
     /// Reads the next messages. The batch may be empty.
@@ -240,13 +253,11 @@ impl MessageFeed {
         if std::mem::take(&mut self.is_lost) {
             return Ok(Batch { missed: Missed::Unknown, messages: Vec::new() });
         }
+        self.skip();
         let mut reader = self.reader.clone();
         let read = self.peer.look(move |machine| (reader.read(machine, copy), reader));
         let ((batch, is_at_end), reader) = read.await?;
-        self.reader = reader;
-        if !is_at_end {
-            self.arrivals.mark_changed();
-        }
+        (self.reader, self.is_behind) = (reader, !is_at_end);
         Ok(batch)
     }
 }

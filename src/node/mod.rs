@@ -56,6 +56,8 @@ pub(crate) mod tag_keeper;
 mod tests;
 mod typed;
 mod waiters;
+#[cfg(feature = "http")]
+pub(crate) mod wakers;
 
 use std::io;
 use std::net::SocketAddr;

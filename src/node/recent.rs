@@ -42,10 +42,10 @@ impl<T> RecentItems<T> {
     }
 
     /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is reported.
-    fn batch(&self, first: u64) -> (Vec<(u64, Arc<T>)>, usize) {
+    fn batch(&self, first: u64, most_bytes: usize) -> (Vec<(u64, Arc<T>)>, usize) {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (number, size, item) in self.from(first) {
-            let is_full = bytes + size > MAX_BATCH_BYTES;
+            let is_full = bytes + size > most_bytes;
             if batch.last().is_some_and(|(last, _)| last + 1 < *number || is_full) {
                 break;
             }
@@ -227,10 +227,16 @@ impl<T> Follower<T> {
         Poll::Ready(true)
     }
 
-    /// Takes the next batch, which may be empty. Also returns its bytes.
-    pub(crate) fn take(&mut self) -> (News<T>, usize) {
+    /// Leaves out the items before this number.
+    #[cfg(feature = "http")]
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        self.next = next;
+    }
+
+    /// Takes the next batch of about `most_bytes`, which may be empty. Also returns its bytes.
+    pub(crate) fn take(&mut self, most_bytes: usize) -> (News<T>, usize) {
         let kept = lock(&self.kept);
-        let ((items, bytes), end) = (kept.batch(self.next), self.newest.get() + 1);
+        let ((items, bytes), end) = (kept.batch(self.next, most_bytes), self.newest.get() + 1);
         drop(kept);
         let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
         let missed = match (std::mem::take(&mut self.is_lost), gap) {
@@ -250,7 +256,7 @@ impl<T> Stream for Follower<T> {
         if !ready!(self.poll_news(cx)) {
             return Poll::Ready(None);
         }
-        Poll::Ready(Some(self.take().0))
+        Poll::Ready(Some(self.take(MAX_BATCH_BYTES).0))
     }
 }
 

@@ -429,13 +429,37 @@ impl Store {
         prefix: Option<Arc<str>>,
         last: Option<u64>,
     ) -> Result<Follower<KeyChange>, Stopped> {
+        self.follow(prefix, last, |follower, _| follower).await
+    }
+
+    /// The same for a stream, which is woken only for the keys with this prefix.
+    #[cfg(feature = "http")]
+    pub(crate) async fn changes_of(
+        &self,
+        prefix: Arc<str>,
+        last: Option<u64>,
+    ) -> Result<(Follower<KeyChange>, super::wakers::Wakeup), Stopped> {
+        self.follow(Some(Arc::clone(&prefix)), last, |follower, waiting| {
+            let end = waiting.changes.as_ref().map_or(0, Recent::next);
+            (follower, waiting.change_streams.add_stream(prefix, end))
+        })
+        .await
+    }
+
+    async fn follow<T: Send + 'static>(
+        &self,
+        prefix: Option<Arc<str>>,
+        last: Option<u64>,
+        finish: impl FnOnce(Follower<KeyChange>, &mut PeerWaiters) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
         let (random, peer) = (self.peer.platform().random(), self.peer.clone());
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
             let (most, bytes) = MAX_CHANGES;
             let changes =
                 waiting.changes.get_or_insert_with(|| Recent::numbered_by(random, most, bytes));
             let watcher = Watcher { peer, prefix: prefix.clone() };
-            let _ = answer.send(changes.follow(last).owning(watcher));
+            let follower = changes.follow(last).owning(watcher);
+            let _ = answer.send(finish(follower, waiting));
             Some(ToPeerMachine::Watch { prefix, resumes: last.is_some() })
         };
         self.peer.ask(follow).await

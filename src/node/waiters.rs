@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
@@ -23,6 +23,8 @@ use super::members::MemberValues;
 use super::recent::Recent;
 use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
+#[cfg(feature = "http")]
+use super::wakers::Wakers;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
@@ -90,7 +92,13 @@ pub struct PeerWaiters {
     /// The part of the HTTP API that takes queries.
     queries: Option<RequestQueue>,
     /// Wakes the streams that read messages from the peer's list.
-    pub arrivals: watch::Sender<()>,
+    #[cfg(feature = "http")]
+    pub message_streams: Wakers,
+    /// Number of deliveries of messages so far.
+    pub deliveries: u64,
+    /// Wakes the streams that read `changes`.
+    #[cfg(feature = "http")]
+    pub change_streams: Wakers,
     #[cfg(feature = "http")]
     pub(super) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
     /// Held while one tag is changed, so that no concurrent change is lost.
@@ -104,12 +112,6 @@ pub struct PeerWaiters {
 }
 
 impl PeerWaiters {
-    fn wake_streams(&self) {
-        if self.arrivals.receiver_count() > 0 {
-            self.arrivals.send_replace(());
-        }
-    }
-
     /// Notes a subscriber that wants the messages from `began` on, so that it waits for no earlier ones. It counts until
     /// the result is dropped.
     pub fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
@@ -244,28 +246,31 @@ impl Hosted for PeerMachine {
                 notify_watchers(waiting, &diff);
             }
             ToHost::Missed(count) => {
-                waiting.wake_streams();
+                #[cfg(feature = "http")]
+                waiting.message_streams.add_gap(waiting.deliveries);
                 waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
             }
         }
     }
 }
 
-fn deliver(waiting: &PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
+fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
     let gossip = &mut delivered.message.gossip;
     log.name_origin(gossip.origin);
     #[cfg(feature = "durable")]
     if let Some(file) = &waiting.logged {
         file.changed.notify_one();
     }
-    waiting.wake_streams();
+    let whole = gossip.payload.clone();
+    let topic = topic_of(&whole).map(|(topic, payload)| {
+        gossip.payload = payload;
+        topic
+    });
+    waiting.deliveries += 1;
+    #[cfg(feature = "http")]
+    waiting.message_streams.add_message(topic, waiting.deliveries, whole.len());
     if !waiting.subscribers.is_empty() {
         log.flush();
-        let whole = gossip.payload.clone();
-        let topic = topic_of(&whole).map(|(topic, payload)| {
-            gossip.payload = payload;
-            topic
-        });
         waiting.subscribers.send(topic, &delivered);
     }
 }
@@ -281,10 +286,16 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
         PeerReply::Changed { changes, missed } => {
             if let Some(kept) = &waiting.changes {
                 log.flush();
-                kept.skip(missed);
+                if missed > 0 {
+                    kept.skip(missed);
+                    #[cfg(feature = "http")]
+                    waiting.change_streams.add_gap(kept.next());
+                }
                 for change in changes {
-                    let bytes = change.size();
+                    let (_key, bytes) = (Arc::clone(&change.key), change.size());
                     kept.add(change, bytes);
+                    #[cfg(feature = "http")]
+                    waiting.change_streams.add_change(&_key, kept.next(), bytes);
                 }
             }
         }

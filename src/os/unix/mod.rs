@@ -8,5 +8,7 @@ pub mod process;
 pub mod runtime;
 #[cfg(feature = "programs")]
 pub mod service;
+#[cfg(target_os = "linux")]
+mod tcp_state;
 #[cfg(feature = "programs")]
 pub mod terminal;

@@ -29,11 +29,17 @@ pub fn delay_acks(socket: &TcpSocket) {
 
 /// Ends a connection whose other side has acknowledged nothing for this time. Linux would retransmit for 15 minutes,
 /// and only it has that option.
+///
+/// The option also ends a connection whose other side is there, but has read nothing for that time. So it is off while
+/// that side pauses, and the caller has to repeat this call well within the time.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
-    // After a failure the system's own limit applies.
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(time));
+    {
+        let limit = (super::tcp_state::is_paused(stream) != Some(true)).then_some(time);
+        // After a failure the system's own limit applies.
+        let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(limit);
+    }
 }
 
 /// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes for each

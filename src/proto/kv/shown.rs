@@ -61,16 +61,10 @@ impl Shown {
     /// Notes changes that the host gets now. It shows only those of watched keys.
     pub fn add_changes(&mut self, changes: &[KeyChange]) {
         for change in changes {
-            if self.is_watched(&change.key) {
+            if self.watched.at_prefixes_of(&change.key).next().is_some() {
                 self.add_seen(&change.seen);
             }
         }
-    }
-
-    fn is_watched(&self, key: &str) -> bool {
-        let ends = key.char_indices().map(|(at, _)| at).chain([key.len()]);
-        !self.watched.is_empty()
-            && ends.into_iter().any(|end| self.watched.contains_key(&key[..end]))
     }
 
     pub fn watch(&mut self, prefix: Arc<str>) {

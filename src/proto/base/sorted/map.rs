@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
-use std::ops::{Index, RangeBounds};
+use std::ops::{Bound, Index, RangeBounds};
 use std::{fmt, mem};
 
 use super::column::{Column, IntoIter, Iter, IterMut, Position};
@@ -13,6 +13,25 @@ use super::set::SortedSet;
 pub struct SortedMap<K, V> {
     keys: SortedSet<K>,
     values: Column<V>,
+}
+
+impl<V> SortedMap<std::sync::Arc<str>, V> {
+    /// The values of the keys with which a text begins, the longest key first.
+    pub fn at_prefixes_of<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a V> {
+        let mut last = Bound::Included(text);
+        std::iter::from_fn(move || {
+            loop {
+                let (key, value) = self.range::<str>((Bound::Unbounded, last)).next_back()?;
+                if text.starts_with(&**key) {
+                    last = Bound::Excluded(key);
+                    return Some(value);
+                }
+                // No key between this one and the part that it shares with the text is a prefix.
+                let shared = text.chars().zip(key.chars()).take_while(|(one, other)| one == other);
+                last = Bound::Included(&text[..shared.map(|(c, _)| c.len_utf8()).sum()]);
+            }
+        })
+    }
 }
 
 impl<K, V> SortedMap<K, V> {

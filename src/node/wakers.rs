@@ -1,0 +1,125 @@
+//! Wakes only the streams that an item is for, so that a busy topic or key costs the followers of quiet ones nothing.
+//!
+//! Items are numbered. A stream that was not woken can move its position past them without reading any.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::latest;
+use crate::proto::base::sorted::SortedMap;
+
+/// Number and bytes of items after which all streams are woken, so that each sends its position. Both are a sixteenth of
+/// the items that are kept, so a client that resumes at once has missed nothing.
+pub const MAX_PASSED: (u64, usize) = (1_024, 1 << 20);
+
+/// The streams of one list of items.
+#[derive(Debug, Default)]
+pub struct Wakers {
+    /// For each filter, the number after that of the last item which it has matched. The empty filter matches all.
+    filters: SortedMap<Arc<str>, latest::Sender<u64>>,
+    /// The number after that of the last item.
+    end: Arc<AtomicU64>,
+    /// Number and bytes of the items since all streams were last woken.
+    passed: (u64, usize),
+}
+
+impl Wakers {
+    /// Adds a stream. `end` is the number of the next item.
+    pub fn add_stream(&mut self, filter: Arc<str>, end: u64) -> Wakeup {
+        self.filters.retain(|_, streams| streams.has_receivers());
+        let matched = self.filters.entry(filter).or_insert_with(|| latest::Sender::new(end));
+        self.end.fetch_max(end, Ordering::SeqCst);
+        Wakeup { matched: matched.subscribe(), end: Arc::clone(&self.end) }
+    }
+
+    /// Wakes the streams of a message's topic. `end` is the number after that of the message.
+    pub fn add_message(&mut self, topic: Option<&str>, end: u64, bytes: usize) {
+        let filters = [""].into_iter().chain(topic);
+        for streams in filters.filter_map(|filter| self.filters.get(filter)) {
+            streams.set(end);
+        }
+        self.pass(end, bytes);
+    }
+
+    /// Wakes the streams of each prefix of a changed key.
+    pub fn add_change(&mut self, key: &str, end: u64, bytes: usize) {
+        for streams in self.filters.at_prefixes_of(key) {
+            streams.set(end);
+        }
+        self.pass(end, bytes);
+    }
+
+    /// Wakes all streams, because unknown items before `end` are missing.
+    pub fn add_gap(&mut self, end: u64) {
+        for streams in self.filters.values() {
+            streams.set(end);
+        }
+        self.pass(end, 0);
+    }
+
+    fn pass(&mut self, end: u64, bytes: usize) {
+        // A stream reads this first, so the item has to be noted at its filters by now.
+        self.end.store(end, Ordering::SeqCst);
+        self.passed = (self.passed.0 + 1, self.passed.1 + bytes);
+        if self.passed.0 >= MAX_PASSED.0 || self.passed.1 >= MAX_PASSED.1 {
+            self.passed = (0, 0);
+            self.filters.retain(|_, streams| streams.has_receivers());
+            for streams in self.filters.values() {
+                streams.update(|_| true);
+            }
+        }
+    }
+}
+
+/// One stream's end of [`Wakers`].
+#[derive(Debug)]
+pub struct Wakeup {
+    matched: latest::Receiver<u64>,
+    end: Arc<AtomicU64>,
+}
+
+impl Wakeup {
+    /// Waits for a matching item or a gap, or for many other items. False once the node has stopped. Cancel safe.
+    pub async fn wait(&mut self) -> bool {
+        self.matched.next().await.is_some()
+    }
+
+    /// The position to which a stream can move without reading. None if a matching item may come before it.
+    pub fn skip_from(&self, position: u64) -> Option<u64> {
+        let end = self.end.load(Ordering::SeqCst);
+        (self.matched.get() <= position).then_some(end.max(position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn is_woken(stream: &mut Wakeup) -> bool {
+        pin!(stream.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn an_item_wakes_only_the_streams_that_it_is_for() {
+        let mut wakers = Wakers::default();
+        let mut streams =
+            ["", "a", "a/", "a/b", "b"].map(|filter| wakers.add_stream(filter.into(), 5));
+        wakers.add_change("a/a", 6, 0);
+        assert_eq!(streams.each_mut().map(is_woken), [true, true, true, false, false]);
+        assert_eq!(
+            streams.each_ref().map(|stream| stream.skip_from(5)),
+            [None, None, None, Some(6), Some(6)]
+        );
+        assert_eq!(streams[4].skip_from(4), None, "a stream that resumes has to read");
+        wakers.add_message(Some("a/b"), 7, 0);
+        assert_eq!(streams.each_mut().map(is_woken), [true, false, false, true, false]);
+        wakers.add_message(None, 8, MAX_PASSED.1);
+        assert!(streams.iter_mut().all(is_woken));
+        assert_eq!(streams[4].skip_from(6), Some(8));
+        wakers.add_gap(10);
+        assert!(streams.iter_mut().all(|stream| is_woken(stream) && stream.skip_from(8).is_none()));
+    }
+}
