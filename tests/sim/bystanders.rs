@@ -201,7 +201,9 @@ impl Run {
                 self.bystanders.insert(id, Bystander { joined, is_behind, ..Bystander::default() });
             }
             Disturbance::PowerCut if step >= 50 => {
-                let holder = self.bystanders.iter().find(|(_, bystander)| bystander.held.is_some());
+                // The next holder would need the writes of a busy neighbour, and be no bystander.
+                let holder = (self.bystanders.iter())
+                    .find(|(_, bystander)| bystander.held.is_some() && !bystander.is_unordered);
                 let Some((&id, _)) = holder else { return true };
                 load.world.hang(id);
                 self.bystanders.remove(&id);

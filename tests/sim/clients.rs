@@ -589,7 +589,10 @@ impl World {
         let (origin, life, number) = (gossip.origin, gossip.life, gossip.number);
         if gossip.payload == ALARM {
             self.clients().alarms.insert((origin, life, number));
-            return;
+            // After a link of an earlier version, an alarm is ordered like any other message. Its mark reports the gap.
+            if delivered.mark.is_none() {
+                return;
+            }
         }
         let published =
             self.checks.as_ref().and_then(|checks| checks.published.get(id)).map(|it| it.at);

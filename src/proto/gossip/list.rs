@@ -255,6 +255,14 @@ impl MessageList {
             Err(refusal) => return Offer::Refused(refusal),
         };
         let ahead = clock_ahead(now, gossip);
+        while known.is_none()
+            && let Some(former) = self.origins.give_way(now, name, &is_member)
+        {
+            for position in self.positions_in(former, 0, u64::MAX).collect::<Vec<_>>() {
+                self.evict_for_quota(now, position);
+            }
+            self.origins.remove(former);
+        }
         let Some(index) = known.or_else(|| self.origins.add(name, ahead, is_member)) else {
             return Offer::Refused(Rejection::Crowded);
         };
@@ -360,10 +368,7 @@ impl MessageList {
             && is_over(self.origins.held_of_peer(index))
         {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
-            let oldest = self.log.full_position(oldest);
-            let published = self.entry(oldest).map(|entry| entry.published_here().min(now));
-            self.quota_cutoff = self.quota_cutoff.max(published);
-            self.evict_at(oldest);
+            self.evict_for_quota(now, self.log.full_position(oldest));
         }
         let positions = |list: &Self| list.next_position() - list.first_position();
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || positions(self) > MAX_POSITIONS
@@ -412,9 +417,18 @@ impl MessageList {
         if Duration::from_millis(gossip.age) > MAX_AGE {
             return Some(Rejection::Old);
         }
+        if self.origins.is_forgotten(now, gossip) {
+            return Some(Rejection::Dropped);
+        }
         // Do not also check the age against the origin's clock. That clock is only an estimate,
         // based on the ages that neighbours report.
         self.origins.is_over_rate(now, gossip, origin).then_some(Rejection::Flood)
+    }
+
+    fn evict_for_quota(&mut self, now: Time, position: u64) {
+        let published = self.entry(position).map(|entry| entry.published_here().min(now));
+        self.quota_cutoff = self.quota_cutoff.max(published);
+        self.evict_at(position);
     }
 
     fn evict_oldest(&mut self, now: Time) {

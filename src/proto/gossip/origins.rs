@@ -20,16 +20,18 @@ use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::{MessageId, published, tag};
 use crate::proto::message::{Gossip, Tag};
 
-/// Maximum number of known origins. Messages of further ones are refused.
+/// Maximum number of known origins. A further one replaces the one that has been silent for longest.
 const MAX_ORIGINS: usize = 16_384;
 /// Maximum number of known origins that are not in this peer's member list. A message may arrive
 /// before the seeds report that its origin has registered. The limit allows for that, but leaves
 /// little room for fake origins.
 pub(super) const MAX_NON_MEMBERS: usize = 256;
-/// Maximum number of incarnations per member. Further ones count against `MAX_NON_MEMBERS`, so
-/// faking incarnations cannot crowd out other members. Even a peer that crashes every minute stays
-/// below this limit.
-const MAX_LIVES: usize = 128;
+/// Maximum number of incarnations per member, so that one member cannot crowd out the others. A further one replaces
+/// the oldest.
+pub(super) const MAX_LIVES: usize = 384;
+/// Time on links that a message's age may lack. An origin is replaced only after twice this silence, so that its messages
+/// can be told from new ones by their age.
+const AGE_MARGIN: Duration = Duration::from_secs(30);
 
 /// Leaky-bucket cost of one message and of each of its bytes, which limits each publisher to 50,000 messages or
 /// 1 GB a second. Every receiver enforces it, so a flood cannot take all of its processor.
@@ -139,8 +141,6 @@ pub struct OriginState {
     clock: ClockEstimate,
     /// The `clock_ahead` of the recent message that has spent the least time on links, and its arrival.
     promptest: Option<(i64, Time)>,
-    /// Whether the peer had [`MAX_LIVES`] other incarnations when this one was added.
-    is_excess_incarnation: bool,
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
     pub(super) evictions: Evictions,
@@ -187,7 +187,8 @@ impl OriginState {
     pub(super) fn add_past(&mut self, number: u64, past: Option<&VersionVector>) {
         match past {
             None => _ = self.unordered.insert(number),
-            Some(past) if self.last_past(number) == Some(past) => {}
+            // A peer of version 13 gives an unordered message an older past. That must not hold for the later ones.
+            Some(past) if self.last_past(number).is_some_and(|last| last.covers(past)) => {}
             Some(past) => _ = self.pasts.insert(number, past.clone()),
         }
     }
@@ -307,6 +308,8 @@ struct PeerUsage {
     /// Number of messages held, and their bytes.
     held: (usize, usize),
     latest_incarnation: Incarnation,
+    /// The incarnations below this one have given way to later ones.
+    known_from: Incarnation,
     paid_until: [PaidUntil; 2],
 }
 
@@ -342,6 +345,8 @@ pub(super) struct OriginTable {
     peers: SortedMap<Addr, PeerUsage>,
     /// Origins that were not members when their first message arrived.
     non_members: SortedSet<usize>,
+    /// Messages from before this time may be of an origin that has given way.
+    known_since: Time,
 }
 
 impl OriginTable {
@@ -375,26 +380,63 @@ impl OriginTable {
     /// Removes origins without held messages, once all of their messages would be refused for their
     /// age. Returns the number of these origins.
     pub fn remove_old(&mut self, now: Time) -> usize {
-        let mut retired = 0;
-        for (index, slot) in self.slots.iter_mut().enumerate() {
-            let over = slot.as_ref().is_some_and(|origin| {
-                origin.held.is_empty() && now.since(origin.newest) > MAX_AGE + AGE_ERROR * 2
-            });
-            if over && let Some(origin) = slot.take() {
-                self.by_name.remove(&(origin.addr, origin.life));
-                self.by_tag.remove(&origin.tag);
-                if let Some(peer) = self.peers.get_mut(&origin.addr) {
-                    peer.origin_indices.retain(|other| *other != index);
-                    if peer.origin_indices.is_empty() {
-                        self.peers.remove(&origin.addr);
-                    }
-                }
-                self.non_members.remove(&index);
-                self.free.push(index);
-                retired += 1;
+        let is_over = |(_, origin): &(usize, &OriginState)| {
+            origin.held.is_empty() && now.since(origin.newest) > MAX_AGE + AGE_ERROR * 2
+        };
+        let over: Vec<usize> = self.iter().filter(is_over).map(|(index, _)| index).collect();
+        for index in &over {
+            self.remove(*index);
+        }
+        over.len()
+    }
+
+    /// Removes an origin without held messages.
+    pub fn remove(&mut self, index: usize) {
+        let Some(origin) = self.slots.get_mut(index).and_then(Option::take) else { return };
+        debug_assert!(origin.held.is_empty(), "an origin is removed before its messages");
+        self.by_name.remove(&(origin.addr, origin.life));
+        self.by_tag.remove(&origin.tag);
+        if let Some(peer) = self.peers.get_mut(&origin.addr) {
+            peer.origin_indices.retain(|other| *other != index);
+            if peer.origin_indices.is_empty() {
+                self.peers.remove(&origin.addr);
             }
         }
-        retired
+        self.non_members.remove(&index);
+        self.free.push(index);
+    }
+
+    /// Chooses an origin that has to give way to a new one of a member, if there is no room. The caller removes it. Its
+    /// messages count as [forgotten](Self::is_forgotten) from now on.
+    pub fn give_way(
+        &mut self,
+        now: Time,
+        (addr, life): (Addr, Incarnation),
+        is_member: impl Fn(&Addr, Incarnation) -> bool,
+    ) -> Option<usize> {
+        let indices = self.peers.get(&addr).into_iter().flat_map(|peer| &peer.origin_indices);
+        let lives = indices.filter_map(|index| Some((self.get(*index)?.life, *index)));
+        // A forger must not displace the living with incarnations that the member has never had.
+        let lives = lives.filter(|(life, _)| is_member(&addr, *life));
+        if lives.clone().count() >= MAX_LIVES {
+            let (oldest, index) = lives.min().filter(|(oldest, _)| *oldest < life)?;
+            self.peers.get_mut(&addr)?.known_from = oldest + 1;
+            return Some(index);
+        }
+        if self.by_name.len() < MAX_ORIGINS || !is_member(&addr, life) {
+            return None;
+        }
+        let (newest, index) = self.iter().map(|(index, origin)| (origin.newest, index)).min()?;
+        (now.since(newest) > 2 * AGE_MARGIN).then(|| {
+            self.known_since = self.known_since.max(newest + AGE_MARGIN);
+            index
+        })
+    }
+
+    /// Whether a message may be of an origin that has given way. It may then have been delivered before.
+    pub fn is_forgotten(&self, now: Time, gossip: &Gossip) -> bool {
+        now.saturating_sub(Duration::from_millis(gossip.age)) < self.known_since
+            || self.peers.get(&gossip.origin).is_some_and(|peer| gossip.life < peer.known_from)
     }
 
     /// Whether a message arrived long after it was published. `origin_index` is the index of its origin, if
@@ -517,14 +559,17 @@ impl OriginTable {
         ahead: i64,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Option<usize> {
-        let surplus =
-            self.peers.get(&name.0).is_some_and(|peer| peer.origin_indices.len() >= MAX_LIVES);
-        let stranger = surplus || !is_member(&name.0, name.1);
+        let stranger = !is_member(&name.0, name.1);
+        let indices = self.peers.get(&name.0).into_iter().flat_map(|peer| &peer.origin_indices);
+        let lives = indices.filter_map(|index| self.get(*index));
+        if !stranger && lives.filter(|of| is_member(&of.addr, of.life)).count() >= MAX_LIVES {
+            return None;
+        }
         if stranger && self.non_members.len() >= MAX_NON_MEMBERS {
             let origins = &self.slots;
             self.non_members.retain(|index| {
                 let origin = origins.get(*index).and_then(Option::as_ref);
-                origin.is_some_and(|of| of.is_excess_incarnation || !is_member(&of.addr, of.life))
+                origin.is_some_and(|of| !is_member(&of.addr, of.life))
             });
             if self.non_members.len() >= MAX_NON_MEMBERS {
                 return None;
@@ -546,7 +591,6 @@ impl OriginTable {
             newest: Time::default(),
             clock: ClockEstimate { ahead, outliers: 0 },
             promptest: None,
-            is_excess_incarnation: surplus,
             compared_from: Time::default(),
             evictions: Evictions::default(),
             bursts: SortedMap::new(),

@@ -1,6 +1,6 @@
 //! Tests of the message list with single messages.
 
-use super::super::origins::MAX_NON_MEMBERS;
+use super::super::origins::{MAX_LIVES, MAX_NON_MEMBERS};
 use super::*;
 use crate::proto::gossip::reconcile;
 use bytes::Bytes;
@@ -113,6 +113,37 @@ fn invented_incarnations_take_no_room_from_other_members() {
     let other = Gossip { origin: ([127, 0, 0, 1], 6001).into(), ..gossip(1, "a") };
     assert!(matches!(list.offer(START, &other, anybody), Offer::New(_)));
     assert!(list.len() < 1_000, "{}", list.len());
+}
+
+#[test]
+fn a_publisher_is_heard_after_any_number_of_crashes() {
+    // Its first message may arrive before the record of its run.
+    for lag in [0, 1] {
+        let mut list = MessageList::default();
+        let of_run = |run| Gossip { life: START.millis() + run, ..gossip(1, "a") };
+        for run in 1..2_000 {
+            let is_member = |_: &Addr, life| life + lag <= of_run(run).life;
+            let offer = list.offer(START + Duration::from_secs(run), &of_run(run), is_member);
+            assert!(matches!(offer, Offer::New(_)), "run {run}: {offer:?}");
+        }
+        assert_eq!(list.len(), MAX_LIVES);
+        let again = list.offer(START + Duration::from_secs(2_000), &of_run(1), anybody);
+        assert_eq!(again, Offer::Refused(Rejection::Dropped), "no message is delivered twice");
+    }
+}
+
+#[test]
+fn a_new_publisher_is_heard_after_any_number_of_former_ones() {
+    let mut list = MessageList::default();
+    let of_port = |port: u16| Gossip { origin: ([127, 0, 0, 1], port).into(), ..gossip(1, "a") };
+    let time = |port: u16| START + Duration::from_millis(100) * port.into();
+    for port in 1..16_500 {
+        assert!(matches!(list.offer(time(port), &of_port(port), anybody), Offer::New(_)), "{port}");
+    }
+    let again = Gossip { age: 1_650_000, ..of_port(1) };
+    assert_eq!(list.offer(time(16_501), &again, anybody), Offer::Refused(Rejection::Dropped));
+    let later = Gossip { number: 2, ..of_port(1) };
+    assert!(matches!(list.offer(time(16_501), &later, anybody), Offer::New(_)));
 }
 
 #[test]
@@ -395,6 +426,17 @@ fn invalid_and_oversized_messages_are_refused() {
     let long = Gossip { payload: vec![0; MAX_PAYLOAD + 1].into(), ..gossip(1, "a") };
     assert_eq!(list.offer(START, &long, anybody), Offer::Refused(Rejection::Long));
     assert!(list.is_empty());
+}
+
+#[test]
+fn a_late_message_with_an_older_past_does_not_shorten_that_of_later_ones() {
+    let past = |count| [("a".into(), count)].into_iter().collect::<VersionVector>();
+    let mut list = MessageList::default();
+    for (position, (number, count)) in (0..).zip([(1, 9), (3, 9), (2, 8)]) {
+        list.offer(START, &gossip(number, "a"), anybody);
+        list.add_past(position, Some(&past(count)));
+    }
+    assert_eq!(list.entry(1).unwrap().origin.past_of(3), Some(past(9)));
 }
 
 proptest::proptest! {
