@@ -183,7 +183,14 @@ fn is_since_13(envelope: &Envelope) -> bool {
 }
 
 fn is_since_14(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Ordered(message) if matches!(**message, Ordered::FirstNew(..) | Ordered::WantsNew(_)))
+    match envelope {
+        Envelope::Ordered(message) => {
+            matches!(**message, Ordered::FirstNew(..) | Ordered::WantsNew(_))
+        }
+        envelope => {
+            matches!(envelope, Envelope::Progress(Progress::Size { .. } | Progress::AskSize))
+        }
+    }
 }
 
 /// Serialises a message for this protocol version.

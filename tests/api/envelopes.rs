@@ -87,6 +87,8 @@ kinds! {
     "Progress::Raised" Envelope::Progress(Progress::Raised(_)),
     "Progress::Heads" Envelope::Progress(Progress::Heads { .. }),
     "Progress::Anchors" Envelope::Progress(Progress::Anchors(_)),
+    "Progress::Size" Envelope::Progress(Progress::Size { .. }),
+    "Progress::AskSize" Envelope::Progress(Progress::AskSize),
     "Needs" Envelope::Needs(_),
     "Numbered" Envelope::Numbered(_),
     "TagSync::Have" Envelope::TagSync(TagSync::Have(_)),
@@ -286,8 +288,12 @@ fn narrowed() -> Vec<(Envelope, Envelope)> {
 }
 
 fn of_version_14() -> Vec<Envelope> {
-    let new =
-        [Ordered::FirstNew([7; 8], 3).into(), Ordered::WantsNew(Duration::from_secs(2)).into()];
+    let new = [
+        Ordered::FirstNew([7; 8], 3).into(),
+        Ordered::WantsNew(Duration::from_secs(2)).into(),
+        Progress::Size { bytes: 70_000, writes: clock() }.into(),
+        Progress::AskSize.into(),
+    ];
     narrowed().into_iter().map(|(message, _)| message).chain(new).collect()
 }
 

@@ -40,7 +40,9 @@ impl DeferredAction {
     /// Gives up the action because of a stalled disk. Returns false if it has to be kept.
     fn refuse(&self, turn: &mut PeerTurn<'_>) -> bool {
         match self {
-            Self::Answer(token, _) => turn.stored(*token, Err(StoreError::DiskStalled)),
+            Self::Answer(token, reply) => {
+                turn.stored(*token, Err(StoreError::DiskStalled.instead_of(reply)));
+            }
             Self::Operated(token, _) => {
                 turn.operated(
                     *token,
@@ -158,7 +160,12 @@ impl DurableQueue {
 
     /// Whether the disk has room for changes of this many bytes that another replica has accepted.
     pub fn has_room_for_replica(&self, bytes: usize) -> bool {
-        self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_replicas)
+        bytes as u64 <= self.room_for_replicas()
+    }
+
+    pub fn room_for_replicas(&self) -> u64 {
+        let room = self.room.unwrap_or(DiskRoom::UNLIMITED).for_replicas;
+        room.saturating_sub(self.unwritten.1 as u64)
     }
 
     /// Runs an action once all batches given to the disk so far are durable.

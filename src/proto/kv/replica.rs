@@ -48,6 +48,7 @@ use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::order::MAX_OWN_PAST;
+use crate::proto::message::progress::Progress;
 use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
 
 mod backlog;
@@ -55,6 +56,7 @@ mod clients;
 mod expiry;
 mod feeds;
 mod progress;
+mod shortage;
 mod steps;
 
 /// Delay between a write and its announcement to all neighbours. The announcement lets a
@@ -97,6 +99,8 @@ pub(super) enum ReplicaTimer {
     Step,
     /// Check whether the requested writes still arrive.
     SourceSilent,
+    /// Check whether a full disk has room again.
+    Room,
 }
 
 #[derive(Debug)]
@@ -121,6 +125,7 @@ pub struct Replication {
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
+    shortage: Option<shortage::Shortage>,
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
@@ -169,6 +174,7 @@ impl Replication {
             jobs: steps::Jobs::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
+            shortage: None,
             announcements: progress::Announcements::default(),
             now: Time::default(),
             limits: Limits::default(),
@@ -199,9 +205,9 @@ impl Replication {
         self.is_on_hold
     }
 
-    /// Time at which a snapshot last made progress: a part arrived, or was merged.
+    /// Time at which a snapshot last made progress: a part arrived, or was merged. Parts that may have no room do not count.
     pub(crate) fn last_part(&self) -> Time {
-        self.last_part
+        self.shortage.as_ref().map_or(self.last_part, |shortage| shortage.since.min(self.last_part))
     }
 
     /// The store as it is now. It may have writes that are not on disk yet.
@@ -673,7 +679,13 @@ impl Replication {
                 added += 2 * write.size();
                 if !self.durability.has_room_for_replica(added) {
                     // Anti-entropy resends it, and the later writes, when there is room again.
-                    turn.over_limit(Limit::Unwritten, None);
+                    let wanted =
+                        [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
+                    self.note_shortage(
+                        turn,
+                        wanted,
+                        write.size() + writes.map(|write| write.size()).sum::<usize>(),
+                    );
                     return received;
                 }
                 if conn != backlog::NO_LINK {
@@ -831,6 +843,7 @@ impl Replication {
         most: usize,
     ) -> Option<bool> {
         let Some(mut writes) = self.store.since(theirs) else {
+            self.send_size(turn, conn);
             turn.send(conn, StoreSync::SnapshotOffer);
             return None;
         };
@@ -905,6 +918,7 @@ impl Replication {
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
+                ReplicaTimer::Room => self.check_room(turn, paths),
                 ReplicaTimer::SourceSilent => self.check_sources(turn),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
@@ -924,9 +938,16 @@ impl Replication {
     /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
     /// offers are ignored, because a snapshot can remove versions.
     fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if !self.neighbours.accepts_offer(turn.now, conn) || !self.jobs.may_fetch(turn.now) {
+        if !self.neighbours.accepts_offer(turn.now, conn)
+            || self.jobs.is_merging()
+            || self.awaits_room(turn.now)
+        {
             return;
         }
+        self.fetch_snapshot(turn, conn);
+    }
+
+    fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         // No need to wait until the context is durable: the request does not change the other
         // side's store.
         if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {

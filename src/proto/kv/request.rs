@@ -171,6 +171,27 @@ pub enum StoreError {
         /// The new metadata of the client.
         seen: Seen,
     },
+    /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees this variant. A program
+    /// gets the inner error, see [`StoreError::may_have_taken_effect`].
+    #[doc(hidden)]
+    #[error(transparent)]
+    Unconfirmed(Box<StoreError>),
+}
+
+impl StoreError {
+    /// Whether a write that failed with this error may have taken effect all the same. Read the key before you repeat
+    /// such a write at another peer: both writes would stand, and a delete of one leaves the other.
+    pub fn may_have_taken_effect(&self) -> bool {
+        matches!(
+            self,
+            Self::DiskStalled | Self::Stopped | Self::FewCopies { .. } | Self::Unconfirmed(_)
+        )
+    }
+
+    /// This error in place of `reply`, whose write may have been applied.
+    pub(crate) fn instead_of(self, reply: &Reply) -> Self {
+        if reply.is_ok() { Self::Unconfirmed(Box::new(self)) } else { self }
+    }
 }
 
 fn few_copies(copies: usize, waited: Duration) -> String {

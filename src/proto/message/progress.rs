@@ -15,6 +15,11 @@ pub enum Progress {
     /// The anchors that the sender remembers, for a replica that has not applied them one by one. Since protocol
     /// version 13.
     Anchors(Vec<AnchorChain>),
+    /// The bytes of the sender's store, which has these writes. It precedes the offer of a snapshot. Since protocol
+    /// version 14.
+    Size { bytes: u64, writes: VersionVector },
+    /// Requests `Size`, because the sender's disk has no room for the writes that it lacks. Since protocol version 14.
+    AskSize,
 }
 
 /// The anchors of one replica (`kv::anchors`).
@@ -38,14 +43,16 @@ impl AnchorChain {
 impl Progress {
     pub(crate) fn is_sane(&self) -> bool {
         match self {
-            Self::Raised(entries) => entries.is_sane(),
+            Self::Raised(entries) | Self::Size { writes: entries, .. } => entries.is_sane(),
             Self::Heads { context, heads } => context.is_sane() && heads.is_sane(),
+            Self::AskSize => true,
             Self::Anchors(chains) => chains.iter().all(AnchorChain::is_sane),
         }
     }
 
-    /// Whether this message may overtake writes. A replica needs the anchors before it serves clients.
+    /// Whether this message may overtake writes. A replica needs the anchors before it serves clients, and
+    /// the size before the offer.
     pub(crate) fn goes_ahead(&self) -> bool {
-        matches!(self, Self::Anchors(_))
+        matches!(self, Self::Anchors(_) | Self::Size { .. })
     }
 }

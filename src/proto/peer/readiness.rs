@@ -59,6 +59,9 @@ impl PeerMachine {
             )
         } else if let Some(silent) = self.contact.silent() {
             Obstacle::new(ObstacleKind::CutOff, silent.words())
+        } else if self.replica.lacks_room(cx.now()) {
+            let words = "the disk has no room for the writes of other replicas; enlarge or clear the volume of the data directory, or delete keys";
+            Obstacle::new(ObstacleKind::Data, words)
         } else if let Some(lack) = self.data.lack(cx)
             && (self.has_member_list() || is_open)
         {

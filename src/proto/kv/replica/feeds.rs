@@ -335,11 +335,15 @@ impl Replication {
     }
 
     fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
-        let is_pushed = self.feeds.is_pushed(now);
+        let (is_pushed, awaits_room) = (self.feeds.is_pushed(now), self.awaits_room(now));
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
         feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
-        if self.store.covers(theirs) || self.store.name().is_empty() || self.is_stopping {
+        if self.store.covers(theirs)
+            || self.store.name().is_empty()
+            || self.is_stopping
+            || awaits_room
+        {
             return false;
         }
         let mut others = self.feeds.sources.iter().filter(|(other, _)| **other != conn).peekable();

@@ -66,6 +66,8 @@ impl Replication {
                 self.store.learn_anchors(chains);
                 self.schedule_anchor(turn.now);
             }
+            Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
+            Progress::AskSize => self.send_size(turn, conn),
             Progress::Raised(raised) if self.store.covers(&raised) => {}
             Progress::Raised(raised) => {
                 self.rename_if_behind(turn, &raised);

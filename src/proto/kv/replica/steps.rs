@@ -6,21 +6,19 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::clients::MAX_CHANGES;
 use super::{
     Breach, Conn, DeferredAction, FRAME, Inspection, Limit, Paths, PeerTurn, ReplicaTimer,
-    Replication, STEP_PAUSE, Severity, Snapshot, Time, Write, WriteError,
+    Replication, STEP_PAUSE, Severity, Snapshot, Time, VersionVector, Write, WriteError,
 };
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::table::{MAX_STEP, SharedEntry, Table};
+use crate::proto::kv::write::size_of;
 
-/// Time without a new snapshot after one did not fit on the disk.
-const DISK_FULL_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of peers that are sent all keys at the same time. Each keeps a copy of the table.
 const MAX_KEY_LISTS: usize = 4;
 
@@ -28,8 +26,6 @@ const MAX_KEY_LISTS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     merging: Option<Merging>,
-    /// Earliest time at which a snapshot is fetched.
-    next_fetch: Time,
     /// The peers that are sent all keys, each with the position of the next one.
     key_lists: VecDeque<(Conn, Arc<Table>, Cursor)>,
 }
@@ -38,18 +34,14 @@ impl Jobs {
     pub fn is_merging(&self) -> bool {
         self.merging.is_some()
     }
-
-    /// Whether a snapshot may be fetched now.
-    pub fn may_fetch(&self, now: Time) -> bool {
-        !self.is_merging() && now >= self.next_fetch
-    }
 }
 
 #[derive(Debug)]
 struct Merging {
     merge: Merge,
-    /// Number of replicas in the snapshot's context.
-    replicas: usize,
+    /// The context of the snapshot, and the bytes of its versions.
+    context: VersionVector,
+    bytes: usize,
     /// The batch with the last piece on its way to the disk. None before the first one.
     piece: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
@@ -126,16 +118,17 @@ impl Replication {
         mut entries: VecDeque<SharedEntry>,
         paths: &Paths,
     ) -> Result<(), Breach> {
-        let replicas = snapshot.context.len();
+        let context = snapshot.context.clone();
+        let bytes = entries.iter().map(|(key, versions)| size_of(key, versions)).sum();
         let merge = Merge::begin(&self.store, snapshot, &mut entries);
         self.transfers.garbage.add_entries(entries);
         let merge = match merge {
             Ok(merge) => merge,
-            Err(error) => return refuse(turn, replicas, &error),
+            Err(error) => return refuse(turn, context.len(), &error),
         };
         let (changes, changed) = (Vec::new(), VecDeque::new());
         self.jobs.merging =
-            Some(Merging { merge, replicas, piece: None, changes, changed, missed: 0 });
+            Some(Merging { merge, context, bytes, piece: None, changes, changed, missed: 0 });
         self.continue_merge(turn, paths)
     }
 
@@ -147,7 +140,7 @@ impl Replication {
         let is_complete = match merging.merge.step(&mut keys) {
             Ok(is_complete) => is_complete,
             Err(error) => {
-                let refused = refuse(turn, merging.replicas, &error);
+                let refused = refuse(turn, merging.context.len(), &error);
                 self.abandon_merge(turn, merging);
                 return refused;
             }
@@ -158,8 +151,7 @@ impl Replication {
         let is_kept = |change: &&StoreChange| matches!(change, StoreChange::Versions(_, of) if !of.is_empty());
         let added: usize = changes.iter().filter(is_kept).map(StoreChange::size).sum();
         if added > 0 && !self.durability.has_room_for_replica(added) {
-            turn.over_limit(Limit::Unwritten, None);
-            self.jobs.next_fetch = turn.now + DISK_FULL_PAUSE;
+            self.note_shortage(turn, merging.context.clone(), merging.bytes);
             self.abandon_merge(turn, merging);
             return Ok(());
         }

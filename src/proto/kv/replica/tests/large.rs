@@ -15,7 +15,7 @@ struct Mesh {
     replicas: Vec<Replication>,
     now: Time,
     /// Sender, receiver and message. Each takes one tick.
-    messages: VecDeque<(usize, usize, StoreSync)>,
+    messages: VecDeque<(usize, usize, Envelope)>,
     /// The batches of each replica, and the last one that was reported as durable.
     disks: Vec<(Vec<Vec<StoreChange>>, usize)>,
     /// The most keys that a replica has changed in one turn.
@@ -54,9 +54,6 @@ impl Mesh {
                 }
                 _ => continue,
             };
-            let Envelope::Base(Message::StoreSync(message)) = message else {
-                panic!("{message:?}")
-            };
             self.messages.extend(conns.into_iter().map(|to| (at, to as usize, message.clone())));
         }
         self.most_changed = self.most_changed.max(changed);
@@ -65,8 +62,12 @@ impl Mesh {
     fn tick(&mut self) {
         self.now = self.now + TICK;
         for (from, to, message) in std::mem::take(&mut self.messages) {
-            self.turn(to, |it, turn, paths| {
-                it.on_message(turn, from as Conn, message.into(), paths).unwrap()
+            self.turn(to, |it, turn, paths| match message {
+                Envelope::Base(Message::StoreSync(message)) => {
+                    it.on_message(turn, from as Conn, message.into(), paths).unwrap()
+                }
+                Envelope::Progress(message) => it.on_progress(turn, from as Conn, message),
+                other => panic!("{other:?}"),
             });
         }
         for at in 0..self.replicas.len() {
@@ -162,7 +163,11 @@ fn a_burst_of_writes_is_applied_in_steps_in_whatever_order_it_arrives() {
         let mut mesh = Mesh::of(vec![StoreState::new("".into()); 2]);
         let mut frames: Vec<_> = all.chunks(1_000).map(<[_]>::to_vec).collect();
         frames.rotate_left(is_first_late.into());
-        mesh.messages.extend(frames.into_iter().map(|frame| (0, 1, StoreSync::Writes(frame))));
+        mesh.messages.extend(
+            frames
+                .into_iter()
+                .map(|frame| (0, 1, Message::StoreSync(StoreSync::Writes(frame)).into())),
+        );
         mesh.run_until(|mesh| mesh.replicas[1].store.keys().len() == all.len());
         assert_eq!(mesh.most_changed, 500);
     }
@@ -202,12 +207,16 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     mesh.request(1, Request::put("refused", value(json!(1))));
     mesh.request(1, Request::delete("own"));
     mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
-    mesh.run_until(|mesh| !mesh.replicas[1].jobs.may_fetch(mesh.now));
-    assert!(!mesh.replicas[1].jobs.is_merging() && mesh.replicas[1].store.keys().len() == 0);
+    let began = mesh.now;
+    mesh.run_until(|mesh| {
+        let full = &mesh.replicas[1];
+        assert!(!full.transfers.is_fetching_any() && !full.jobs.is_merging(), "it fetches in vain");
+        mesh.now.since(began) > Duration::from_secs(10)
+    });
+    assert!(mesh.replicas[1].lacks_room(mesh.now) && mesh.replicas[1].store.keys().len() == 0);
     mesh.replicas[1].set_disk_room(DiskRoom::UNLIMITED);
-    mesh.run_until(|mesh| mesh.replicas[1].jobs.may_fetch(mesh.now));
-    mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[1].store.keys().len() == KEYS);
+    mesh.run_until(|mesh| !mesh.replicas[1].lacks_room(mesh.now));
 }
 
 #[test]
