@@ -124,7 +124,7 @@ async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option
         let mut event = position(UNSYNCED + 1);
         let entries = open.view.entries(&listing).take_while(|_| !open.has_to_end());
         let events = entries.map(|(key, versions)| {
-            let change = KeyChange { key, versions, seen: seen.clone() };
+            let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
             std::mem::take(&mut event).text(change_text(&change))
         });
         client.send_all(events).await?;

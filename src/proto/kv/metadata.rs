@@ -59,7 +59,16 @@ pub(super) fn plain_note() -> Dot {
 /// The note that the client has seen all versions of this key that are within this floor. It names the floor too,
 /// because a client may raise that by merging metadata.
 pub(super) fn key_note(key: &str, floor: &VersionVector) -> Dot {
-    let hash = Sha256::new().chain_update(floor.to_string()).chain_update(key).finalize();
+    note_of(Sha256::new().chain_update(floor.to_string()).chain_update(key))
+}
+
+/// The same note for all keys with this prefix. The byte 0xff, which no text has, keeps the two kinds apart.
+pub(super) fn prefix_note(prefix: &str, floor: &str) -> Dot {
+    note_of(Sha256::new().chain_update(prefix).chain_update([0xff]).chain_update(floor))
+}
+
+fn note_of(subject: Sha256) -> Dot {
+    let hash = subject.finalize();
     Dot { replica: Hex(&hash[..NOTE_BYTES / 2]).to_string().into(), count: 0 }
 }
 

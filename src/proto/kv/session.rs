@@ -6,8 +6,8 @@
 
 use std::cmp::Reverse;
 
-use super::metadata::{Form, Packed, is_note, key_note, plain_note};
-use super::store::{Entry, StoreState};
+use super::metadata::{Form, Packed, is_note, key_note, plain_note, prefix_note};
+use super::store::{Entry, Listing, StoreState};
 use super::write::Version;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
@@ -21,6 +21,9 @@ const KEPT_BEFORE: usize = 100;
 const NOW: usize = usize::MAX - 1;
 /// Maximum number of replicas whose anchors long metadata keeps. Only a change of the oldest member adds one.
 const MAX_ANCHORS: usize = 4;
+
+/// Maximum bytes of a prefix that gets a note. A write has to try each such prefix of its key.
+const MAX_NOTED_PREFIX: usize = 64;
 
 /// What the writes of one request count as having seen.
 #[derive(Debug)]
@@ -69,7 +72,7 @@ impl StoreState {
                 let unlisted = dots
                     .filter(|dot| !runs.contains(dot) && seen.extra.binary_search(dot).is_err());
                 implied.extend(unlisted.filter(|dot| self.is_named_by(&anchored, dot)).cloned());
-                if note.is_some_and(|note| *note == key_note(key, &brought.floor)) {
+                if note.is_some_and(|note| is_noted(note, key, &brought.floor)) {
                     implied.extend(self.versions_within(key, &brought.floor));
                 }
             }
@@ -90,34 +93,47 @@ impl StoreState {
     /// rule out deleted ones, `seen.floor` requires all deletes from any replica that serves the client. That
     /// makes per-key tombstones unnecessary.
     pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
-        let (mut seen, shown) = self.with_versions(before, self.get(key).iter());
+        let (mut seen, mut shown) = self.with_versions(before, self.get(key).iter());
         seen.floor.merge(&self.deletes);
         let seen = self.bounded(seen, before, &shown);
+        let Some(floor) = self.floor_for_note(&seen, &shown) else { return seen };
+        let noted: SortedSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
+        shown.retain(|dot| !noted.contains(dot));
+        self.seen_with_note(key_note(key, &floor), floor, before, &shown)
+    }
+
+    /// The floor of a note, if `seen` could not list all versions that were `shown` and replicas understand notes.
+    fn floor_for_note(&self, seen: &Seen, shown: &[Dot]) -> Option<VersionVector> {
         let runs = self.seals.view(&seen.clock);
         let is_whole = shown.iter().all(|dot| runs.contains(dot) || seen.extra.contains(dot));
         if is_whole || self.form != Form::Anchored {
-            return seen;
+            return None;
         }
-        self.seen_with_many(key, before, shown)
-    }
-
-    /// The metadata of a client after it was shown more versions of a key than it can list. A note says that it has
-    /// seen all those within its floor, and the list has the rest.
-    fn seen_with_many(&self, key: &str, before: Option<&Seen>, mut shown: Vec<Dot>) -> Seen {
         let mut floor = self.summary().clone();
         if !self.bounds.fits_floor(&floor) {
             floor.retain(|replica, _| is_anchor_name(replica));
             floor.merge(&self.heads);
         }
-        let noted: SortedSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
-        shown.retain(|dot| !noted.contains(dot));
+        // The heads of a view may be later writes, which its client was not shown.
+        self.covers(&floor).then_some(floor)
+    }
+
+    /// Metadata whose note says that the client has seen all versions of some keys within `floor`. It also lists as many
+    /// of `shown` as fit.
+    fn seen_with_note(
+        &self,
+        note: Dot,
+        floor: VersionVector,
+        before: Option<&Seen>,
+        shown: &[Dot],
+    ) -> Seen {
         let mut seen = before.cloned().unwrap_or_default();
-        seen.extra.extend_from_slice(&shown);
+        seen.extra.extend_from_slice(shown);
         seen = self.normal(seen);
         self.keep_current(&mut seen);
         seen.floor = floor;
-        self.forget_oldest(&mut seen, before, &shown);
-        seen.extra.push(key_note(key, &seen.floor));
+        self.forget_oldest(&mut seen, before, shown);
+        seen.extra.push(note);
         seen
     }
 
@@ -133,18 +149,35 @@ impl StoreState {
     /// absent, and any write here may have caused that. So from now on, only replicas with all of
     /// this replica's writes may serve the client.
     pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
-        self.seen_with_listed(entries.iter().flat_map(|(_, versions)| versions), before)
+        self.seen_with_listed(None, entries.iter().flat_map(|(_, versions)| versions), before)
     }
 
-    /// The metadata of a client after it was shown a list with these versions.
+    /// The same for the result of a listing.
+    pub(super) fn seen_with_listing(
+        &self,
+        listing: &Listing,
+        entries: &[Entry],
+        before: Option<&Seen>,
+    ) -> Seen {
+        let versions = entries.iter().flat_map(|(_, versions)| versions);
+        self.seen_with_listed(listing.whole_prefix(entries.len()), versions, before)
+    }
+
+    /// The metadata of a client after it was shown a list with these versions. They may be all of a `prefix`.
     pub(super) fn seen_with_listed<'a>(
         &self,
+        prefix: Option<&str>,
         versions: impl Iterator<Item = &'a Version>,
         before: Option<&Seen>,
     ) -> Seen {
         let (mut seen, shown) = self.with_versions(before, versions);
         seen.floor = self.cover().clone();
-        self.bounded(seen, before, &shown)
+        let seen = self.bounded(seen, before, &shown);
+        let Some(prefix) = prefix.filter(|prefix| prefix.len() <= MAX_NOTED_PREFIX) else {
+            return seen;
+        };
+        let Some(floor) = self.floor_for_note(&seen, &shown) else { return seen };
+        self.seen_with_note(prefix_note(prefix, &floor.to_string()), floor, before, &shown)
     }
 
     /// The metadata of a client after it was shown all values.
@@ -303,4 +336,11 @@ impl StoreState {
         let runs = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
         seen.clock = runs.map(|dot| (dot.replica.clone(), dot.count)).collect();
     }
+}
+
+/// Whether a note is about this key, or about one of its prefixes.
+fn is_noted(note: &Dot, key: &str, floor: &VersionVector) -> bool {
+    let mut prefixes = (0..=key.len().min(MAX_NOTED_PREFIX)).filter_map(|length| key.get(..length));
+    let text = floor.to_string();
+    *note == key_note(key, floor) || prefixes.any(|prefix| *note == prefix_note(prefix, &text))
 }

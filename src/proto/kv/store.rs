@@ -622,6 +622,14 @@ pub struct Listing {
     pub values: bool,
 }
 
+impl Listing {
+    /// The prefix, if a result with this number of keys has shown all values that have it.
+    pub(super) fn whole_prefix(&self, keys: usize) -> Option<&str> {
+        let is_whole = self.after.is_none() && self.limit.is_none_or(|limit| keys < limit);
+        (self.values && is_whole).then_some(&self.prefix)
+    }
+}
+
 /// A listed key, with its versions if they were requested.
 pub type Entry = (Arc<str>, Vec<Version>);
 

@@ -58,7 +58,15 @@ impl View {
         }
         let mut cursor = ListCursor::new(&self.store.table, listing);
         let listed = std::iter::from_fn(|| cursor.next(&self.store.table)).take_while(|_| *values);
-        self.store.seen_with_listed(listed.flat_map(|(_, versions)| versions), before)
+        let listed: Vec<_> = listed.map(|(_, versions)| versions).collect();
+        let prefix = listing.whole_prefix(listed.len());
+        self.store.seen_with_listed(prefix, listed.into_iter().flatten(), before)
+    }
+
+    /// The metadata of a client that was shown only this key.
+    #[cfg(feature = "http")]
+    pub fn seen_with_key(&self, key: &str) -> Seen {
+        self.store.seen_with(key, None)
     }
 
     /// The metadata of a client after it was shown all values.

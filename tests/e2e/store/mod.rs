@@ -8,6 +8,7 @@ mod client;
 mod console;
 pub mod disk;
 mod history;
+mod metadata;
 mod replicas;
 mod sizes;
 mod terminal;

@@ -87,7 +87,7 @@ impl Replication {
 
     fn answer(&mut self, turn: &mut PeerTurn<'_>, token: u64, mut reply: Reply) {
         if seen_in(&mut reply).is_some_and(|seen| !self.fit(turn, seen)) {
-            reply = Err(StoreError::Stopped);
+            reply = Err(StoreError::Stopped.instead_of(&reply));
         }
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
@@ -112,7 +112,7 @@ impl Replication {
         let mut entries = self.store.list(listing);
         let versions = entries.iter_mut().flat_map(|(_, versions)| versions);
         versions.for_each(|version| version.value.export(self.now));
-        let seen = self.store.seen_with_list(&entries, seen);
+        let seen = self.store.seen_with_listing(listing, &entries, seen);
         Done { entries, seen, ..Done::default() }
     }
 
