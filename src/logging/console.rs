@@ -2,7 +2,7 @@
 //!
 //! A separate thread writes from a bounded queue, because a write to a pipe with a stuck reader
 //! never returns. Each write batches lines up to `CONSOLE_LINE_LIMIT` bytes. If the reader is too
-//! slow, lines are dropped from the console. The thread ends when the
+//! slow, lines are dropped from the console, and counted. The thread ends when the
 //! reader has closed the pipe.
 
 use std::io::{self, IsTerminal, Write};
@@ -15,7 +15,7 @@ use crate::os;
 
 /// Capacity of the console queue in bytes, roughly a thousand lines. The writer thread may hold the
 /// same amount in its own buffer.
-const QUEUE: usize = 128 * 1_024;
+pub(super) const QUEUE: usize = 128 * 1_024;
 
 /// Maximum number of bytes in one write. Beyond `PIPE_BUF` (4,096), another process could write to
 /// the same pipe in between.
@@ -33,6 +33,8 @@ pub(super) struct ConsoleOutput {
     state: Mutex<ConsoleQueue>,
     changed: Condvar,
     colour: bool,
+    /// Capacity of the queue in bytes.
+    capacity: usize,
 }
 
 #[derive(Debug, Default)]
@@ -46,30 +48,36 @@ struct ConsoleQueue {
     flushing: usize,
     /// Whether the reader has closed the pipe.
     closed: bool,
+    /// Number of lines that had no room.
+    dropped: u64,
 }
 
 impl ConsoleOutput {
     /// Opens the console. It is coloured if it is a terminal and NO_COLOR is not set.
-    pub(super) fn on(screen: Screen) -> io::Result<Arc<Self>> {
+    pub(super) fn on(screen: Screen, capacity: usize) -> io::Result<Arc<Self>> {
         let may_colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
             && os::enable_colours();
         // The descriptor is copied, because std's stdout stays locked while a write is stuck.
         match screen {
             Screen::Stdout => {
                 let stdout = io::stdout();
-                Self::start(os::file_of(&stdout)?, stdout.is_terminal() && may_colour)
+                Self::start(os::file_of(&stdout)?, stdout.is_terminal() && may_colour, capacity)
             }
             Screen::Stderr => {
                 let stderr = io::stderr();
-                Self::start(os::file_of(&stderr)?, stderr.is_terminal() && may_colour)
+                Self::start(os::file_of(&stderr)?, stderr.is_terminal() && may_colour, capacity)
             }
-            Screen::Prompt(prompt) => Self::start(prompt, may_colour),
+            Screen::Prompt(prompt) => Self::start(prompt, may_colour, capacity),
         }
     }
 
-    pub(super) fn start(to: impl Write + Send + 'static, colour: bool) -> io::Result<Arc<Self>> {
+    pub(super) fn start(
+        to: impl Write + Send + 'static,
+        colour: bool,
+        capacity: usize,
+    ) -> io::Result<Arc<Self>> {
         let state = Mutex::new(ConsoleQueue::default());
-        let console = Arc::new(Self { state, changed: Condvar::new(), colour });
+        let console = Arc::new(Self { state, changed: Condvar::new(), colour, capacity });
         let shared = Arc::clone(&console);
         thread::Builder::new()
             .name("console".into())
@@ -108,6 +116,7 @@ impl ConsoleOutput {
             drop(state);
             let written = write_lines(&mut to, lines.as_bytes());
             lines.clear();
+            lines.shrink_to(QUEUE);
             state = self.lock();
             state.writing = false;
             if written.is_err() {
@@ -141,8 +150,10 @@ impl ConsoleOutput {
             return;
         }
         for line in lines.split_inclusive('\n') {
-            if state.lines.len() + line.len() <= QUEUE {
+            if state.lines.len() + line.len() <= self.capacity {
                 state.lines.push_str(line);
+            } else {
+                state.dropped += 1;
             }
         }
         // Notify the thread only if it is idle, because each notification costs a system call.
@@ -151,6 +162,16 @@ impl ConsoleOutput {
         if wake {
             self.changed.notify_all();
         }
+    }
+
+    /// Number of lines that had no room.
+    pub(super) fn dropped(&self) -> u64 {
+        self.lock().dropped
+    }
+
+    /// Whether the queue is at most half full.
+    pub(super) fn has_room(&self) -> bool {
+        self.lock().lines.len() <= self.capacity / 2
     }
 
     /// Waits until all lines are written, at most for `timeout`. Returns false on timeout.
@@ -252,7 +273,7 @@ mod tests {
     fn lines_are_written_in_order_in_atomic_pipe_writes() {
         let (out, written) = mpsc::channel();
         let (open, gate) = mpsc::channel();
-        let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false).unwrap();
+        let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false, QUEUE).unwrap();
         let lines: Vec<String> = (0..1_000).map(|i| format!("t INFO line {i}\n")).collect();
         let (some, others) = lines.split_at(500);
         console.write(&some.concat());
@@ -272,7 +293,7 @@ mod tests {
     fn a_stuck_reader_blocks_no_writer_and_the_queue_is_bounded() {
         let (out, written) = mpsc::channel();
         let (open, gate) = mpsc::channel();
-        let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false).unwrap();
+        let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false, QUEUE).unwrap();
         for i in 0..QUEUE / 8 {
             record(&console, &format!("line {i}"));
         }
@@ -283,13 +304,14 @@ mod tests {
         let text: String = written.try_iter().collect();
         assert!((QUEUE - 100..=2 * QUEUE).contains(&text.len()), "{} bytes", text.len());
         assert!(text.lines().all(|line| line.starts_with("line ")), "a line is torn");
+        assert_eq!(text.lines().count() + console.dropped() as usize, QUEUE / 8);
     }
 
     #[test]
     fn a_closed_pipe_does_not_stop_the_writer() {
         let (out, written) = mpsc::channel();
         drop(written);
-        let console = ConsoleOutput::start(Gated { gate: None, out }, false).unwrap();
+        let console = ConsoleOutput::start(Gated { gate: None, out }, false, QUEUE).unwrap();
         record(&console, "into the void");
         assert!(console.flush(LONG), "nothing is waited for");
         record(&console, "still");
@@ -300,7 +322,7 @@ mod tests {
     fn only_the_level_is_coloured_and_colour_counts_towards_the_limit() {
         assert_eq!(coloured("t WARN seed a b=1\n"), "t \x1b[33mWARN\x1b[0m seed a b=1\n");
         let (out, written) = mpsc::channel();
-        let console = ConsoleOutput::start(Gated { gate: None, out }, true).unwrap();
+        let console = ConsoleOutput::start(Gated { gate: None, out }, true, QUEUE).unwrap();
         record(&console, &format!("t INFO {}", "x".repeat(2_000)));
         assert!(console.flush(LONG));
         assert_eq!(written.recv().unwrap().len(), CONSOLE_LINE_LIMIT);

@@ -45,6 +45,11 @@ impl LogFile {
         &self.path
     }
 
+    /// Whether it is a device such as `/dev/null`, or a pipe.
+    pub(super) fn is_special(&self) -> bool {
+        self.lock().to.metadata().is_ok_and(|metadata| !metadata.is_file())
+    }
+
     pub(super) fn reopen(&self) -> Result<(), LogError> {
         let to = append(&self.path)?;
         *self.lock() = OpenFile { to, failed: false, torn: false };

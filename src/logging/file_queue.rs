@@ -15,7 +15,7 @@ use crate::os;
 use crate::proto::base::mutex::lock;
 
 /// Maximum bytes of the lines that wait for the file.
-const MAX_QUEUED: usize = 4 << 20;
+pub(super) const MAX_QUEUED: usize = 4 << 20;
 /// Longest time for which a node waits for the file. It is well below the shortest lease. Each wait uses some of it
 /// up, and it comes back in four times that time. So a slow volume costs the node at most a quarter of its time.
 const PATIENCE: Duration = Duration::from_millis(200);

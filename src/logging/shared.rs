@@ -8,9 +8,9 @@ use std::{fmt, io};
 
 use chrono::{DateTime, Utc};
 
-use super::console::ConsoleOutput;
+use super::console::{self, ConsoleOutput};
 use super::file::{LogFile, PAGE};
-use super::file_queue::FileQueue;
+use super::file_queue::{self, FileQueue};
 use super::{AT, Sink, TARGET};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
@@ -88,6 +88,22 @@ impl LogHandle {
         self.sinks.console.flush(timeout) && has_written
     }
 
+    /// Warns of the lines that were dropped since the last such warning, if that is older than `pause`. Returns whether it has.
+    fn warn_of_drops(&self, node: (Role, Addr), at: Time, pause: Duration) -> bool {
+        self.sinks.waiting().last_writer = Some((node, at));
+        let Some(warning) = self.sinks.warning_of_drops(pause) else { return false };
+        super::record(&*self.logger, node, at, warning.severity(), &warning);
+        true
+    }
+
+    /// Warns of the dropped lines that no warning has counted yet, because the node has ended. Returns whether there are any.
+    pub(crate) fn report_last_drops(&self) -> bool {
+        let Some((node, at)) = self.sinks.waiting().last_writer else { return false };
+        let has_warned = self.warn_of_drops(node, at, Duration::ZERO);
+        self.sinks.write();
+        has_warned
+    }
+
     /// Waits up to `timeout` for the file alone.
     pub(crate) fn flush_file(&self, timeout: Duration) {
         self.sinks.file.flush(timeout);
@@ -105,14 +121,12 @@ impl Sink for LogHandle {
         for event in events {
             super::record(&*self.logger, (role, me), at, event.severity(), event);
         }
-        if let Some(warning) = self.sinks.warning_of_drops() {
-            super::record(&*self.logger, (role, me), at, warning.severity(), &warning);
-        }
+        self.warn_of_drops((role, me), at, WARN_EVERY);
         self.sinks.write();
     }
 
     fn dropped_lines(&self) -> u64 {
-        self.sinks.file.dropped()
+        self.sinks.dropped()
     }
 }
 
@@ -139,7 +153,8 @@ impl log::Log for DirectLogger {
 /// If the file cannot be opened, a thread cannot start, the console cannot be used, or the process has a logger already.
 pub fn init(options: LogOptions) -> Result<LogHandle, LogError> {
     let file = FileQueue::start(LogFile::open(options.file)?).map_err(LogError::Console)?;
-    let console = ConsoleOutput::on(options.screen).map_err(LogError::Console)?;
+    let capacity = if file.file.is_special() { file_queue::MAX_QUEUED } else { console::QUEUE };
+    let console = ConsoleOutput::on(options.screen, capacity).map_err(LogError::Console)?;
     let sinks = Arc::new(Sinks::new(file, console));
     let to = Arc::clone(&sinks);
     let (level, logger) = dispatch(options.level, move |line| to.take(line)).into_log();
@@ -185,6 +200,8 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 pub(super) struct Sinks {
     pub file: Arc<FileQueue>,
     pub console: Arc<ConsoleOutput>,
+    /// Whether no file keeps the lines, so that a line that the console drops is lost.
+    relies_on_console: bool,
     waiting: Mutex<PendingLines>,
 }
 
@@ -194,11 +211,19 @@ struct PendingLines {
     console: String,
     /// The number of dropped lines at the last warning about them, and its time.
     warned: Option<(u64, Instant)>,
+    /// The node and the time of the last line.
+    last_writer: Option<((Role, Addr), Time)>,
 }
 
 impl Sinks {
     pub fn new(file: Arc<FileQueue>, console: Arc<ConsoleOutput>) -> Self {
-        Self { file, console, waiting: Mutex::default() }
+        let relies_on_console = file.file.is_special();
+        Self { file, console, relies_on_console, waiting: Mutex::default() }
+    }
+
+    /// Number of lines that are lost.
+    fn dropped(&self) -> u64 {
+        self.file.dropped() + if self.relies_on_console { self.console.dropped() } else { 0 }
     }
 
     fn waiting(&self) -> MutexGuard<'_, PendingLines> {
@@ -218,19 +243,23 @@ impl Sinks {
     }
 
     /// The warning about lines that were dropped since the last one, if it is due.
-    fn warning_of_drops(&self) -> Option<Event> {
-        let (dropped, mut waiting) = (self.file.dropped(), self.waiting());
+    fn warning_of_drops(&self, pause: Duration) -> Option<Event> {
+        let (dropped, mut waiting) = (self.dropped(), self.waiting());
         let before = match waiting.warned {
-            Some((_, at)) if at.elapsed() < WARN_EVERY => return None,
+            Some((_, at)) if at.elapsed() < pause => return None,
             Some((before, _)) => before,
             None => 0,
         };
         // A full queue would drop the warning too.
-        if dropped == before || !self.file.has_room() {
+        let is_console_full = || self.relies_on_console && !self.console.has_room();
+        if dropped == before || !self.file.has_room() || is_console_full() {
             return None;
         }
         waiting.warned = Some((dropped, Instant::now()));
-        let reason = "the volume of --log-file is frozen, slow or nearly full";
+        let reason = match self.file.dropped() {
+            0 => "the reader of this output is too slow, and --log-file names no file",
+            _ => "the volume of --log-file is frozen, slow or nearly full",
+        };
         let keys = vec![("count", (dropped - before).to_string()), ("reason", reason.to_owned())];
         Some(Event::Note { severity: Severity::Warn, what: "log lines dropped", keys })
     }
@@ -294,7 +323,7 @@ mod tests {
 
     fn sinks_to(path: PathBuf) -> Sinks {
         let file = FileQueue::start(LogFile::open(path).unwrap()).unwrap();
-        Sinks::new(file, ConsoleOutput::start(io::sink(), false).unwrap())
+        Sinks::new(file, ConsoleOutput::start(io::sink(), false, console::QUEUE).unwrap())
     }
 
     #[test]

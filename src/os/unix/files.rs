@@ -23,10 +23,12 @@ pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// Whether a file takes its space from the volume of a directory. False if one of them is missing.
+/// Whether a file takes its space from the volume of a directory. False if one of them is missing. Two
+/// volumes with exactly the same size and free space count as one.
 pub fn is_on_volume_of(file: &Path, dir: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    device(file).is_some_and(|device_of_file| device(dir) == Some(device_of_file))
+    let (Ok(of_file), Ok(of_dir)) = (file.metadata(), dir.metadata()) else { return false };
+    // Subvolumes of btrfs and the layers of an overlay have devices of their own, and share their space.
+    of_file.is_file() && (of_file.dev() == of_dir.dev() || space_of(file) == space_of(dir))
 }
 
 /// The name of a file for a text that may contain an IPv6 address.
