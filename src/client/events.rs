@@ -15,7 +15,7 @@ use super::connection::poll_bytes;
 /// Maximum size of an event in bytes: a key with several of the largest values.
 const MAX_EVENT: usize = 64 << 20;
 
-/// Read timeout of an event stream. Servers send a keep-alive comment every 5 s, or every 15 s in
+/// Read timeout of an event stream. Servers send a keep-alive comment every 3 s, or up to every 15 s in
 /// older versions.
 const SILENCE: Duration = Duration::from_secs(45);
 

@@ -125,7 +125,7 @@ impl Servers {
                 self.unanswered = None;
                 match &last {
                     // The replica lags behind or is stopping. Another one may be ahead.
-                    Ok(answer) if answer.status() == StatusCode::SERVICE_UNAVAILABLE => {}
+                    Ok(answer) if is_refused_for_now(asked.method, answer) => {}
                     Err(ClientError::Unreachable { .. }) => {}
                     _ => return last,
                 }
@@ -181,6 +181,15 @@ impl Servers {
         let request = request.body(asked.body.to_owned());
         request.map_err(|error| ClientError::Nonsense(format!("invalid request: {error}")))
     }
+}
+
+/// Whether a request may be repeated after this answer. A peer's 503 has `Retry-After` unless a write had begun.
+fn is_refused_for_now(method: &Method, answer: &Response<Incoming>) -> bool {
+    let headers = answer.headers();
+    let is_of_peer =
+        headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    let is_uncertain = is_of_peer && !headers.contains_key(header::RETRY_AFTER);
+    answer.status() == StatusCode::SERVICE_UNAVAILABLE && (method == Method::GET || !is_uncertain)
 }
 
 pub(super) fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientError {

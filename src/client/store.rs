@@ -507,7 +507,12 @@ impl Client {
 
     async fn send(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
         let answer = self.servers.ask(asked).await?;
-        self.read(answer).await
+        let answer = self.read(answer).await?;
+        if answer.body["uncertain"] == true {
+            let reason = answer.body["error"].as_str().unwrap_or_default().to_owned();
+            return Err(ClientError::Unanswered { address: self.servers.address(), reason });
+        }
+        Ok(answer)
     }
 
     /// Reads an answer to its end.

@@ -26,6 +26,9 @@ use crate::proto::peer::Readiness;
 /// disconnected well within it.
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
+/// The field that marks an error whose request may have taken effect.
+const UNCERTAIN: &str = "uncertain";
+
 /// Callback that counts a request or connection rejected because of a limit.
 pub type OverLimit = Arc<dyn Fn(Limit) + Send + Sync>;
 
@@ -117,6 +120,12 @@ impl ApiError {
         self
     }
 
+    /// Marks the error of a request that may have taken effect. Its answer does not invite a repetition.
+    #[must_use]
+    pub fn uncertain(self) -> Self {
+        self.with(UNCERTAIN, true)
+    }
+
     /// Adds advice to the text of a 400.
     #[must_use]
     pub fn advising(mut self, advice: &str) -> Self {
@@ -198,6 +207,9 @@ impl IntoResponse for ApiError {
         }
         text.push("}");
         let mut response = text_of(self.status, text);
+        if self.body.contains_key(UNCERTAIN) {
+            response.headers_mut().remove(header::RETRY_AFTER);
+        }
         if !self.versions.is_empty() {
             response.headers_mut().insert(header::ETAG, etag(ETag::of(&self.versions)));
         }

@@ -52,7 +52,7 @@ impl Writer {
         routes: &StoreRoutes,
         write: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
-        let written = write(routes.peer.store().copies(self.copies, self.timeout));
+        let written = write(routes.store().copies(self.copies, self.timeout));
         if self.copies == 1 {
             return Ok(written.await);
         }

@@ -150,7 +150,7 @@ impl Import<'_> {
     ) -> Result<Option<Refusal>, ApiError> {
         let line = values.first().map_or(0, |(line, ..)| *line);
         let pairs = values.iter().map(|(_, key, value)| (key.clone(), value.clone()));
-        match self.peer.store().restore(pairs.collect(), adds).await {
+        match self.peer.store().reporting_unconfirmed().restore(pairs.collect(), adds).await {
             Ok(()) => {
                 self.written += if adds { 0 } else { values.len() };
                 self.has_written = true;
@@ -158,6 +158,9 @@ impl Import<'_> {
             }
             Err(error @ (StoreError::Full | StoreError::DiskFull | StoreError::Value(_))) => {
                 Ok(Some(refusal(line, error)))
+            }
+            Err(error @ StoreError::Unconfirmed(_)) => {
+                Err(self.ended_by(&refusal(line, error)).uncertain())
             }
             Err(error) => Err(self.ended_by(&refusal(line, error))),
         }
@@ -200,6 +203,8 @@ impl Import<'_> {
             .0
             .iter()
             .map(|refusal| json!({ "line": refusal.line, "error": refusal.why }));
+        let is_partial = self.has_written && failure.status() == StatusCode::SERVICE_UNAVAILABLE;
+        let failure = if is_partial { failure.uncertain() } else { failure };
         failure.with("written", self.written).with("refused", refused.collect::<Value>())
     }
 }

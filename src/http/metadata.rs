@@ -228,6 +228,9 @@ impl From<StoreError> for ApiError {
             | StoreError::NoReplica
             | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
             StoreError::FewCopies { .. } => StatusCode::GATEWAY_TIMEOUT,
+            StoreError::Unconfirmed(error) => {
+                return Self::from(StoreError::clone(error)).uncertain();
+            }
             StoreError::OneOf { key, error } => {
                 return Self::from(StoreError::clone(error)).with("key", &**key);
             }

@@ -234,7 +234,7 @@ async fn delete_reserved(
 ) -> Served {
     let seen = brought.seen(&routes.peer, &body).await?;
     let deleted =
-        delete_if(routes.peer.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
+        delete_if(routes.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
     match deleted {
         Err(failure) if failure.status() == StatusCode::NOT_FOUND => Err(reserved().await),
         deleted => deleted,
@@ -295,8 +295,8 @@ async fn relayed_write(
     let (value, key, clock) = (value_of(text, &body)?, relayed_key_of(key)?, clock_of(&body)?);
     check_cid(&routes.peer, &key, &value, &body)?;
     match clock {
-        Some(clock) => routes.peer.store().relay(key, Some(value), clock).await?,
-        None => _ = routes.peer.store().put(key, value, None).await?,
+        Some(clock) => routes.store().relay(key, Some(value), clock).await?,
+        None => _ = routes.store().put(key, value, None).await?,
     }
     Ok(ok(&json!({ "result": "updated" })))
 }
@@ -310,8 +310,8 @@ async fn relayed_delete(
     let body = brought.with_body(&body, &[METADATA])?;
     let (key, clock) = (relayed_key_of(key)?, clock_of(&body)?);
     let deleted = match clock {
-        Some(clock) => routes.peer.store().relay(key, None, clock).await,
-        None => routes.peer.store().delete(key, None).await.map(drop),
+        Some(clock) => routes.store().relay(key, None, clock).await,
+        None => routes.store().delete(key, None).await.map(drop),
     };
     match deleted {
         Ok(()) | Err(StoreError::NotFound(_)) => Ok(ok(&json!({ "result": "deleted" }))),

@@ -2,10 +2,17 @@
 
 use super::long_requests::LongRequests;
 use super::open_views::OpenViews;
-use crate::node::PeerHandle;
+use crate::node::{PeerHandle, Store};
 
 pub struct StoreRoutes {
     pub peer: PeerHandle,
     pub long_requests: LongRequests,
     pub views: OpenViews,
+}
+
+impl StoreRoutes {
+    /// The store, for a write.
+    pub fn store(&self) -> Store {
+        self.peer.store().reporting_unconfirmed()
+    }
 }

@@ -106,7 +106,9 @@ async fn edit(peer: &PeerHandle, uri: &Uri, edit: TagEdit) -> Served {
     let tags = peer.edit_tags(edit).await.map_err(|error| match error {
         TagError::Invalid(_) => bad(error.to_string()),
         TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
-        TagError::Stalled => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        TagError::Stalled => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()).uncertain()
+        }
         TagError::Stopped(stopped) => stopped.into(),
     })?;
     answer(&tags)

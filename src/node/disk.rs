@@ -10,13 +10,22 @@ use crate::proto::machine::{Batch, DiskRoom};
 #[cfg(feature = "durable")]
 pub(crate) use durable::{Disk, DiskReports};
 
+/// What a writer has done at its end.
+#[derive(Debug, Default)]
+pub(crate) struct Finished {
+    /// Whether all batches are on disk.
+    pub is_written: bool,
+    /// What else it could not do, and why.
+    pub left_undone: Option<&'static str>,
+}
+
 /// Makes changes durable in a thread of its own, and reports to the host.
 pub(crate) trait DiskWriter<C>: fmt::Debug + Send {
     /// Writes these batches in one commit.
     fn write(&self, group: Vec<Batch<C>>);
 
-    /// Waits until all batches are written. Returns whether that succeeded.
-    fn finish(self: Box<Self>) -> bool;
+    /// Waits until all batches are written.
+    fn finish(self: Box<Self>) -> Finished;
 
     /// Whether changes are durable once `write` has returned. Such a writer has no thread, and reports nothing.
     fn is_immediate(&self) -> bool {
@@ -57,12 +66,13 @@ impl Heir {
 
 #[cfg(feature = "durable")]
 mod durable {
-    use super::{Batch, DiskRoom, DiskWriter, fmt};
+    use super::{Batch, DiskRoom, DiskWriter, Finished, fmt};
     use crate::proto::kv::request::StoreChange;
     use crate::proto::kv::store::StoreState;
     use crate::proto::machine::commands::SeedWrite;
     use crate::storage::{
         Directory, MemoryWriter, OpenReplica, OpenStore, RegistryState, StorageError, Writer,
+        WriterEnd,
     };
 
     /// The disk writer's two callbacks: one for a durable batch, and one for a disk failure.
@@ -133,8 +143,13 @@ mod durable {
             let _ = self.submit_together(group);
         }
 
-        fn finish(self: Box<Self>) -> bool {
-            Writer::finish(*self)
+        fn finish(mut self: Box<Self>) -> Finished {
+            let end = self.end();
+            let left_undone = (end == WriterEnd::WithJournal).then_some(
+                "the volume is full, so the store still needs its journal and has format 6; no write is lost, but \
+                 before a return to 0.1.2 or a copy of store.redb alone, free some space and start and stop this peer",
+            );
+            Finished { is_written: end != WriterEnd::Failed, left_undone }
         }
 
         fn room(&self) -> DiskRoom {
@@ -153,8 +168,8 @@ mod durable {
             }
         }
 
-        fn finish(self: Box<Self>) -> bool {
-            true
+        fn finish(self: Box<Self>) -> Finished {
+            Finished { is_written: true, left_undone: None }
         }
 
         fn is_immediate(&self) -> bool {

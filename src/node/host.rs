@@ -22,7 +22,7 @@ use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
-use super::disk::{DiskWriter, Heir};
+use super::disk::{DiskWriter, Finished, Heir};
 use super::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
 use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
@@ -252,7 +252,17 @@ impl<M: Hosted> Host<M> {
         self.log.flush();
         // A disk that has stalled would hold up the stop for good. The journal has all confirmed changes.
         let limit = if self.is_stalled { Duration::ZERO } else { DISK_STALL };
-        if timeout(limit, self.finish_writing()).await == Ok(true) {
+        let unanswered = Finished {
+            is_written: false,
+            left_undone: Some(
+                "the disk does not answer, so the next start recovers as after a crash",
+            ),
+        };
+        let finished = timeout(limit, self.finish_writing()).await.unwrap_or(unanswered);
+        if let Some(reason) = finished.left_undone {
+            self.note(Severity::Warn, "stop incomplete", reason);
+        }
+        if finished.is_written {
             // Callers may still wait for a write that was on its way to the disk. They get their
             // answers now.
             self.on_inbound(self.clock.now(), Inbound::Durable(self.submitted));
@@ -263,26 +273,32 @@ impl<M: Hosted> Host<M> {
             let _ = timeout(limit, self.platform.unblock(write)).await;
         }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
-        if let Some(notes) = self.notes.take() {
-            notes.finish(limit).await;
+        if let Some(notes) = self.notes.take()
+            && !notes.finish(limit).await
+            && !self.is_stalled
+        {
+            let reason =
+                "the list of seeds could not be stored, so the next start uses an older one";
+            self.note(Severity::Warn, "stop incomplete", reason);
         }
+        self.log.flush();
         if let Some(look) = self.last_look.take() {
             look(&self.machine, self.clock.now());
         }
         self.ended.take().unwrap_or(Ok(()))
     }
 
-    /// Waits for the disk writer, and closes the inbox. Returns whether all changes were written.
-    async fn finish_writing(&mut self) -> bool {
+    /// Waits for the disk writer, and closes the inbox.
+    async fn finish_writing(&mut self) -> Finished {
         let (writer, platform) = (self.writer.take(), self.platform.clone());
-        let mut finish = pin!(platform.unblock(|| writer.is_some_and(|writer| writer.finish())));
-        let mut is_written = false;
+        let mut finish = pin!(platform.unblock(|| writer.map(|writer| writer.finish())));
+        let mut finished = Finished::default();
         // The writer reports through the inbox, and blocks while that is full.
         loop {
             tokio::select! {
                 biased;
                 result = &mut finish, if !self.inbox.is_closed() => {
-                    is_written = result.unwrap_or(false);
+                    finished = result.ok().flatten().unwrap_or_default();
                     self.inbox.close();
                 }
                 inbound = self.inbox.recv() => match inbound {
@@ -291,7 +307,7 @@ impl<M: Hosted> Host<M> {
                         self.log.flush();
                     }
                     Some(_) => {}
-                    None => return is_written,
+                    None => return finished,
                 }
             }
         }

@@ -22,7 +22,7 @@ pub(super) type KeepNotes = Box<dyn FnMut(&SeedNotes) -> io::Result<()> + Send>;
 pub(super) struct NotesKeeper {
     revision: u64,
     latest: watch::Sender<SeedNotes>,
-    task: Task<()>,
+    task: Task<bool>,
 }
 
 impl NotesKeeper {
@@ -56,14 +56,19 @@ impl NotesKeeper {
         }
     }
 
-    /// Waits for the last write, but no longer than `limit`.
-    pub async fn finish(self, limit: Duration) {
+    /// Waits for the last write, but no longer than `limit`. Returns whether the notes are on disk.
+    pub async fn finish(self, limit: Duration) -> bool {
         drop(self.latest);
-        let _ = timeout(limit, self.task).await;
+        matches!(timeout(limit, self.task).await, Ok(Ok(true)))
     }
 }
 
-async fn write(platform: Platform, mut keep: KeepNotes, mut changes: watch::Receiver<SeedNotes>) {
+/// Returns whether the last write has succeeded.
+async fn write(
+    platform: Platform,
+    mut keep: KeepNotes,
+    mut changes: watch::Receiver<SeedNotes>,
+) -> bool {
     let mut has_failed = false;
     loop {
         // A failing disk is reported elsewhere.
@@ -72,11 +77,11 @@ async fn write(platform: Platform, mut keep: KeepNotes, mut changes: watch::Rece
             false => changes.changed().await,
         };
         if changed.is_err() {
-            return;
+            return !has_failed;
         }
         let notes = changes.borrow_and_update().clone();
         let written = platform.unblock(move || (keep(&notes).is_err(), keep));
-        let Ok(written) = written.await else { return };
+        let Ok(written) = written.await else { return false };
         (has_failed, keep) = written;
     }
 }

@@ -60,6 +60,8 @@ pub struct Store {
     copies: Copies,
     /// The grant for which the requests are made, if any.
     holder: Option<HeldName>,
+    /// Whether a write that was applied and not confirmed fails with [`StoreError::Unconfirmed`].
+    reports_unconfirmed: bool,
 }
 
 /// The number of replicas that need a write before it is answered, and the time to wait for them.
@@ -107,7 +109,7 @@ pub struct Found {
 impl PeerHandle {
     /// The key-value store at this peer.
     pub fn store(&self) -> Store {
-        Store { peer: self.clone(), copies: None, holder: None }
+        Store { peer: self.clone(), copies: None, holder: None, reports_unconfirmed: false }
     }
 }
 
@@ -136,6 +138,12 @@ impl Store {
     #[must_use]
     pub fn copies(&self, copies: usize, within: Duration) -> Self {
         Self { copies: (copies > 1).then_some((copies, within.min(MAX_WAIT))), ..self.clone() }
+    }
+
+    /// The same store, whose errors distinguish a refused write from one that may have taken effect.
+    #[cfg(feature = "http")]
+    pub(crate) fn reporting_unconfirmed(self) -> Self {
+        Self { reports_unconfirmed: true, ..self }
     }
 
     pub(super) fn for_holder(self, held: HeldName) -> Self {
@@ -214,15 +222,33 @@ impl Store {
     }
 
     async fn send(&self, holder: Option<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
+        self.exchange(request.writes(), |token| match holder {
+            Some(held) => ToPeerMachine::StoreAsHolder { held, token, request, seen },
+            None => PeerCommand::Store { token, request, seen }.into(),
+        })
+        .await
+    }
+
+    /// Sends the command that `command` makes of a request's number, and waits for the reply.
+    async fn exchange(
+        &self,
+        is_write: bool,
+        command: impl FnOnce(u64) -> ToPeerMachine + Send + 'static,
+    ) -> Reply {
+        let was_running = !self.peer.inbox.is_closed();
         let ask = |waiting: &mut PeerWaiters, answer| {
             let id = waiting.next_request();
             waiting.stored.insert(id, answer);
-            Some(match holder {
-                Some(held) => ToPeerMachine::StoreAsHolder { held, token: id.0, request, seen },
-                None => PeerCommand::Store { token: id.0, request, seen }.into(),
-            })
+            Some(command(id.0))
         };
-        self.peer.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
+        let error = match self.peer.ask(ask).await {
+            Ok(Err(StoreError::Unconfirmed(error))) => *error,
+            Ok(reply) => return reply,
+            Err(Stopped) if was_running => StoreError::Stopped,
+            Err(Stopped) => return Err(StoreError::Stopped),
+        };
+        let is_reported = is_write && self.reports_unconfirmed;
+        Err(if is_reported { StoreError::Unconfirmed(Box::new(error)) } else { error })
     }
 
     /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.
@@ -232,12 +258,8 @@ impl Store {
         values: Vec<(Arc<str>, Value)>,
         adds: bool,
     ) -> Result<(), StoreError> {
-        let ask = move |waiting: &mut PeerWaiters, answer| {
-            let id = waiting.next_request();
-            waiting.stored.insert(id, answer);
-            Some(ToPeerMachine::Restore { token: id.0, values, adds })
-        };
-        self.peer.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?.map(drop)
+        let restore = move |token| ToPeerMachine::Restore { token, values, adds };
+        self.exchange(true, restore).await.map(drop)
     }
 
     /// Writes a value. It replaces all values of the key that the client has seen.
@@ -487,7 +509,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::node::bind;
-    use crate::node::disk::DiskWriter;
+    use crate::node::disk::{DiskWriter, Finished};
     use crate::node::handle::Node;
     use crate::proto::kv::request::StoreChange;
     use crate::proto::machine::Batch;
@@ -502,8 +524,8 @@ mod tests {
     impl DiskWriter<StoreChange> for Slow {
         fn write(&self, _: Vec<Batch<StoreChange>>) {}
 
-        fn finish(self: Box<Self>) -> bool {
-            true
+        fn finish(self: Box<Self>) -> Finished {
+            Finished { is_written: true, left_undone: None }
         }
     }
 

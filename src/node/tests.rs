@@ -150,9 +150,9 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
     impl<C> disk::DiskWriter<C> for FailsAtLast {
         fn write(&self, _: Vec<Batch<C>>) {}
 
-        fn finish(self: Box<Self>) -> bool {
+        fn finish(self: Box<Self>) -> super::disk::Finished {
             self.0("no space left".to_owned());
-            false
+            super::disk::Finished::default()
         }
     }
 

@@ -362,12 +362,21 @@ impl SharedRoom {
     }
 }
 
+/// How a writer has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriterEnd {
+    Clean,
+    /// All is written, but the volume had no room to move the journal into the database.
+    WithJournal,
+    /// The writer has reported its error.
+    Failed,
+}
+
 /// The handle for a thread that makes changes durable.
 #[derive(Debug)]
 pub struct Writer<T> {
     batches: Option<mpsc::Sender<Vec<Batch<T>>>>,
-    /// The thread returns whether everything was written.
-    thread: Option<JoinHandle<bool>>,
+    thread: Option<JoinHandle<WriterEnd>>,
     room: SharedRoom,
     warning: Option<String>,
 }
@@ -390,7 +399,7 @@ impl<T: Send + 'static> Writer<T> {
                     durable(*last);
                 }
             }
-            Ok(())
+            Ok(WriterEnd::Clean)
         };
         Self::spawn(path, name, write_all, failed)
     }
@@ -399,7 +408,7 @@ impl<T: Send + 'static> Writer<T> {
     fn spawn(
         file: PathBuf,
         name: &str,
-        write_all: impl FnOnce(mpsc::Receiver<Vec<Batch<T>>>) -> Result<(), redb::Error>
+        write_all: impl FnOnce(mpsc::Receiver<Vec<Batch<T>>>) -> Result<WriterEnd, redb::Error>
         + Send
         + 'static,
         failed: impl FnOnce(String) + Send + 'static,
@@ -410,10 +419,10 @@ impl<T: Send + 'static> Writer<T> {
         let (sender, batches) = mpsc::channel::<Vec<Batch<T>>>();
         // A disk that has failed once may fail to store the next change too, so the writer stops.
         let write = move || match catch_panic(|| write_all(batches), redb::Error::Corrupted) {
-            Ok(()) => true,
+            Ok(end) => end,
             Err(error) => {
                 failed(classify_error(&file, error).to_string());
-                false
+                WriterEnd::Failed
             }
         };
         let thread = std::thread::Builder::new()
@@ -449,12 +458,13 @@ impl<T: Send + 'static> Writer<T> {
 impl<T> Writer<T> {
     /// Waits until everything submitted is written. Returns whether that succeeded.
     pub fn finish(mut self) -> bool {
-        self.end()
+        self.end() != WriterEnd::Failed
     }
 
-    fn end(&mut self) -> bool {
+    pub(crate) fn end(&mut self) -> WriterEnd {
         self.batches = None;
-        self.thread.take().is_none_or(|thread| thread.join().unwrap_or(false))
+        let end_of = |thread: JoinHandle<_>| thread.join().unwrap_or(WriterEnd::Failed);
+        self.thread.take().map_or(WriterEnd::Clean, end_of)
     }
 }
 

@@ -22,7 +22,8 @@ use self::writer::ReplicaWriter;
 use super::journal::Journal;
 use super::volume::Volume;
 use super::{
-    JOURNAL, OpenDatabase, SharedRoom, StorageError, Writer, catch_panic, classify_error, open,
+    JOURNAL, OpenDatabase, SharedRoom, StorageError, Writer, WriterEnd, catch_panic,
+    classify_error, open,
 };
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
@@ -127,10 +128,11 @@ impl OpenReplica {
         let (file, room) = (writer.file().to_owned(), SharedRoom::new(writer.room()));
         let reported = room.clone();
         let write = move |batches| {
-            writer.run(&batches, |room, batch| {
+            let needs_no_journal = writer.run(&batches, |room, batch| {
                 reported.set(room);
                 batch.into_iter().for_each(&mut durable);
-            })
+            })?;
+            Ok(if needs_no_journal { WriterEnd::Clean } else { WriterEnd::WithJournal })
         };
         let mut handle = Writer::spawn(file, "store", write, failed)?;
         (handle.room, handle.warning) = (room, warning);

@@ -99,7 +99,7 @@ pub(super) struct ReplicaWriter {
     database: OpenDatabase,
     compaction: Option<JoinHandle<(OpenDatabase, Result<(), redb::Error>)>>,
     file: PathBuf,
-    /// The file of the database, for syncing it.
+    /// The file of the database, for syncing it. Windows syncs only a file that is open for writing.
     handle: File,
     journal: Journal,
     pending: Pending,
@@ -146,7 +146,7 @@ impl ReplicaWriter {
         Ok(Self {
             database,
             compaction: None,
-            handle: File::open(&file)?,
+            handle: File::options().read(true).write(true).open(&file)?,
             file,
             journal,
             pending,
@@ -204,12 +204,12 @@ impl ReplicaWriter {
     }
 
     /// Writes batches until their sender is dropped. `report` gets the room that is left, and the
-    /// number of a batch that has become durable.
+    /// number of a batch that has become durable. Returns what [`Self::close`] does.
     pub fn run(
         &mut self,
         batches: &Receiver<Vec<Batch<StoreChange>>>,
         mut report: impl FnMut(DiskRoom, Option<u64>),
-    ) -> Result<(), redb::Error> {
+    ) -> Result<bool, redb::Error> {
         self.is_unused = false;
         let (mut keys, mut is_idle) = (0, false);
         loop {
@@ -483,20 +483,24 @@ impl ReplicaWriter {
         Ok(())
     }
 
-    /// Leaves a database that needs no journal, if there is room for that.
-    fn close(&mut self) -> Result<(), redb::Error> {
+    /// Leaves a database that needs no journal, if there is room for that. Returns whether there was.
+    fn close(&mut self) -> Result<bool, redb::Error> {
         self.finish_compaction()?;
         self.pending.abandon_snapshot();
         self.has_own_epoch = true;
-        let closed = self.checkpoint().and_then(|()| {
-            self.change_epoch(None)?;
+        let detached = self.checkpoint().and_then(|()| self.change_epoch(None));
+        let is_detached = detached.is_ok();
+        let closed = detached.and_then(|()| {
             self.start_compaction()?;
             self.finish_compaction()
         });
         self.database = OpenDatabase(None);
         self.slices = None;
         self.rest();
-        closed.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
+        match closed {
+            Err(error) if !is_full(&error) => Err(error),
+            _ => Ok(is_detached),
+        }
     }
 }
 

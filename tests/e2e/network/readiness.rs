@@ -7,7 +7,10 @@ use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
+use rumormill::client::{Client, ClientError};
+
 use crate::harness::{Network, ask_json, metric, wait_until_ready};
+use crate::order::cluster::run;
 use crate::support::ports::Reserved;
 use crate::support::wait::until;
 
@@ -30,7 +33,10 @@ impl StalledDisk {
 
 impl Drop for StalledDisk {
     fn drop(&mut self) {
-        let _ = ptrace::detach(self.0, None);
+        // The process of a traced thread that has ended cannot be reaped before the thread.
+        if ptrace::detach(self.0, None).is_err() {
+            let _ = waitpid(self.0, Some(WaitPidFlag::__WALL));
+        }
     }
 }
 
@@ -57,6 +63,7 @@ fn a_peer_whose_disk_stalls_ends_its_requests_and_is_not_ready() {
         let (status, answer) =
             ask_json(peer, request, if request.starts_with("PUT") { body } else { "" });
         assert!(status == 503 && answer["error"].as_str().unwrap().contains("disk"), "{answer}");
+        assert_eq!(answer["uncertain"] == true, request == "PUT /kvs/waits", "{answer}");
     }
     wait_until_unready(peer, "the disk does not answer", "disk");
     // The write that waits was promised to nobody, so a new peer does not need it.
@@ -69,6 +76,23 @@ fn a_peer_whose_disk_stalls_ends_its_requests_and_is_not_ready() {
     for event in ["disk stalled", "disk answers again"] {
         network.wait_for(event, |log| log.events(event).next().map(drop));
     }
+}
+
+#[test]
+fn the_client_repeats_a_refused_write_at_another_peer_but_not_one_that_has_begun() {
+    let (mut network, peers) = Network::with_peers(2, &["--http", "127.0.0.1:0"]);
+    let http = [0, 1].map(|place| network.http_of(peers[place]));
+    http.into_iter().for_each(wait_until_ready);
+    let _disk = StalledDisk::of(network.pid(peers[0]), "store");
+    let put = |key| run(async { Client::new(http.map(|at| at.to_string())).put(key, 1).await });
+    assert!(matches!(put("begun"), Err(ClientError::Unanswered { .. })));
+    put("refused").unwrap();
+    assert_eq!(
+        ["begun", "refused"].map(|key| ask_json(http[1], &format!("GET /kvs/{key}"), "").0),
+        [404, 200]
+    );
+    network.signal(peers[0], "TERM");
+    network.wait_for("a warning", |log| log.events("stop incomplete").next().map(drop));
 }
 
 #[test]

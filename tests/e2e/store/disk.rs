@@ -183,3 +183,29 @@ fn a_full_volume_refuses_values_and_still_starts_and_deletes() {
     start_ready(&mut replicas, &dir);
     assert_eq!(keys(addr), left + 1);
 }
+
+#[test]
+fn a_stop_on_a_full_volume_warns_that_the_store_still_needs_its_journal() {
+    require!(Mounts);
+    let mut cluster = crate::order::cluster::Cluster::on_loopback();
+    let volume = SmallVolume::at(&cluster.network.path("small"));
+    let data = volume.path.join("data");
+    let peer = cluster.network.sandbox.reserve(cluster.network.host);
+    // The peer has no reserve, as after another program has taken that space.
+    fs::create_dir_all(data.join(format!("peer-{}-{}/store.reserve", peer.ip(), peer.port())))
+        .unwrap();
+    let options = ["--http", &peer.to_string(), "--data-dir", data.to_str().unwrap()];
+    let value = json!({ "value": "x".repeat(300_000) });
+    // On a slow machine the value may be in the database before the volume is full.
+    let has_warned = (0..10).any(|key| {
+        cluster.network.start_peer_on(peer, &options);
+        crate::harness::wait_until_ready(peer);
+        assert_eq!(ask(peer, "PUT", &format!("/kvs/{key}"), &value).unwrap().0, 201);
+        volume.fill();
+        assert_eq!(cluster.network.stop(peer, "TERM").0, Some(0));
+        fs::remove_file(volume.path.join("other")).unwrap();
+        cluster.network.log.read_more();
+        cluster.network.log.events("stop incomplete").next().is_some()
+    });
+    assert!(has_warned);
+}
