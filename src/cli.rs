@@ -539,7 +539,7 @@ async fn peer(
     let mut port =
         signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
     let may_move = own_address::may_change(advertise, listen, config.me);
-    let (mut belongings, mut console) = (Belongings::default(), None);
+    let (mut belongings, mut timed_tags, mut console) = (Belongings::default(), Vec::new(), None);
     loop {
         if may_move {
             startup.keep_port(&port)?;
@@ -552,6 +552,7 @@ async fn peer(
             None => node::Peer::start_with(port, config.clone(), belongings)
                 .map_err(ExitReason::usage)?,
         };
+        peer.handle().resume_timed_tags(timed_tags).await;
         if let Some(config) = &args.config {
             signals.rereads(config, &peer.handle());
         }
@@ -596,6 +597,7 @@ async fn peer(
             "this machine has lost the address of the peer"
         };
         port = startup.moves(to, reason)?;
+        timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
         belongings = end_for_move(peer, me, is_deprecated, dir.is_some()).await?;
         config = options.resolve().unwrap_or(config);
         config.me = to;
@@ -615,7 +617,7 @@ async fn end_for_move(
     let before = read.await.ok().flatten();
     let taken = peer.look_at_end(|machine| Some(before?.with_store_of(machine))).await;
     // A deprecated address usually still works. Its neighbours would take closed links for a death.
-    let ended = if is_deprecated { peer.leave_checked().await } else { peer.halt().await };
+    let ended = if is_deprecated { peer.leave_to_move().await } else { peer.halt().await };
     ended.map_err(ExitReason::running)?;
     Ok(taken.await.ok().flatten().unwrap_or_default())
 }
@@ -669,7 +671,9 @@ where
     drop(threads);
     if !matches!(ended, Err(ExitReason::SecondSignal)) {
         log.flush_file(FILE_FLUSH_LIMIT);
-        log.flush(FLUSH_LIMIT);
+        if log.flush(FLUSH_LIMIT) && log.report_last_drops() {
+            log.flush(FLUSH_LIMIT);
+        }
     }
     ended
 }

@@ -50,7 +50,6 @@ mod request_queue;
 mod requests;
 mod store;
 mod subscription;
-#[cfg(feature = "http")]
 pub(crate) mod tag_keeper;
 #[cfg(test)]
 mod tests;

@@ -67,6 +67,8 @@ pub(crate) struct Belongings {
     lineage: String,
     neighbours: Vec<Addr>,
     notes: Option<SeedNotes>,
+    /// The numbers of the messages that it has logged.
+    logged: Option<String>,
 }
 
 #[cfg(feature = "programs")]
@@ -79,6 +81,7 @@ impl Belongings {
             lineage: machine.lineage(),
             neighbours: machine.neighbours(),
             notes: Some(machine.network().notes()),
+            logged: Some(machine.logged_text()),
         }
     }
 
@@ -128,7 +131,7 @@ impl Peer {
     pub(crate) fn start_with(
         port: Port,
         mut config: PeerConfig,
-        Belongings { store, tags, lineage, neighbours, notes }: Belongings,
+        Belongings { store, tags, lineage, neighbours, notes, logged }: Belongings,
     ) -> Result<Self, InvalidConfig> {
         config.tags = tags.unwrap_or(config.tags);
         config.check()?;
@@ -136,7 +139,11 @@ impl Peer {
             (config.me, config.network.clone(), config.membership.clone());
         let mut machine = machine(config, &port.platform, port.security.as_ref(), notes);
         if let Some(store) = store {
-            machine = machine.recovered(store).with_lineage(&lineage).linked_before(neighbours);
+            machine = machine
+                .with_logged(logged.as_deref())
+                .recovered(store)
+                .with_lineage(&lineage)
+                .linked_before(neighbours);
         }
         let peer = Self::run(machine, port, me, network);
         follow_names(&peer.handle, &membership);
@@ -196,10 +203,7 @@ impl Peer {
             handle.spawn(Arc::clone(&logged).keep(peer.handle()));
             handle.post(|waiting| {
                 waiting.logged = Some(logged);
-                #[cfg(feature = "http")]
-                {
-                    waiting.tag_keeper = Arc::new(super::tag_keeper::TagKeeper::of(tags).into());
-                }
+                waiting.tag_keeper = Arc::new(super::tag_keeper::TagKeeper::of(tags).into());
                 None
             });
             follow_names(handle, &membership);
@@ -249,6 +253,13 @@ impl Peer {
     #[cfg(feature = "programs")]
     pub(crate) async fn leave_checked(self) -> Result<(), String> {
         self.begin_leave().1.await
+    }
+
+    /// The same for a peer that starts again at another address with its store. So it warns of no writes.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn leave_to_move(self) -> Result<(), String> {
+        self.handle.post(|_| Some(crate::proto::machine::commands::ToPeerMachine::KeepStore));
+        self.leave_checked().await
     }
 
     /// Returns the report of the hand-over, and the end of the peer.

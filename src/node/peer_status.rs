@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
+use super::tag_keeper::{Lasting, TagEdit, TagError};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::gossip::Counters;
-use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
-use crate::proto::machine::config::{InvalidConfig, check_tags};
+use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::{PeerMachine, Readiness};
@@ -81,16 +82,7 @@ also_on_node!(
         ///
         /// If the tags are too long, or the peer is leaving or has stopped.
         pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
-            check_tags(&tags)?;
-            if self.look(PeerMachine::is_stopping).await != Ok(false) {
-                return Err(InvalidConfig::Stopped);
-            }
-            let command = if self.is_ordered {
-                PeerCommand::Tag(tags).into()
-            } else {
-                ToPeerMachine::TagUnordered(tags)
-            };
-            self.tell(|_| Some(command)).await.map_err(|Stopped| InvalidConfig::Stopped)
+            self.change_tags(TagEdit::Replace(tags)).await
         }
 
         /// Sets one tag of this peer, and keeps the others.
@@ -103,15 +95,8 @@ also_on_node!(
             name: impl Into<Arc<str>>,
             value: impl Into<Arc<str>>,
         ) -> Result<(), InvalidConfig> {
-            let stopped = |Stopped| InvalidConfig::Stopped;
-            let lock = self
-                .with_waiters(|waiting| Arc::clone(&waiting.tag_lock))
-                .await
-                .map_err(stopped)?;
-            let _alone = lock.lock().await;
-            let mut tags = self.tags_of(self.address()).await.map_err(stopped)?;
-            tags.insert(name.into(), value.into());
-            self.set_tags(tags).await
+            let patch = [(name.into(), Some(value.into()))].into();
+            self.change_tags(TagEdit::Patch { patch, ttl: None }).await
         }
 
         /// The tags of a member. Empty if it has none.
@@ -138,3 +123,13 @@ also_on_node!(
         }
     }
 );
+
+impl PeerHandle {
+    async fn change_tags(&self, edit: TagEdit) -> Result<(), InvalidConfig> {
+        match self.apply_edit(edit, Lasting::ThisRun).await {
+            Ok(_) => Ok(()),
+            Err(TagError::Invalid(error)) => Err(error),
+            Err(_) => Err(InvalidConfig::Stopped),
+        }
+    }
+}

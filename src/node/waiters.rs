@@ -99,10 +99,7 @@ pub struct PeerWaiters {
     /// Wakes the streams that read `changes`.
     #[cfg(feature = "http")]
     pub change_streams: Wakers,
-    #[cfg(feature = "http")]
     pub(super) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
-    /// Held while one tag is changed, so that no concurrent change is lost.
-    pub tag_lock: Arc<tokio::sync::Mutex<()>>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
     pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
     #[cfg(feature = "http")]

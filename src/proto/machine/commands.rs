@@ -44,6 +44,8 @@ pub enum ToPeerMachine {
     Leave {
         posted: u64,
     },
+    /// This process will start a peer with the same store, so the next leave needs to hand over no writes.
+    KeepStore,
     /// Ends the hand-over of a stop, with a warning about what is left.
     LeaveNow,
     /// Wait until `copies` replicas have these writes on disk. Answered with [`ToHost::Copied`].

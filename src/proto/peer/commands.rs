@@ -66,6 +66,7 @@ impl PeerMachine {
                 self.store_as_holder(&held, token, request, seen)
             }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            ToPeerMachine::KeepStore => self.keeps_store = true,
             ToPeerMachine::Restore { token, .. } if !self.cx.config.store.replicates => {
                 self.cx.turn().stored(token, Err(StoreError::NoReplica));
             }

@@ -211,10 +211,12 @@ impl PeerMachine {
         self.claims.leave(cx);
         self.gossip.uplink.prefer_one_neighbour(cx.now());
         self.replica.begin_stop(&mut cx.turn());
+        let gives_up_store = cx.config.store.replicates && !self.keeps_store;
+        let writes = gives_up_store.then(|| self.replica.store().context().clone());
         self.hand_over = Some(HandOver::begin(
             cx,
             &mut self.gossip,
-            self.replica.store(),
+            writes.unwrap_or_default(),
             posted,
             knows_members,
         ));

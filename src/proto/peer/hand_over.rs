@@ -92,17 +92,16 @@ impl HandOver {
     pub fn begin(
         cx: &Context,
         gossip: &mut Plumtree,
-        store: &StoreState,
+        writes: VersionVector,
         posted: u64,
         knows_members: bool,
     ) -> Self {
         gossip.begin_hand_over(cx.now());
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
-        let writes = cx.config.store.replicates.then(|| store.context().clone());
         Self {
             began: cx.now(),
-            writes: writes.unwrap_or_default(),
+            writes,
             passed_writes: VersionVector::new(),
             posted,
             questions: SortedMap::new(),

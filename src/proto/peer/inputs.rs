@@ -166,8 +166,9 @@ impl PeerMachine {
 
     fn log_refusal(&mut self, hello: &Hello, reason: Refused) {
         use Refused::{Myself, SeedList, WrongIdentity, WrongRole};
-        // A peer whose settings include its own host name probes itself.
-        let is_own_probe = reason == Myself && hello.purpose == Purpose::Probe;
+        // A peer dials itself if its settings have its own host name, or if it still has an earlier address.
+        let is_own_dial = reason == Myself
+            && (hello.purpose == Purpose::Probe || hello.incarnation == self.cx.own.incarnation());
         if reason == WrongIdentity && !self.identity_conflicts.record_refusal(&self.cx, hello.from)
         {
             let words = "the caller has a new identity, as after a lost disk; it is accepted \
@@ -179,7 +180,7 @@ impl PeerMachine {
                 hello.from,
                 words.to_owned(),
             );
-        } else if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_probe {
+        } else if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_dial {
             let keys =
                 vec![("from", hello.from.to_string()), ("reason", reason.words().to_owned())];
             let is_logged = self.cx.allow_line_about(&hello.from);

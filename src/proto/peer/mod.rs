@@ -147,6 +147,8 @@ pub struct PeerMachine {
     replica: Replication,
     /// Whether the store was read from a disk, on which it outlasts this process.
     has_disk: bool,
+    /// Whether this process takes the store to another address.
+    keeps_store: bool,
     data: DataState,
     states: PeerStates,
     needs: MemberNeeds,
@@ -265,6 +267,7 @@ impl PeerMachine {
             own_messages: OwnMessages::default(),
             replica: Replication::new(StoreState::new("".into()), config.store.clone()),
             has_disk: false,
+            keeps_store: false,
             data: DataState::default(),
             states: PeerStates::default(),
             needs: MemberNeeds::default(),

@@ -70,6 +70,19 @@ fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
     };
     until("the peer is ready", || ask(&peer, "ready"));
     ask(&peer, "tag set role=web").unwrap();
+    ask(&peer, "tag set --ttl 10s state=up").unwrap();
+    let handler = |words: &str| {
+        sandbox.start(&format!(
+            "exec nsenter -t {} -n {PEER} --attach 127.0.0.1:8000 {words}",
+            peer.0.id()
+        ))
+    };
+    let _handlers =
+        [handler("on members -- sh -c 'cat > members'"), handler("answer load -- echo idle")];
+    let has_listed = |address: &str| {
+        fs::read_to_string(sandbox.path("members")).ok().filter(|members| members.contains(address))
+    };
+    until("the handler runs", || has_listed("[fd00::2]:6000"));
 
     change(&sandbox, &peer, "add fd00::3/64 dev w1 nodad");
     change(&sandbox, &peer, "change fd00::2/64 dev w1 nodad preferred_lft 0");
@@ -80,6 +93,13 @@ fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
     until("the tag has moved", || has_row("[fd00::3]:6000", "web"));
     until("the peer has left", || has_row("[fd00::2]:6000", "left"));
     assert!(!sandbox.log().contains("suspected"), "{}", sandbox.log());
+    until("the handler goes on", || has_listed("[fd00::3]:6000"));
+    until("queries are answered", || {
+        ask(&other, "query load || true").filter(|answers| answers.contains("idle"))
+    });
+    until("the time to live has moved", || {
+        has_row("[fd00::3]:6000", "state=up").is_none().then_some(())
+    });
 
     // The other peer is frozen, so it cannot give the key back after the second move.
     other.signal("STOP");
@@ -88,6 +108,9 @@ fn a_peer_leaves_at_a_deprecated_address_and_takes_its_keys_and_tags_along() {
     change(&sandbox, &peer, "change fd00::3/64 dev w1 nodad preferred_lft 0");
     wait_for_line(&sandbox, "peer [fd00::4]:6000 listening");
     until("the key has moved", || ask(&peer, "get colour"));
+    for warning in ["writes may be lost", "link refused"] {
+        assert!(!sandbox.log().contains(warning), "{}", sandbox.log());
+    }
 }
 
 #[test]
