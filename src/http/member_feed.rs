@@ -45,6 +45,8 @@ impl MemberChange {
             (_, None) => "forgotten",
             (Some(old), Some(new)) if old.record.same_transition(&new.record) => {
                 match old.tags == new.tags {
+                    // Nothing follows a death or a leave, until the member joins again.
+                    true if new.record.status != Status::Alive => return None,
                     true if json::member(old) == json::member(new) => return None,
                     true => UPDATE,
                     false => "tags",

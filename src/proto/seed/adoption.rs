@@ -142,8 +142,11 @@ pub(super) fn lists_received(
     } else if bootstrap.gives_way_to_forced(cx, &seed, &lists) {
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
     } else if newest > network.told_number() {
-        let reason = "no quorum of known seeds has signed it; write the seeds in force into CONFIG, \
-                      and send SIGHUP";
+        let reason = if network.is_assumed() {
+            "this new seed is not in that list yet; give a quorum of the seeds in force this CONFIG and SIGHUP"
+        } else {
+            "no quorum of known seeds has signed it; write the seeds in force into CONFIG, and send SIGHUP"
+        };
         cx.warn_once("seed list refused", seed, reason, |_| {
             vec![
                 ("from", seed.to_string()),

@@ -30,6 +30,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 use crate::proto::message::{Refusal, Refused};
@@ -89,6 +90,8 @@ pub(super) struct Bootstrap {
     awaits_dials_until: Time,
     /// Before this time, it founds none at all.
     refused_until: Time,
+    /// Whether a listed seed has refused this one, because its list in force lacks it.
+    was_refused: bool,
     merges: usize,
 }
 
@@ -101,6 +104,11 @@ impl Bootstrap {
 
     pub fn founders(&self) -> Vec<u64> {
         self.founders.iter().copied().collect()
+    }
+
+    /// Whether this is a new seed that the others have not added yet.
+    pub fn awaits_listing(&self, network: &Network) -> bool {
+        self.was_refused && network.is_assumed()
     }
 
     /// Time of the next timer.
@@ -135,10 +143,12 @@ impl Bootstrap {
         if !cx.electorate.network().is_assumed() || !cx.electorate.is_seed(&seed) {
             return;
         }
+        self.was_refused |=
+            matches!(error, OpenError::Refused(Refusal { reason: Refused::WrongRole, .. }));
         if let OpenError::Refused(Refusal { reason: Refused::SeedList, others }) = error
             && !others.is_empty()
         {
-            self.refused_until = cx.turn.now + REFUSAL_TIME;
+            (self.refused_until, self.was_refused) = (cx.turn.now + REFUSAL_TIME, true);
             let advice = "a listed seed has a network: give a quorum of its seeds this CONFIG and \
                           SIGHUP, or remove that seed from this CONFIG";
             cx.warn_once("seed list refused", seed, advice, |_| {

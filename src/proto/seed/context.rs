@@ -164,7 +164,12 @@ impl SeedContext<'_> {
             }
             _ => return,
         };
-        let keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
+        let mut keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
+        if matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole) {
+            let advice = "that process is a peer, or its seed list lacks this seed; to add this seed, give a quorum of \
+                          the seeds in force this CONFIG and SIGHUP";
+            keys.push(("advice", advice.to_owned()));
+        }
         self.note_change(Severity::Warn, what, seed, reason, keys);
     }
 

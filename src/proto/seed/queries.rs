@@ -119,17 +119,19 @@ impl SeedMachine {
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
         Some(if self.connections.is_disk_stalled() {
             Obstacle::stalled_disk()
+        } else if !self.electorate.is_listed()
+            || self.parts.bootstrap.awaits_listing(self.electorate.network())
+        {
+            Obstacle::new(
+                ObstacleKind::Quorum,
+                "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
+            )
         } else if self.seeds_reachable() < self.electorate.network().quorum() {
             Obstacle::new(ObstacleKind::Quorum, "not connected to a quorum of seeds")
         } else if !self.has_quorum() {
             Obstacle::new(
                 ObstacleKind::Quorum,
                 "no quorum of seeds has a disk that answers; see their logs",
-            )
-        } else if !self.electorate.is_listed() {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
             )
         } else if !self.is_voting() {
             Obstacle::new(

@@ -772,7 +772,9 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
         ("by", by.to_string()),
         ("reason", reason.to_owned()),
     ];
-    let severity = if reason == CONFIG_LACKS { Severity::Warn } else { Severity::Info };
+    // A seed that is being removed needs no new CONFIG.
+    let needs_operator = reason == CONFIG_LACKS && next.contains(&by);
+    let severity = if needs_operator { Severity::Warn } else { Severity::Info };
     cx.note_change(severity, "seed list waits", by, reason, keys);
 }
 

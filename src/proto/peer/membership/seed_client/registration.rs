@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::connections::SeedConnections;
 use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
@@ -137,20 +138,32 @@ impl Registration {
             Self::ask(cx, requests, seed);
             self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
         } else if !requests.iter().any(is_pending) {
-            self.retry_later(cx);
+            self.retry_later(cx, &requests.connections);
             return Attempt::Failed;
         }
         Attempt::Open
     }
 
-    fn retry_later(&mut self, cx: &mut Context) {
+    fn retry_later(&mut self, cx: &mut Context, connections: &SeedConnections) {
         let pause = backoff(RETRY, self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
         self.timers.set(Timer::Register, cx.now() + pause);
         self.failed_attempts += 1;
         if self.failed_attempts == 3 {
             let accepted = format!("{}/{}", self.accepted(), cx.quorum());
-            let advice =
-                "a denial above has the reason; without one, too few seeds answer".to_owned();
+            let seeds =
+                cx.config.network.seeds().iter().filter(|seed| !self.accepted.contains(seed));
+            let (refusing, silent): (Vec<Addr>, _) =
+                seeds.partition(|seed| connections.refusal_of(seed).is_some());
+            let advice = match refusing[..] {
+                [] => format!(
+                    "start the seeds {}, or correct CONFIG; this peer keeps trying",
+                    Addr::join(&silent)
+                ),
+                _ => format!(
+                    "the seeds {} refuse this peer; a line above has the reason",
+                    Addr::join(&refusing)
+                ),
+            };
             let keys = vec![("accepted", accepted), ("advice", advice)];
             cx.turn().note(Severity::Warn, "not registered yet", keys);
         }
