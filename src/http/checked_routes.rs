@@ -16,13 +16,14 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use super::answer::{ApiError, OverLimit, no_such_path, out_of_memory, wrong_method};
+use super::answer::{ApiError, IMPORT, OverLimit, no_such_path, out_of_memory, wrong_method};
 use super::auth::{Gate, guarded};
 use super::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
 use super::connection_limits::too_many_requests;
 use super::openapi;
-use super::request_body::{discard, with_whole_body};
+use super::request_body::{MAX_BODY, discard, too_long, with_whole_body};
 use super::routing::fallback;
+use crate::proto::base::limits::Limit;
 use crate::task;
 
 /// Size in bytes of the buffer for connections within this process.
@@ -65,8 +66,20 @@ impl CheckedRoutes {
             return ApiError::overloaded(Overload::Requests, &too_many_requests()).into_response();
         }
         let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
+        let is_import = uri.path().ends_with(IMPORT);
         let mut response = match with_whole_body(&self.over_limit, request).await {
-            Ok((request, _charge)) => self.routes.call(request).await.into_response(),
+            Ok((request, _charge)) => {
+                let is_long = request.body().size_hint().exact() > Some(MAX_BODY as u64);
+                match self.routes.call(request).await.into_response() {
+                    answer
+                        if is_long && answer.status() == StatusCode::BAD_REQUEST && !is_import =>
+                    {
+                        (self.over_limit)(Limit::Body);
+                        too_long().into_response()
+                    }
+                    answer => answer,
+                }
+            }
             Err(failure) => failure.into_response(),
         };
         // The length of an answer is known only now. It is refused if other clients have exhausted the budget, unless

@@ -28,7 +28,7 @@ use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
 use crate::node::{PeerHandle, Stopped};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
-use crate::proto::machine::commands::TopicError;
+use crate::proto::machine::commands::{PublishError, TopicError};
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::topic::MAX_TOPIC;
 use crate::proto::peer::PeerMachine;
@@ -179,7 +179,9 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
     };
     match published {
         Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),
-        Err(error @ TopicError::Length) => Err(bad(error.to_string())),
+        Err(error @ (TopicError::Length | TopicError::Publish(PublishError::TooLong(_)))) => {
+            Err(bad(error.to_string()))
+        }
         Err(error) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
 }

@@ -29,6 +29,10 @@ use crate::proto::base::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
 pub const MAX_BODY: usize = 1 << 20;
+/// Further bytes of a valid body, for the key, the metadata and the other fields around a value of the greatest size.
+const AROUND_VALUE: usize = 16 << 10;
+/// Bytes of a body that are read at most.
+const MAX_READ_BODY: usize = MAX_BODY + AROUND_VALUE;
 /// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +47,7 @@ const MAX_STRUCTURE: (usize, usize) = (16, 128 << 10);
 /// Bytes that a tree of JSON and its copies may take for each byte of its structure.
 const TREE_BYTES: usize = 200;
 
-fn too_long() -> ApiError {
+pub fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
 }
 
@@ -91,7 +95,7 @@ async fn read_body(
     if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
         return Err(too_long());
     }
-    let length = body.size_hint().exact().map(|length| length.min(MAX_BODY as u64) as usize);
+    let length = body.size_hint().exact().map(|length| length.min(MAX_READ_BODY as u64) as usize);
     let mut body = body.into_data_stream();
     // A client that waits for `100 Continue` is refused before it sends its body.
     if parts.headers.contains_key(header::EXPECT)
@@ -124,7 +128,7 @@ async fn read_parts(
     while let Some(part) = timeout_at(deadline, body.next()).await.map_err(late)? {
         let part = part.map_err(|_| bad("the body ends too early"))?;
         let (arrived, paused) = (bytes.len() + part.len(), Instant::now());
-        if arrived > MAX_BODY {
+        if arrived > MAX_READ_BODY {
             return Err(too_long());
         }
         if bytes.is_empty() && Some(arrived) == length && body.is_end_stream() {
@@ -133,7 +137,7 @@ async fn read_parts(
         if let Some(lane) = lane.filter(|_| arrived as u64 > MAX_URGENT_BODY) {
             lane.enter(Lane::Bulk).await;
         }
-        charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_BODY)).await?;
+        charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
         deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
         // The pages that no byte has reached take no memory.
         bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));

@@ -164,3 +164,16 @@ fn a_client_whose_metadata_has_forgotten_its_keys_gets_advice_that_works() {
     put(peer, "own-0", json!(2));
     assert_eq!(get(peer, "/kvs/own-0").unwrap().1.get("siblings"), None);
 }
+
+#[test]
+fn a_value_and_a_payload_of_the_greatest_size_fit_into_a_body() {
+    let mut cluster = crate::order::cluster::Cluster::on_loopback();
+    let peer = cluster.start_process_with(&[], &["--ephemeral"]);
+    let status =
+        |line, body: serde_json::Value| crate::harness::ask_json(peer, line, &body.to_string()).0;
+    for (more, statuses) in [(0, [201, 202]), (1, [413, 413])] {
+        let (value, payload) = ("x".repeat((1 << 20) - 2 + more), "x".repeat((1 << 20) + more));
+        let written = status("PUT /kvs/k", json!({ "value": value }));
+        assert_eq!([written, status("POST /gossip", json!({ "payload": payload }))], statuses);
+    }
+}
