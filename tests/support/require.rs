@@ -37,6 +37,8 @@ pub enum Need {
     Faketime,
     /// A program on `PATH`.
     Program(&'static str),
+    /// A Python that can import this module. [`python_with`] returns it.
+    Python(&'static str),
 }
 
 impl Need {
@@ -50,6 +52,7 @@ impl Need {
             ),
             Self::Faketime => find_faketime().is_some(),
             Self::Program(name) => is_on_path(name),
+            Self::Python(module) => find_python(module).is_some(),
         }
     }
 
@@ -60,6 +63,7 @@ impl Need {
             Self::Namespaces => "network namespaces (run as root, with ip of iproute2)".into(),
             Self::Faketime => "libfaketime (install that package)".into(),
             Self::Program(name) => format!("the program {name} (install it on PATH)"),
+            Self::Python(module) => format!("Python with {module} (install python3-{module})"),
         }
     }
 }
@@ -76,6 +80,18 @@ fn is_on_path(name: &str) -> bool {
         let file = dir.join(name).metadata();
         file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
     })
+}
+
+/// Debian's packages are for its own Python, which may not be the first on `PATH`.
+fn find_python(module: &str) -> Option<&'static str> {
+    ["python3", "/usr/bin/python3"]
+        .into_iter()
+        .find(|python| succeeds(&format!("{python} -c 'import {module}'")))
+}
+
+/// The program for a test that starts with `require!(Python(module))`.
+pub fn python_with(module: &str) -> &'static str {
+    find_python(module).expect("the test starts with require!(Python(..))")
 }
 
 fn find_faketime() -> Option<&'static str> {

@@ -47,6 +47,8 @@ struct Counts {
     refused: AtomicUsize,
     /// Answers that are neither a success nor a 503 with `Retry-After`.
     wrong: AtomicUsize,
+    /// Clients whose answer or connection has ended.
+    ended: AtomicUsize,
 }
 
 /// Clients that run until this is dropped.
@@ -67,7 +69,11 @@ impl Crowd {
             socket.set_recv_buffer_size(32 << 10).unwrap();
             socket.set_send_buffer_size(32 << 10).unwrap();
             let stream = runtime.block_on(socket.connect(peer)).unwrap();
-            runtime.spawn(client(stream, manner, Arc::clone(&request), Arc::clone(&counts)));
+            let (request, counts) = (Arc::clone(&request), Arc::clone(&counts));
+            runtime.spawn(async move {
+                client(stream, manner, &request, &counts).await;
+                counts.ended.fetch_add(1, Ordering::Relaxed);
+            });
         }
         until("all clients have started", || {
             (counts.started.load(Ordering::Relaxed) == size).then_some(())
@@ -84,18 +90,17 @@ impl Crowd {
         self.counts.refused.load(Ordering::Relaxed)
     }
 
+    pub fn ended(&self) -> usize {
+        self.counts.ended.load(Ordering::Relaxed)
+    }
+
     pub fn wrong(&self) -> usize {
         self.counts.wrong.load(Ordering::Relaxed)
     }
 }
 
 /// Runs one client, and counts its answers. Returns when the connection closes, or a listener has its whole answer.
-async fn client(
-    stream: TcpStream,
-    manner: Manner,
-    request: Arc<[u8]>,
-    counts: Arc<Counts>,
-) -> Option<()> {
+async fn client(stream: TcpStream, manner: Manner, request: &[u8], counts: &Counts) -> Option<()> {
     let mut stream = BufReader::with_capacity(32 << 10, stream);
     // A busy peer may not read a long body for a while, so a client counts as started after its first KiB.
     let (start, rest) = request.split_at(request.len().min(1_024));
@@ -131,7 +136,7 @@ async fn client(
         if let Some(seconds) = retry_after {
             tokio::time::sleep(Duration::from_secs(seconds.parse().unwrap())).await;
         }
-        stream.write_all(&request).await.ok()?;
+        stream.write_all(request).await.ok()?;
     }
 }
 

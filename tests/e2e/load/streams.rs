@@ -67,7 +67,8 @@ fn a_client_that_does_not_read_gives_way_when_its_answer_keeps_too_many_replaced
     let readers = Crowd::start(peer, 100, Manner::Pauses, request("GET /kvs/0", ""));
     until("all readers are served", || (readers.served() == 100).then_some(()));
     let used = metric(peer, "client_memory_bytes");
-    assert!(used < 8 << 20, "{used} bytes, although all share one value");
+    // Each paused reader has its connection, and what the system holds for it.
+    assert!(used < (8 << 20) + 100 * (96 << 10), "{used} bytes, although all share one value");
     write_all("DELETE", "");
     until("the export is ended", || {
         (metric(peer, "clients_refused_total{reason=\"stalled\"}") > 0).then_some(())

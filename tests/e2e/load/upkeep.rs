@@ -68,6 +68,35 @@ fn a_stuck_log_holds_up_no_client_and_counts_the_lines_that_it_drops() {
 }
 
 #[test]
+fn lines_are_counted_if_stdout_is_the_only_log_and_is_not_read() {
+    let mut cluster = Cluster::on_loopback();
+    let path = cluster.network.path("stuck");
+    nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
+    let _pipe = File::options().read(true).write(true).open(&path).unwrap();
+    let wrapper = ["sh", "-c", "exec \"$@\" > stuck", "sh"];
+    let peer = cluster.start_process_with(&wrapper, &["--log-file", "/dev/null"]);
+    let _publishers = fill_log(peer);
+    until("a line is dropped", || (metric(peer, "log_lines_dropped_total") > 0).then_some(()));
+}
+
+#[test]
+fn a_peer_without_room_for_the_store_is_not_ready_until_it_has_room() {
+    require!(Mounts);
+    let mut cluster = Cluster::on_loopback();
+    let writer = cluster.start_processes(0..1)[0];
+    let volume = SmallVolume::at(&cluster.network.path("small"));
+    let data = volume.path.join("data");
+    let full = cluster.start_process_with(&[], &["--data-dir", data.to_str().unwrap()]);
+    (0..80).for_each(|key| put(writer, &key.to_string(), "x".repeat(500_000)));
+    let is_ready = || ask_json(full, "GET /ready", "").0 == 200;
+    until("it is not ready", || (!is_ready()).then_some(()));
+    assert_eq!(metric(full, "not_ready{reason=\"data\"}"), 1);
+    (1..80).for_each(|key| assert_eq!(ask_json(writer, &format!("DELETE /kvs/{key}"), "").0, 200));
+    put(writer, "last", 1);
+    until("it has caught up", || (is_ready() && get(full, "last") == 1).then_some(()));
+}
+
+#[test]
 fn the_log_leaves_the_last_part_of_a_volume_to_the_data() {
     require!(Mounts);
     let mut cluster = Cluster::on_loopback();
