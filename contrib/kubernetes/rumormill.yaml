@@ -99,7 +99,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 10
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
-          resources: { requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 256Mi } }
+          resources: { requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 512Mi } }
           volumeMounts:
             - { name: config, mountPath: /config }
             - { name: secret, mountPath: /secret, readOnly: true }
