@@ -17,7 +17,7 @@ use crate::net::stream::prepare_to_last;
 use crate::os;
 use crate::proto::base::mutex::lock;
 
-/// Time after which the connection of a stream or a long answer ends if its client acknowledges nothing.
+/// Time after which the connection of a stream ends if its client acknowledges nothing.
 pub const VANISHED_AFTER: Duration = Duration::from_secs(10);
 /// Interval at which a write renews that limit. A stream writes more often than the limit, if only a keep-alive.
 const RENEW_LIMIT: Duration = Duration::from_secs(2);
@@ -127,13 +127,13 @@ impl ClientSocket {
             socket.blocked = None;
         } else if socket.blocked.is_none() {
             socket.blocked = Some(BUDGET.charge(BLOCKED_BYTES));
-            socket.patience = socket.patience.max(VANISHED_AFTER);
         }
         written
     }
 
     /// Ends the connection once the client has acknowledged nothing for this time, from the next write on. Of several
-    /// times, the longest counts. A client that only reads nothing keeps its connection.
+    /// times, the longest counts. A client that only reads nothing keeps its connection, because each write checks that.
+    /// So this is only for answers that keep writing.
     pub fn give_up_after(&self, time: Duration) {
         let mut socket = self.lock();
         (socket.patience, socket.limited) = (time.max(socket.patience), None);
