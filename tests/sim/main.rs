@@ -73,6 +73,8 @@ pub(crate) mod large;
 #[cfg(test)]
 mod leaving;
 #[cfg(test)]
+mod ledger;
+#[cfg(test)]
 mod locks;
 #[cfg(test)]
 mod maelstrom;

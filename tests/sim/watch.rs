@@ -6,7 +6,7 @@ use std::time::Duration;
 use rumormill::net::codec;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::event::Event;
+use rumormill::proto::machine::event::{Event, Severity};
 use rumormill::proto::message::id::MessageId;
 use rumormill::proto::message::{Envelope, Inspection, Message, Records, ToPeer};
 
@@ -26,6 +26,12 @@ pub struct Watch {
     pub messages: SortedMap<MessageId, Spread>,
     /// The bytes that all nodes have sent to each other, if they are counted. Counting is slow.
     pub sent: Option<u64>,
+    /// Numbers of the frames, of the inputs of the machines, and of the batches for their disks.
+    pub frames: u64,
+    pub turns: u64,
+    pub disk_writes: u64,
+    /// Number of lines at the default level of the log.
+    pub shown_lines: u64,
     /// How often a peer has asked another one for its writes.
     pub questions: usize,
     frame: Vec<u8>,
@@ -37,6 +43,7 @@ pub struct Watch {
 impl Watch {
     /// Called when a node sends a message.
     pub fn weigh(&mut self, message: &Envelope) {
+        self.frames += 1;
         self.questions += usize::from(*message == Message::from(Inspection::AskWrites).into());
         let Some(sent) = &mut self.sent else { return };
         let news = match message {
@@ -65,6 +72,7 @@ impl Watch {
 
     /// Called when a node logs a line.
     pub fn log(&mut self, event: &Event) {
+        self.shown_lines += u64::from(event.severity() <= Severity::Info);
         // In a Dead Node message the details follow a colon.
         let words = event.words().split(':').next().unwrap_or_default();
         match self.lines.get_mut(words) {

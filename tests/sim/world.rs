@@ -479,6 +479,9 @@ impl World {
         if let Some(programs) = &mut self.programs {
             programs.before_input(now, &input);
         }
+        if let Some(watch) = &mut self.watch {
+            watch.turns += 1;
+        }
         let clock = node.clock(now);
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
@@ -510,6 +513,7 @@ impl World {
         if let Some(watch) = &mut self.watch {
             match &effect {
                 Effect::Log(event) => watch.log(event),
+                Effect::Persist { .. } => watch.disk_writes += 1,
                 Effect::Reply(ToHost::Delivered(delivered)) => {
                     if let Some(message) = delivered.in_turn() {
                         watch.deliver(self.now, message.id);

@@ -1,0 +1,130 @@
+//! The ledger: exact costs of each kind of work, so that none rises unseen (docs/testing.md).
+//!
+//! `tests/fixtures/ledger.txt` has the counts. A row is the work of all nodes for one event: the counts of a network with
+//! such events, less those of its idle twin. All networks have three seeds and a key.
+
+use std::fmt::Write;
+use std::fs;
+use std::time::Duration;
+
+use super::chaos::for_all;
+use super::order::{release, take};
+use super::workload::{Job, Workload, value};
+
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/ledger.txt");
+const COLUMNS: [&str; 6] =
+    ["frames", "bytes", "turns", "disk-writes", "log-lines", "bytes-of-a-key"];
+/// The part by which a count may differ from the file.
+const TOLERANCE: f64 = 0.03;
+/// The same for small counts, which the idle traffic blurs.
+const LEAST_TOLERANCE: f64 = 0.2;
+/// A number whose network has a key, and only nodes of this release.
+const NUMBER: u64 = 7;
+/// Time in which a new network finds its paths.
+const SETTLING: Duration = Duration::from_secs(20);
+const MINUTE: Duration = Duration::from_secs(60);
+
+type Counts = [f64; COLUMNS.len()];
+
+/// A kind of event: its name, its number in a run, the time for each, and a function that causes the one with a number.
+type Row = (&'static str, u32, Duration, fn(&mut Workload, usize));
+
+const OFTEN: Duration = Duration::from_millis(50);
+const RARELY: Duration = Duration::from_secs(4);
+const ROWS: [Row; 6] = [
+    ("message", 200, OFTEN, |load, turn| offer(load, turn, &Job::Publish(128))),
+    ("write", 200, OFTEN, |load, turn| offer(load, turn, &Job::Write(value(100)))),
+    ("lock", 200, OFTEN, |load, turn| {
+        let id = load.peers[turn % load.peers.len()];
+        let (held, ..) = take(load, id, "job");
+        release(load, id, held);
+    }),
+    ("join", 3, RARELY, |load, _| _ = load.add_peer()),
+    ("death", 3, RARELY, |load, turn| load.crash(load.peers[load.peers.len() / 2 + turn])),
+    ("idle-minute", 1, MINUTE, |_, _| {}),
+];
+
+/// The members take turns.
+fn offer(load: &mut Workload, turn: usize, job: &Job) {
+    load.offer(load.peers[turn % load.peers.len()], job, 1, Duration::ZERO);
+}
+
+/// The counts of a settled network in which `cause` runs `times` times.
+fn counts(members: usize, (_, times, interval, cause): Row) -> Counts {
+    let mut load = Workload::new(NUMBER, 3, members);
+    load.world.checks = None;
+    load.run_for(SETTLING);
+    load.other_replies = Some(Vec::new());
+    let watch = load.world.watch.insert(Box::default());
+    watch.sent = Some(0);
+    let began = load.world.now;
+    for turn in 0..times {
+        cause(&mut load, turn as usize);
+        load.run_for((began + interval * (turn + 1)).since(load.world.now));
+    }
+    let (watch, keys) = (load.world.watch.as_ref().unwrap(), load.written.len().max(1));
+    let stored = load.world.nodes[load.peers[0]].peer().unwrap().replica().store().bytes();
+    let sums =
+        [watch.frames, watch.sent.unwrap(), watch.turns, watch.disk_writes, watch.shown_lines];
+    let [frames, bytes, turns, writes, lines] = sums.map(|sum| sum as f64 / f64::from(times));
+    [frames, bytes, turns, writes, lines, (stored / keys) as f64]
+}
+
+fn cost(members: usize, row @ (_, times, interval, _): Row) -> Counts {
+    let mut cost = counts(members, row);
+    if interval < MINUTE {
+        let idle = counts(members, ("", times, interval, |_, _| {}));
+        cost.iter_mut().zip(idle).for_each(|(count, idle)| *count -= idle);
+    }
+    cost
+}
+
+fn table() -> String {
+    let rows: Vec<_> =
+        [10, 100].iter().flat_map(|members| ROWS.map(|row| (*members, row))).collect();
+    let costs =
+        for_all(0..rows.len() as u64, |place| cost(rows[place as usize].0, rows[place as usize].1));
+    let mut text = format!(
+        "{:<12}{:>8}{}\n",
+        "event",
+        "members",
+        COLUMNS.map(|name| format!("{name:>15}")).concat()
+    );
+    for ((members, (name, ..)), cost) in rows.iter().zip(costs) {
+        let _ = writeln!(
+            text,
+            "{name:<12}{members:>8}{}",
+            cost.map(|count| format!("{count:>15.1}")).concat()
+        );
+    }
+    text
+}
+
+/// The counts of `measured` that are too far from those of `recorded`.
+fn differences(recorded: &str, measured: &str) -> Vec<String> {
+    assert_eq!(recorded.lines().count(), measured.lines().count());
+    let mut found = Vec::new();
+    for (old, new) in recorded.lines().zip(measured.lines()).skip(1) {
+        let [old, new] = [old, new].map(|row| row.split_whitespace().collect::<Vec<_>>());
+        for ((column, was), is) in COLUMNS.iter().zip(&old[2..]).zip(&new[2..]) {
+            let [before, now] = [was, is].map(|count| count.parse::<f64>().unwrap());
+            if (now - before).abs() > (TOLERANCE * before).max(LEAST_TOLERANCE) {
+                found.push(format!("{} among {}: {is} {column} instead of {was}", new[0], new[1]));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn no_cost_has_moved() {
+    let measured = table();
+    if std::env::var_os("RUMORMILL_WRITE_LEDGER").is_some() {
+        return fs::write(FILE, measured).unwrap();
+    }
+    let moved = differences(&fs::read_to_string(FILE).unwrap(), &measured).join("\n");
+    assert!(
+        moved.is_empty(),
+        "{moved}\nRUMORMILL_WRITE_LEDGER=1 writes the table. Give the reason in its commit."
+    );
+}
