@@ -47,6 +47,14 @@ pub trait Sink: fmt::Debug + Send + Sync {
     /// afterwards.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]);
 
+    /// The same for lines that each have a time of their own.
+    #[doc(hidden)]
+    fn write_timed(&self, role: Role, me: Addr, lines: &[(Time, Event)]) {
+        for (at, event) in lines {
+            self.write(role, me, *at, std::slice::from_ref(event));
+        }
+    }
+
     /// The number of lines that this sink could not write, for the metrics.
     fn dropped_lines(&self) -> u64 {
         0

@@ -1,7 +1,7 @@
 //! The log on the console: a terminal, or a pipe that may have no active reader.
 //!
 //! A separate thread writes from a bounded queue, because a write to a pipe with a stuck reader
-//! never returns. Each write batches lines up to `CONSOLE_LINE_LIMIT` bytes. If the reader is too
+//! never returns. Each write has whole lines. If the reader is too
 //! slow, lines are dropped from the console, and counted. The thread ends when the
 //! reader has closed the pipe.
 
@@ -19,7 +19,7 @@ pub(super) const QUEUE: usize = 128 * 1_024;
 
 /// Maximum number of bytes in one write. Beyond `PIPE_BUF` (4,096), another process could write to
 /// the same pipe in between.
-const TOGETHER: usize = CONSOLE_LINE_LIMIT;
+const TOGETHER: usize = 4_096;
 
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;

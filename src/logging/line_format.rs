@@ -33,7 +33,7 @@ fn mark(more: usize) -> String {
 /// Replaces control characters, so that no record can break its line or control a terminal.
 fn printable(record: &str) -> Cow<'_, str> {
     // Nearly all records are plain ASCII, which is faster to check.
-    let plain = record.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    let plain = record.bytes().fold(true, |is, byte| is & (b' '..=b'~').contains(&byte));
     if !plain && record.chars().any(char::is_control) {
         Cow::Owned(record.chars().map(|c| if c.is_control() { ' ' } else { c }).collect())
     } else {

@@ -125,6 +125,13 @@ impl Sink for LogHandle {
         self.sinks.write();
     }
 
+    fn write_timed(&self, role: Role, me: Addr, lines: &[(Time, Event)]) {
+        for (at, event) in lines {
+            super::record(&*self.logger, (role, me), *at, event.severity(), event);
+        }
+        self.write(role, me, lines.last().map(|(at, _)| *at).unwrap_or_default(), &[]);
+    }
+
     fn dropped_lines(&self) -> u64 {
         self.sinks.dropped()
     }

@@ -60,9 +60,9 @@ impl EventLog {
     }
 
     /// Adds a line.
-    pub(super) fn add(&self, role: Role, me: Addr, at: Time, event: &Event) {
+    pub(super) fn add(&self, role: Role, me: Addr, at: Time, event: Event) {
         if event.severity() <= self.least {
-            let line = Logged { at, role, me, event: event.to_keep() };
+            let line = Logged { at, role, me, event: event.into_kept() };
             self.lines.add(line, 0);
         }
     }
@@ -103,7 +103,7 @@ mod tests {
             for _ in 0..threads {
                 scope.spawn(|| {
                     for size in 0..lines {
-                        log.add(Role::Seed, me, Time::from_micros(1), &Event::PeerList { size });
+                        log.add(Role::Seed, me, Time::from_micros(1), Event::PeerList { size });
                     }
                 });
             }
@@ -130,7 +130,7 @@ mod tests {
             (list(1_500), true),
         ] {
             let first = log.next();
-            log.add(Role::Peer, me, Time::from_micros(1), &event);
+            log.add(Role::Peer, me, Time::from_micros(1), event.clone());
             let kept = &log.from(first)[0].1.event;
             assert_eq!(*kept != event, is_long, "{}", event.words());
             let texts = |event: &Event| -> Vec<(&str, String)> {
@@ -152,14 +152,14 @@ mod tests {
         let event = Event::PeerList { size: 1 };
         let detail = Event::Note { severity: Severity::Debug, what: "detail", keys: Vec::new() };
         let me = ([127, 0, 0, 1], 5000).into();
-        (0..KEPT + 10).for_each(|_| log.add(Role::Seed, me, Time::from_micros(1), &event));
-        log.add(Role::Seed, me, Time::from_micros(1), &detail);
+        (0..KEPT + 10).for_each(|_| log.add(Role::Seed, me, Time::from_micros(1), event.clone()));
+        log.add(Role::Seed, me, Time::from_micros(1), detail);
         assert_eq!(log.from(1).len(), KEPT, "also for one of a former run");
         assert_eq!(log.next(), first + KEPT as u64 + 10, "what is not logged is not there");
         assert_eq!(log.from(log.next() - 2).len(), 2);
         let mut follower = log.follow(None);
         let waiting = tokio::spawn(async move { follower.next().await });
-        log.add(Role::Seed, me, Time::from_micros(1), &event);
+        log.add(Role::Seed, me, Time::from_micros(1), event.clone());
         assert_eq!(waiting.await.unwrap().unwrap().items.len(), 1);
     }
 }

@@ -40,6 +40,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::earliest;
 use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
@@ -180,7 +181,7 @@ impl<M: Hosted> Host<M> {
         while self.ended.is_none() {
             let for_callers = M::wake_for_callers(&self.waiters, now);
             let wake =
-                self.machine.wake_at().into_iter().chain(for_callers).chain(self.stalls_at).min();
+                earliest([self.machine.wake_at(), for_callers, self.stalls_at, self.log.wake_at()]);
             if let Some(at) = wake
                 && (at < alarm || alarm <= now || sleep.is_elapsed() || at > alarm + ALARM_SLACK)
             {

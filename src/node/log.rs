@@ -1,10 +1,12 @@
 //! The log of a node: where its lines go, and the lines of a turn that are not written yet.
 //!
 //! A line is written before any other process can see its event, and before the followers of the
-//! log get the line. This module also counts everything that is dropped because of a limit. Most of
-//! these cases get no line of their own.
+//! log get the line. Only the lines of messages and claims may follow a moment later, while there are many.
+//!
+//! This module also counts everything that is dropped because of a limit. Most of these cases get no line of their own.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use super::event_log::EventLog;
 use crate::clock::Clock;
@@ -16,6 +18,15 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::readiness::Readiness;
 use crate::proto::message::Role;
+
+/// Time for which routine lines are gathered while there are many. One write then serves all of them.
+const GATHER_TIME: Duration = Duration::from_millis(10);
+/// Time for which each write counts, and the sum of these times from which lines are gathered. So 32 writes may follow each
+/// other, and 50 a second. A write counts for longer than `GATHER_TIME`, so gathering goes on while lines keep coming.
+const WRITE_COST: Duration = Duration::from_millis(20);
+const WRITE_BURST: Duration = Duration::from_millis(640);
+/// Maximum number of lines that are gathered.
+const MAX_GATHERED: usize = 512;
 
 /// The destination of a node's lines. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -73,34 +84,29 @@ impl NodeLog {
         Self { log, role, me }
     }
 
-    /// Writes lines, and then gives them to the followers.
-    fn write(&self, events: &[Event]) {
-        if events.iter().any(|event| matches!(event, Event::OverLimit { .. })) {
-            let now = self.log.clock.now();
-            let told: Vec<Event> =
-                events.iter().filter_map(|event| self.log.dropped.count(now, event)).collect();
-            self.write_all(&told);
-        } else {
-            self.write_all(events);
-        }
-    }
-
-    fn write_all(&self, events: &[Event]) {
-        if events.is_empty() {
-            return;
-        }
-        let at = self.log.clock.wall();
-        self.log.sink.write(self.role, self.me, at, events);
-        if let Some(followed) = &self.log.followed {
-            for event in events {
-                followed.add(self.role, self.me, at, event);
+    /// Writes lines with their wall-clock times, and then gives them to the followers.
+    fn write(&self, lines: &mut Vec<(Time, Event)>) {
+        lines.retain_mut(|(_, event)| match event {
+            Event::OverLimit { .. } => {
+                let counted = self.log.dropped.count(self.log.clock.now(), event);
+                counted.map(|counted| *event = counted).is_some()
             }
+            _ => true,
+        });
+        if !lines.is_empty() {
+            self.log.sink.write_timed(self.role, self.me, lines);
+        }
+        match &self.log.followed {
+            Some(followed) => {
+                lines.drain(..).for_each(|(at, event)| followed.add(self.role, self.me, at, event))
+            }
+            None => lines.clear(),
         }
     }
 
     /// Writes one line immediately, without waiting for the end of a turn.
     pub fn write_one(&self, event: Event) {
-        self.write(&[event]);
+        self.write(&mut vec![(self.log.clock.wall(), event)]);
     }
 
     /// Counts something that was dropped because of a limit. Logs at most one line per limit per
@@ -141,46 +147,57 @@ impl NodeLog {
 #[derive(Debug)]
 pub struct HostLog {
     to: NodeLog,
-    waiting: Vec<Event>,
+    waiting: Vec<(Time, Event)>,
+    /// Whether a waiting line has to be written before its event can be seen.
+    has_urgent: bool,
+    /// The time at which the last writes are paid for.
+    paid_until: Time,
+    /// The time at which the gathered lines are written, if there are any.
+    due: Option<Time>,
 }
 
 impl HostLog {
     /// Creates an empty buffer that flushes to `to`.
     pub(super) fn new(to: NodeLog) -> Self {
-        Self { to, waiting: Vec::new() }
+        Self { to, waiting: Vec::new(), has_urgent: false, paid_until: Time::default(), due: None }
     }
 
     /// Adds a line, which waits for the next [`HostLog::flush`].
     pub(super) fn push(&mut self, event: Event) {
-        self.waiting.push(event);
+        self.has_urgent |= !(self.to.log.is_of_program && event.is_routine());
+        self.waiting.push((self.to.log.clock.wall(), event));
     }
 
-    /// Adds its origin to the line of the message that has just been received, in the programs. The released event
-    /// has no field for it, so the line becomes a note.
-    pub(super) fn name_origin(&mut self, origin: Addr) {
-        if self.to.log.is_of_program
-            && let Some(line @ Event::GossipReceived { .. }) = self.waiting.last_mut()
-        {
-            let keys = line.fields().into_iter().map(|(key, value)| (key, value.text()));
-            let keys = keys.chain([("origin", origin.to_string())]).collect();
-            *line = Event::Note { severity: line.severity(), what: "gossip received", keys };
-        }
-    }
-
-    /// Writes the buffered lines. Call this before their events can become visible to other
+    /// Writes the buffered lines, unless they are routine and many. Call this before their events can become visible to other
     /// processes.
     pub(super) fn flush(&mut self) {
-        if !self.waiting.is_empty() {
-            self.to.write(&self.waiting);
-            self.waiting.clear();
+        if self.waiting.is_empty() {
+            return;
         }
+        let now = self.to.log.clock.now();
+        let is_busy = self.paid_until.since(now) > WRITE_BURST;
+        let due = *self.due.get_or_insert(if is_busy { now + GATHER_TIME } else { now });
+        if self.has_urgent || due <= now || self.waiting.len() >= MAX_GATHERED {
+            self.paid_until = now.max(self.paid_until).min(now + WRITE_BURST) + WRITE_COST;
+            self.flush_all();
+        }
+    }
+
+    fn flush_all(&mut self) {
+        (self.has_urgent, self.due) = (false, None);
+        self.to.write(&mut self.waiting);
+    }
+
+    /// The time at which `flush` has to be called again.
+    pub(super) fn wake_at(&self) -> Option<Time> {
+        self.due
     }
 }
 
 impl Drop for HostLog {
     /// Writes the waiting lines, even if a turn panics.
     fn drop(&mut self) {
-        self.flush();
+        self.flush_all();
     }
 }
 
@@ -214,5 +231,27 @@ mod tests {
         let counted: Vec<_> =
             log.dropped.all().into_iter().filter(|(_, times)| *times > 0).collect();
         assert_eq!(counted, [(Limit::HalfOpen, 1_000), (Limit::Held, 3_000)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_routine_lines_share_a_write_and_stay_before_other_lines() {
+        let followed = EventLog::default();
+        let (clock, first) = (Clock::start_virtual(Time::from_micros(1 << 40)), followed.next());
+        let log =
+            Log { followed: Some(followed.clone()), is_of_program: true, clock, ..Log::default() };
+        let mut lines = HostLog::new(NodeLog::new(log, Role::Peer, ([127, 0, 0, 1], 6000).into()));
+        let mut write = |event| {
+            lines.push(event);
+            lines.flush();
+            (followed.next() - first, lines.wake_at())
+        };
+        let sent = || Event::GossipSent { message: "m".into() };
+        for count in 1..=32 {
+            assert_eq!(write(sent()), (count, None));
+        }
+        let (written, due) = (33..=100).map(|_| write(sent())).last().unwrap();
+        assert!(written < 40 && due.is_some_and(|due| due.since(clock.now()) <= GATHER_TIME));
+        assert_eq!(write(Event::PeerList { size: 1 }), (101, None));
+        assert_eq!(followed.from(first).last().unwrap().1.event, Event::PeerList { size: 1 });
     }
 }

@@ -145,7 +145,7 @@ impl Peer {
                 .with_lineage(&lineage)
                 .linked_before(neighbours);
         }
-        let peer = Self::run(machine, port, me, network);
+        let peer = Self::run(machine.logging_origins(port.log.is_of_program), port, me, network);
         follow_names(&peer.handle, &membership);
         Ok(peer)
     }
@@ -197,7 +197,8 @@ impl Peer {
             .linked_before(
                 neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
             );
-        Ok(Box::new(move |port| {
+        Ok(Box::new(move |port: Port| {
+            let machine = machine.logging_origins(port.log.is_of_program);
             let peer = Self::run_durable(machine, port, me, network, Some(file), start_writer)?;
             let handle = &peer.handle;
             handle.spawn(Arc::clone(&logged).keep(peer.handle()));

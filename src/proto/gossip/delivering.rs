@@ -38,6 +38,7 @@ impl Plumtree {
         let from = from.map(|from| from.addr);
         match from {
             Some(_) if was_logged => {}
+            Some(from) if self.logs_origins => turn.log(Event::received_from(&gossip, from)),
             Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }

@@ -169,6 +169,8 @@ pub struct Plumtree {
     pub(super) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
     logged: Logged,
+    /// Whether the line of a received message names its origin, for which the released event has no field.
+    pub(crate) logs_origins: bool,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
@@ -198,6 +200,7 @@ impl Plumtree {
             deliveries: Deliveries::default(),
             burst: OpenBurst::default(),
             logged: Logged::default(),
+            logs_origins: false,
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),

@@ -11,6 +11,7 @@ use crate::proto::base::time::Time;
 use crate::proto::membership::change::ChangeKind;
 use crate::proto::membership::registry::Status;
 use crate::proto::message::Records;
+use crate::proto::message::gossip::Gossip;
 use crate::proto::message::topic::topic_of;
 
 /// How important an event is.
@@ -135,8 +136,12 @@ impl Event {
     /// Otherwise a peer joining a large network would retain several lists of 100,000 members.
     #[doc(hidden)]
     pub fn to_keep(&self) -> Self {
+        self.clone().into_kept()
+    }
+
+    pub(crate) fn into_kept(self) -> Self {
         let many = |frames: &[Records]| frames.iter().map(|frame| frame.len()).sum::<usize>();
-        let what = match self {
+        let what = match &self {
             Event::GossipSent { message } if message.len() > SHOWN_PAYLOAD => "gossip sent",
             Event::GossipReceived { message, .. } if message.len() > SHOWN_PAYLOAD => {
                 "gossip received"
@@ -144,10 +149,30 @@ impl Event {
             Event::PeerListReceived { frames, .. } if many(frames) > KEPT_MEMBERS => {
                 "peer list received"
             }
-            _ => return self.clone(),
+            _ => return self,
         };
         let keys = self.fields().into_iter().map(|(key, value)| (key, value.shortened()));
         Event::Note { severity: self.severity(), what, keys: keys.collect() }
+    }
+
+    /// [`Event::GossipReceived`] with the origin of the message.
+    pub(crate) fn received_from(message: &Gossip, from: Addr) -> Self {
+        let fields = gossip(&message.payload).into_iter().map(|(key, value)| (key, value.text()));
+        let addresses = [("from", from.to_string()), ("origin", message.origin.to_string())];
+        Event::Note {
+            severity: Severity::Info,
+            what: "gossip received",
+            keys: fields.chain(addresses).collect(),
+        }
+    }
+
+    /// Whether a busy node logs this event thousands of times a second.
+    pub(crate) fn is_routine(&self) -> bool {
+        const ROUTINE: [&str; 4] =
+            ["gossip sent", "gossip received", "claim granted", "claim released"];
+        matches!(self, Event::OverLimit { .. })
+            || self.severity() == Severity::Debug
+            || ROUTINE.contains(&self.words())
     }
 
     /// How important the event is.
@@ -274,7 +299,11 @@ fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
 
 fn quoted(text: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let plain = |c: char| !(c.is_whitespace() || c.is_control() || c == '"' || c == '\\');
-    if !text.is_empty() && text.chars().all(plain) {
+    // Most texts are ASCII, which is much faster to check.
+    let is_plain_ascii = text
+        .bytes()
+        .fold(true, |is, byte| is & byte.is_ascii_graphic() & (byte != b'"') & (byte != b'\\'));
+    if !text.is_empty() && (is_plain_ascii || text.chars().all(plain)) {
         f.write_str(text)
     } else {
         write!(f, "{text:?}")

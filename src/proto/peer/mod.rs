@@ -149,6 +149,8 @@ pub struct PeerMachine {
     has_disk: bool,
     /// Whether this process takes the store to another address.
     keeps_store: bool,
+    /// The time of `next_timer` at the end of the last turn.
+    next_due: Option<Time>,
     data: DataState,
     states: PeerStates,
     needs: MemberNeeds,
@@ -268,6 +270,7 @@ impl PeerMachine {
             replica: Replication::new(StoreState::new("".into()), config.store.clone()),
             has_disk: false,
             keeps_store: false,
+            next_due: None,
             data: DataState::default(),
             states: PeerStates::default(),
             needs: MemberNeeds::default(),
@@ -476,6 +479,12 @@ enum Part {
 
 /// The messages that were logged.
 impl PeerMachine {
+    /// Lets `gossip received` name the origin too, as in the programs.
+    pub(crate) fn logging_origins(mut self, is_wanted: bool) -> Self {
+        self.gossip.logs_origins = is_wanted;
+        self
+    }
+
     /// Takes the result of [`logged_text`](Self::logged_text) from the last run, if there is one.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     pub(crate) fn with_logged(mut self, text: Option<&str>) -> Self {
@@ -498,7 +507,7 @@ impl PeerMachine {
         let now = self.cx.now();
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
-        if let Some((due, _)) = self.next_timer()
+        if let Some(due) = self.next_due
             && now.since(due) > ASLEEP
             && self.cx.own.has_started()
         {
@@ -766,11 +775,11 @@ impl StateMachine for PeerMachine {
             watch.report(&mut self.cx, &mut self.tags, &self.detector, self.lifecycle.started());
         }
         self.cx.end_turn(effects);
+        self.next_due = self.next_timer().map(|(at, _)| at);
     }
 
     fn wake_at(&self) -> Option<Time> {
-        let parts = self.next_timer().map(|(at, _)| at);
-        earliest([parts, self.gossip.wake_at(), self.replica.wake_at()])
+        earliest([self.next_due, self.gossip.wake_at(), self.replica.wake_at()])
     }
 }
 
