@@ -54,6 +54,8 @@ const DELIVERY: Duration = Duration::from_millis(25);
 /// Longest time beyond its wait for which a claim stays behind candidates that have not given the name to a program. It
 /// covers a hundred waiters that each keep the votes for a first turn.
 const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
+/// Time for which a try that no seed has refused does without the line. It covers a write to the seeds' disks.
+const TRY_ALONE: Duration = Duration::from_millis(20);
 /// Least bound on the wait for writes. The replica is checked for them after the step that begins the wait.
 const MIN_DATA_WAIT: Duration = Duration::from_millis(1);
 
@@ -117,6 +119,8 @@ struct Attempt {
     lease: Lease,
     /// Time at which the candidate withdraws.
     ends: Time,
+    /// Time up to which it needs no place in the line, unless a seed refuses it.
+    alone_until: Time,
     records: Records,
     /// Set once a quorum has confirmed the votes.
     won: Option<Won>,
@@ -136,6 +140,12 @@ impl Attempt {
     /// Whether the name is won, and the wait for the writes of the last holders has not ended.
     fn awaits_writes(&self) -> bool {
         self.lease.was_valid() && self.won.as_ref().is_none_or(|won| won.inherited.is_none())
+    }
+
+    /// The time up to which this attempt needs no place in the line, if that is still to come.
+    fn alone_until(&self, now: Time) -> Option<Time> {
+        let (_, refused) = self.lease.counts();
+        (refused == 0 && now < self.alone_until).then_some(self.alone_until)
     }
 
     /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier attempts.
@@ -521,13 +531,14 @@ impl NameClaims {
             Some(next) => (Some(next), Stance::InLine),
             None => (self.waiting.front(), Stance::Aside),
         };
-        let next_ticket = next.and_then(|next| next.ticket);
+        let alone_until = self.attempt.as_ref().and_then(|attempt| attempt.alone_until(now));
+        let next_ticket = next.and_then(|next| next.ticket).filter(|_| alone_until.is_none());
         let ticket = self.ticket.update(cx, &self.name, next_ticket, stance, common.flaw);
         let deadlines = self.waiting.iter().flat_map(|waiter| {
             [waiter.wait_until, waiter.answer_by].into_iter().chain(waiter.data_until)
         });
         let deadlines = deadlines.chain(self.fetch.retry_at()).filter(|at| now < *at);
-        [tickets, attempt, held, ticket].into_iter().flatten().chain(deadlines).min()
+        [tickets, attempt, held, ticket, alone_until].into_iter().flatten().chain(deadlines).min()
     }
 
     /// The claim that has requested the votes, or else the first one that does not stand aside.
@@ -751,8 +762,9 @@ impl NameClaims {
             self.first_token.get_or_insert(token);
             let (lease, ends) =
                 (Lease::new(cx, token, is_try), cx.now() + attempt_time(cx, self.failures));
-            self.attempt =
-                Some(Attempt { command, lease, ends, records: Records::default(), won: None });
+            let alone_until = cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO };
+            let records = Records::default();
+            self.attempt = Some(Attempt { command, lease, ends, alone_until, records, won: None });
         }
         let Attempt { lease, ends, won, .. } = self.attempt.as_mut()?;
         let turn_ends =

@@ -40,8 +40,8 @@ use crate::proto::message::claims::{
 };
 use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 
-/// Time for which a release is not written while peers wait. The vote for the next one then takes
-/// its place, so a change of holder costs one write.
+/// Time for which a release is not written. It shares the write of the next vote for any name, so a grant costs one write.
+/// The holder repeats its release until it is on disk.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
 /// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
 const STALLED: Duration = Duration::from_millis(500);
@@ -312,7 +312,7 @@ impl ClaimVotes {
                 }
                 cx.turn.send(conn, answer(vote));
             }
-            Decision::Write => self.write(cx, &name, Some((conn, answer(ClaimVote::Granted)))),
+            Decision::Write => self.write_vote(cx, &name, (conn, answer(ClaimVote::Granted))),
         }
     }
 
@@ -350,9 +350,8 @@ impl ClaimVotes {
         if !self.names.contains_key(&name) {
             return cx.turn.send(conn, answer);
         }
-        let delay = if self.lines.has_waiters(&name) { WRITE_DELAY } else { Duration::ZERO };
         let delayed = self.delayed.entry(Arc::clone(&name));
-        delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
+        delayed.or_insert((cx.turn.now + WRITE_DELAY, Vec::new())).1.push((conn, answer));
         self.change(cx, &name, |votes| votes.release(peer, token.0, release));
     }
 
@@ -519,6 +518,19 @@ impl ClaimVotes {
         }
         let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
         self.persist(cx, before, claim, answer.into_iter().chain(delayed).collect());
+    }
+
+    /// Writes a vote, and all that was delayed.
+    fn write_vote(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        answer: (Conn, ToClaimant),
+    ) {
+        self.write(cx, name, Some(answer));
+        for name in self.delayed.keys().cloned().collect::<Vec<_>>() {
+            self.write(cx, &name, None);
+        }
     }
 
     fn persist(
