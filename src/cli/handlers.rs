@@ -15,9 +15,10 @@ use super::feed::{Feed, text_of};
 use super::followed_state::Subject;
 use super::job::{self, Event, Job};
 use super::one_command;
+use super::publish_lines;
 use super::state_handlers;
 use crate::client::{Client, encoded};
-use crate::config::fleet_args::{FleetArgs, Program, ShellCommand, Trigger};
+use crate::config::fleet_args::{FleetArgs, FleetCommand, Program, ShellCommand, Trigger};
 use crate::console::{AnyCommand, Style};
 use crate::os::{Signal, SignalListener, collect_children};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
@@ -29,6 +30,7 @@ const MAX_ANSWERING: usize = 32;
 /// Runs the command in the arguments.
 pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let style = if args.json { Style::Json } else { Style::People };
     runtime.block_on(async {
         let (subject, run) = match &args.command {
             ShellCommand::On(Trigger::Members { filter, run }) => (Subject::Members(filter), run),
@@ -39,8 +41,11 @@ pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
             ShellCommand::Answer { query, program } => {
                 return until_stopped(program, answer(client, query, program)).await;
             }
+            ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
+                let done = publish_lines::run(client, topic.as_deref(), *order, style).await;
+                return done.map_err(ExitReason::of_failure);
+            }
             ShellCommand::Once(command) => {
-                let style = if args.json { Style::Json } else { Style::People };
                 let (wait, command) = (command.wait(), AnyCommand::Fleet(command.clone()));
                 let done = one_command::run(client, &command, style, wait).await;
                 return done.map_err(ExitReason::of_failure);

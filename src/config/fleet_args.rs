@@ -185,14 +185,21 @@ pub(crate) enum FleetCommand {
         #[command(subcommand)]
         change: Option<TagChange>,
     },
-    /// Gossips a text with a topic, or without the order
+    /// Gossips a text, or each line of stdin
     Publish {
         /// The topic
         #[arg(long, value_name = "NAME")]
         topic: Option<String>,
         /// The text
-        #[arg(value_name = "TEXT", required = true, allow_negative_numbers = true)]
+        #[arg(
+            value_name = "TEXT",
+            required_unless_present = "lines",
+            allow_negative_numbers = true
+        )]
         text: Vec<String>,
+        /// Publish each line of stdin as a message, in order; empty lines are skipped
+        #[arg(long, conflicts_with_all = ["text", "wait"])]
+        lines: bool,
         /// Fail unless another peer has the message within this time
         #[arg(long, value_name = "DUR", value_parser = values::duration)]
         wait: Option<Duration>,
@@ -268,9 +275,9 @@ impl AttachSyntax {
         with_value.push("topic");
         let own =
             args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
-        let is_of_fleet = own
-            .clone()
-            .any(|word| word == "--topic" || word.starts_with("--topic=") || word == "--unordered");
+        let is_of_fleet = own.clone().any(|word| {
+            ["--topic", "--unordered", "--lines"].contains(&&*word) || word.starts_with("--topic=")
+        });
         let mut words = own;
         while let Some(word) = words.next() {
             match word.strip_prefix("--") {

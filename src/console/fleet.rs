@@ -50,6 +50,7 @@ fn publish_of(mut text: &str) -> Option<Result<FleetCommand, String>> {
                 return Some(Ok(FleetCommand::Publish {
                     topic,
                     text: vec![text.to_owned()],
+                    lines: false,
                     wait: None,
                     order,
                 }));
@@ -104,7 +105,7 @@ pub async fn execute(
 /// The failure of a request that seeds and earlier releases do not know.
 pub fn failure_of(error: &ClientError) -> Failure {
     let is_unknown = |reason: &str| {
-        ["no such path", "this path does not take", "unknown query parameter"]
+        ["no such path", "this path does not take", "unknown query parameter", "unknown field"]
             .iter()
             .any(|start| reason.starts_with(start))
             || reason.ends_with("ask a peer")
@@ -154,7 +155,7 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
 }
 
 /// Adds the parameter for `--unordered` to a path.
-fn in_order(path: &str, order: Order) -> String {
+pub fn in_order(path: &str, order: Order) -> String {
     match (order.unordered, path.contains('?')) {
         (false, _) => path.to_owned(),
         (true, false) => format!("{path}?unordered=true"),
@@ -223,7 +224,10 @@ mod tests {
         let (topic, text) = (Some("a b".to_owned()), vec![r#"{"x":  "y"}"#.to_owned()]);
         let line = r#"publish --unordered --topic "a b" {"x":  "y"}"#;
         let order = Order { unordered: true };
-        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text, wait: None, order })));
+        assert_eq!(
+            parse(line),
+            Some(Ok(FleetCommand::Publish { topic, text, lines: false, wait: None, order }))
+        );
         assert_eq!((parse("publish --topical"), parse("members"), parse("")), (None, None, None));
         assert_eq!(parse(r#"tag set a="b c" d=e"#), parse(r#"tag set "a=b c" d=e"#));
         let error = parse("tag set role").unwrap().unwrap_err();

@@ -1,6 +1,7 @@
 //! `/gossip`: publishes a message, lists those that the peer holds, and streams new ones.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -27,12 +28,21 @@ use crate::json;
 use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
 use crate::node::{PeerHandle, Stopped};
 use crate::proto::base::time::Time;
+use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::{PublishError, TopicError};
 use crate::proto::machine::delivery::Incomplete;
-use crate::proto::message::topic::MAX_TOPIC;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::{MAX_TOPIC, with_topic};
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MessageView};
+
+/// Maximum number of payloads in one request.
+const MAX_PAYLOADS: usize = 10_000;
+/// Bytes that each payload of a list takes beside its text and its topic, mostly for its id.
+const PAYLOAD_BYTES: usize = 256;
+/// Time for which a list waits for room for its next payload.
+const ROOM_WAIT: Duration = Duration::from_secs(5);
 
 /// The streams that may read messages at a time. Their text is charged only once it is made.
 static READING: Semaphore = Semaphore::const_new(32);
@@ -164,18 +174,20 @@ fn whole(message: &MessageView, published: Time) -> Value {
 
 async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
-    let body = body_of(&body, &["payload", "topic"])?;
-    let Some(payload) = body.get("payload").and_then(Value::as_str) else {
-        return Err(bad("payload has to be a text"));
+    let body = body_of(&body, &["payload", "payloads", "topic"])?;
+    let topic = match body.get("topic") {
+        None | Some(Value::Null) => None,
+        Some(topic) => Some(topic.as_str().ok_or_else(|| bad("topic has to be a text"))?),
     };
-    let published = match body.get("topic") {
-        None | Some(Value::Null) => {
-            peer.publisher().publish(payload.to_owned()).await.map_err(TopicError::from)
-        }
-        Some(topic) => {
-            let topic = topic.as_str().ok_or_else(|| bad("topic has to be a text"))?;
-            peer.publisher().publish_to(topic, payload).await
-        }
+    let payload = match (body.get("payload"), body.get("payloads")) {
+        (None, Some(payloads)) => return publish_all(&peer, topic, payloads).await,
+        (Some(_), Some(_)) => return Err(bad("give either payload or payloads")),
+        (Some(Value::String(payload)), None) => payload,
+        _ => return Err(bad("payload has to be a text")),
+    };
+    let published = match topic {
+        None => peer.publisher().publish(payload.to_owned()).await.map_err(TopicError::from),
+        Some(topic) => peer.publisher().publish_to(topic, payload).await,
     };
     match published {
         Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),
@@ -184,4 +196,49 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
         }
         Err(error) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
+}
+
+/// Publishes a list. A mistake in any of its payloads publishes none.
+async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -> Served {
+    let texts = payloads.as_array().ok_or_else(|| bad("payloads has to be a list of texts"))?;
+    if texts.len() > MAX_PAYLOADS {
+        return Err(bad(format!(
+            "too many payloads: {}, at most {MAX_PAYLOADS} in one request",
+            texts.len()
+        )));
+    }
+    let payload_of = |(index, text): (usize, &Value)| {
+        let text =
+            text.as_str().ok_or_else(|| bad(format!("payloads[{index}] has to be a text")))?;
+        let payload = match topic {
+            None => Bytes::copy_from_slice(text.as_bytes()),
+            Some(topic) => with_topic(topic, text.as_bytes())
+                .ok_or_else(|| bad(TopicError::Length.to_string()))?,
+        };
+        match payload.len() {
+            ..=MAX_PAYLOAD => Ok(payload),
+            length => Err(bad(format!("payloads[{index}]: {}", PublishError::TooLong(length)))),
+        }
+    };
+    let _copies = reserve(texts.len() * (topic.map_or(0, str::len) + PAYLOAD_BYTES)).await?;
+    let payloads = texts.iter().enumerate().map(payload_of).collect::<Result<Vec<_>, _>>()?;
+    let (ids, rest) = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
+    let (accepted, ids) = (ids.len(), ids.iter().map(MessageId::to_string).collect::<Value>());
+    let error = match rest {
+        Ok(()) => {
+            return Ok(json_of(StatusCode::ACCEPTED, &json!({ "accepted": accepted, "ids": ids })));
+        }
+        Err(error) if accepted == 0 => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        }
+        // A 503 would say that nothing has changed.
+        Err(error) => ApiError::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            format!(
+                "only the first {accepted} of {} payloads were accepted: {error}",
+                payloads.len()
+            ),
+        ),
+    };
+    Err(error.with("accepted", accepted).with("ids", ids))
 }

@@ -129,6 +129,45 @@ impl Publisher {
     }
 }
 
+#[cfg(feature = "http")]
+impl Publisher {
+    /// Publishes payloads in their order, and ends once the peer has had no room for `patience`. Each turn of the peer
+    /// gets one burst, so that a long list holds up no other work.
+    pub(crate) async fn publish_all(
+        &self,
+        payloads: &[Bytes],
+        patience: std::time::Duration,
+    ) -> super::waiters::Accepted {
+        use tokio::time::{Instant, sleep};
+
+        use crate::proto::message::burst::MAX_BURST;
+
+        let (mut ids, mut progress) = (Vec::new(), Instant::now());
+        while let Some(burst) = payloads[ids.len()..].chunks(MAX_BURST).next() {
+            let (payloads, is_ordered) = (burst.to_vec(), self.0.is_ordered);
+            let publish = move |waiting: &mut PeerWaiters, answer| {
+                let request = (!waiting.is_stopping).then(|| waiting.next_request())?;
+                waiting.accepted.insert(request, answer);
+                Some(ToPeerMachine::PublishAll { request, payloads, is_ordered })
+            };
+            let (new, rest) =
+                self.0.ask(publish).await.unwrap_or((Vec::new(), Err(PublishError::Leaving)));
+            if !new.is_empty() {
+                progress = Instant::now();
+            }
+            ids.extend(new);
+            match rest {
+                Ok(()) => {}
+                Err(PublishError::Busy) if progress.elapsed() < patience => {
+                    sleep(super::waiters::POSTED_RETRY).await
+                }
+                Err(error) => return (ids, Err(error)),
+            }
+        }
+        (ids, Ok(()))
+    }
+}
+
 /// The bytes that a payload takes of `MAX_POSTED`.
 fn room_for(payload: &Bytes) -> Result<u32, PublishError> {
     match u32::try_from(payload.len()) {

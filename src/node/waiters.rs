@@ -47,10 +47,13 @@ use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 
 /// Interval at which posted messages are tried again. Room can arise without any input.
-const POSTED_RETRY: Duration = Duration::from_millis(10);
+pub(super) const POSTED_RETRY: Duration = Duration::from_millis(10);
 
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
+
+/// The messages that the first payloads of a list have become, and why the others have not.
+pub type Accepted = (Vec<MessageId>, Result<(), PublishError>);
 
 /// A message that waits for room.
 pub struct Posted {
@@ -67,6 +70,7 @@ pub struct Posted {
 pub struct PeerWaiters {
     requests_made: u64,
     pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
+    pub accepted: SortedMap<RequestId, oneshot::Sender<Accepted>>,
     pub posted: VecDeque<Posted>,
     /// Whether the peer was told to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
@@ -231,6 +235,9 @@ impl Hosted for PeerMachine {
                 }
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
+            ToHost::Accepted { request, ids, rest } => {
+                answer(&mut waiting.accepted, log, request, (ids, rest))
+            }
             ToHost::Left(report) => {
                 if let Some(left) = waiting.left.take() {
                     let _ = left.send(report);
@@ -253,7 +260,6 @@ impl Hosted for PeerMachine {
 
 fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
     let gossip = &mut delivered.message.gossip;
-    log.name_origin(gossip.origin);
     #[cfg(feature = "durable")]
     if let Some(file) = &waiting.logged {
         file.changed.notify_one();

@@ -74,6 +74,12 @@ pub enum ToPeerMachine {
         token: u64,
         payload: Bytes,
     },
+    /// Publish these payloads in their order, up to the first that has no room. Answered with [`ToHost::Accepted`].
+    PublishAll {
+        request: RequestId,
+        payloads: Vec<Bytes>,
+        is_ordered: bool,
+    },
     /// As [`PeerCommand::Tag`], but the changes wait for no writes.
     TagUnordered(TagMap),
     /// The subscribers that want only new messages have all begun at this time or later.
@@ -144,6 +150,12 @@ pub enum ToHost {
     Copied {
         request: RequestId,
         copies: usize,
+    },
+    /// The first payloads of the request have become these messages. `rest` says why the others have not.
+    Accepted {
+        request: RequestId,
+        ids: Vec<MessageId>,
+        rest: Result<(), PublishError>,
     },
     /// The peer is about to stop.
     Left(LeaveReport),

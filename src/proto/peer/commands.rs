@@ -8,12 +8,14 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::commands::{
     AboutSeeds, PeerCommand, PeerReply, PublishError, ToPeerMachine,
 };
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
+use crate::proto::message::id::MessageId;
 
 impl PeerMachine {
     pub(super) fn start(&mut self) {
@@ -95,6 +97,9 @@ impl PeerMachine {
             ToPeerMachine::PublishUnordered { token, payload } => {
                 self.publish(token, payload, None)
             }
+            ToPeerMachine::PublishAll { request, payloads, is_ordered } => {
+                self.publish_all(request, payloads, is_ordered)
+            }
             ToPeerMachine::TagUnordered(tags) => self.tags.change(&mut self.cx, tags, None),
             ToPeerMachine::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
             ToPeerMachine::Watch { prefix, resumes } => {
@@ -134,6 +139,28 @@ impl PeerMachine {
 
     /// Publishes a message of the program. Without a past it does without the order.
     fn publish(&mut self, token: u64, payload: Bytes, past: Option<VersionVector>) {
+        let result = self.accept_message(payload, past);
+        self.cx.turn().reply(PeerReply::Published { token, result });
+    }
+
+    fn publish_all(&mut self, request: RequestId, payloads: Vec<Bytes>, is_ordered: bool) {
+        let mut ids = Vec::with_capacity(payloads.len());
+        let rest = payloads.into_iter().try_for_each(|payload| {
+            // The caller waits for room, so this is no flood.
+            if self.gossip.is_over_rate(self.cx.now()) {
+                return Err(PublishError::Busy);
+            }
+            let past = is_ordered.then(|| self.replica.own_past());
+            self.accept_message(payload, past).map(|id| ids.push(id))
+        });
+        self.cx.turn().reply(ToHost::Accepted { request, ids, rest });
+    }
+
+    fn accept_message(
+        &mut self,
+        payload: Bytes,
+        past: Option<VersionVector>,
+    ) -> Result<MessageId, PublishError> {
         let result = if !self.takes_messages() {
             Err(PublishError::Leaving)
         } else if !self.can_keep(self.cx.now(), payload.len()) {
@@ -144,7 +171,7 @@ impl PeerMachine {
         if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
             hand_over.posted_published();
         }
-        self.cx.turn().reply(PeerReply::Published { token, result });
+        result
     }
 
     /// Executes an operator's command.

@@ -5,6 +5,7 @@ mod followers;
 mod handlers;
 mod long_requests;
 pub mod members;
+mod publishing;
 mod queries;
 mod recipes;
 mod states;
