@@ -29,6 +29,9 @@ use crate::storage::{OpenDatabase, builder, catch_panic};
 
 /// Journal size in bytes at which a checkpoint begins.
 const MAX_JOURNAL: u64 = 1 << 20;
+/// The same on a volume with `ROOMY` free bytes. The more keys a checkpoint has, the more of them share a page.
+const MAX_JOURNAL_WHEN_ROOMY: u64 = 4 << 20;
+const ROOMY: u64 = 256 << 20;
 /// The same on a nearly full volume, where the journal may have to fit into the reserve.
 const MAX_JOURNAL_WHEN_FULL: u64 = 64 << 10;
 /// Maximum number of keys in one slice of a checkpoint, and their bytes. The next write waits for it.
@@ -339,7 +342,11 @@ impl ReplicaWriter {
             let is_long = self.pending.keys.deleted() > deleted + MAX_SLICE.0;
             return is_long || is_idle && (has_room || has_deletes || since.elapsed() >= RETRY);
         }
-        let most = if self.volume.is_nearly_full() { MAX_JOURNAL_WHEN_FULL } else { MAX_JOURNAL };
+        let most = match self.volume.usable() {
+            _ if self.volume.is_nearly_full() => MAX_JOURNAL_WHEN_FULL,
+            ROOMY.. => MAX_JOURNAL_WHEN_ROOMY,
+            _ => MAX_JOURNAL,
+        };
         let is_clock_set = || self.timeline.ahead().abs_diff(self.ahead) >= CLOCK_STEP;
         self.journal.length() >= most || is_idle && (self.journal.length() > 0 || is_clock_set())
     }
