@@ -17,6 +17,7 @@ use clap::CommandFactory;
 use tokio::net::TcpListener;
 
 use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch_panics};
+pub use self::free_memory::give_memory_back_with;
 use self::signals::{SignalRequest, Signals};
 use self::startup::{Starting, Startup, bind};
 use self::threads::Threads;
@@ -47,6 +48,7 @@ mod data_dir;
 mod exit_reason;
 mod feed;
 mod followed_state;
+mod free_memory;
 mod handlers;
 mod help;
 mod input_check;
@@ -54,6 +56,7 @@ mod job;
 mod lock;
 mod one_command;
 mod own_address;
+mod publish_lines;
 mod service_status;
 mod signals;
 mod spellings;
@@ -63,8 +66,9 @@ mod supervisor;
 mod terminal;
 mod threads;
 
-/// Number of threads that run the node. While one runs the machine, the other serves the sockets.
-const WORKERS: usize = 2;
+/// Number of threads that run the node. With a second one, each input would pass from one thread to the other, which
+/// costs more than reading it.
+const WORKERS: usize = 1;
 
 /// Timeout for flushing the console log at exit, in case its reader is stuck.
 const FLUSH_LIMIT: Duration = Duration::from_millis(200);
@@ -663,6 +667,7 @@ where
     if !common.ephemeral {
         log.give_way_to(common.data_dir.clone());
     }
+    free_memory::start();
     let threads = Threads::start("node", WORKERS)?;
     let ended = threads.handle().block_on(async {
         // Signal handlers come first, so that no signal kills the node while it joins.

@@ -1,4 +1,8 @@
 //! The program `peer`.
+
+mod allocator;
+
 fn main() -> std::process::ExitCode {
+    allocator::configure();
     rumormill::cli::peer_main()
 }

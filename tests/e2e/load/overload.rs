@@ -120,7 +120,7 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
         );
         assert_eq!(crowd.wrong(), 0, "{name}");
         assert!(job.process.is_running(), "{name} have ended the job: {:?}", job.process.end());
-        assert!(peak <= 2 * budget + OWN_BYTES, "{name}: {} MiB", peak >> 20);
+        assert!(peak <= budget * 3 / 2 + OWN_BYTES, "{name}: {} MiB", peak >> 20);
         drop(crowd);
         // Requests that wait go on for some seconds after their clients, and overlap with the next kind.
         if !matches!(manner, Waits) {

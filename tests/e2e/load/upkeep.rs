@@ -1,4 +1,4 @@
-//! The disk of a busy peer: the cost of siblings, and a log that is stuck or fills the volume.
+//! The upkeep of a busy peer: the cost of siblings, freed memory, and a log that is stuck or fills the volume.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -40,6 +40,31 @@ fn a_sibling_is_written_to_the_disk_only_a_few_times() {
     let bytes = written() - before;
     assert!(bytes < 6 * 100 * 50_000, "{} MiB", bytes >> 20);
     assert!(metric(peer, "store_disk_bytes") > 100 * 50_000);
+}
+
+#[test]
+#[cfg(target_env = "gnu")]
+fn the_memory_of_deleted_keys_goes_back_to_the_system() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let write_all = |field: &str, value: serde_json::Value| {
+        for batch in 0..100 {
+            let writes: Vec<_> = (0..1_000)
+                .map(|key| json!({ "key": format!("{batch}/{key}"), field: value }))
+                .collect();
+            assert_eq!(
+                ask_json(peer, "POST /kvs", &json!({ "writes": writes }).to_string()).0,
+                200
+            );
+        }
+    };
+    let empty = cluster.network.resident(peer);
+    write_all("value", "v".repeat(500).into());
+    let full = cluster.network.resident(peer);
+    write_all("delete", true.into());
+    until("half of the growth is gone", || {
+        (cluster.network.resident(peer) < empty.midpoint(full)).then_some(())
+    });
 }
 
 /// A pipe that is not read blocks its writer, as a frozen volume does.
