@@ -6,12 +6,7 @@
 //! - `-- crowd [TIMES]` measures only the thousand peers, with the processor time that they and the
 //!   seeds use.
 //! - `-- claims [ROUNDS]` measures how soon a name is held, beside registrations.
-//! - `-- contention [TIMES]` measures rivals that take one name in a loop, beside etcd's lock.
-//! - `-- counter [TIMES]` measures a counter under a lock, beside the same at etcd.
 //! - `-- encrypted [TIMES]` compares a thousand peers over encrypted links with plain ones.
-//!
-//! If `etcd` (3.4, Debian's `etcd-server`) is installed, its puts are measured on the same disk in
-//! the same run.
 //!
 //! The ratio between the thousand peers and single registrations depends on the disk: a single
 //! registration waits for two commits, a thousand wait for the processors. To measure a disk of
@@ -23,9 +18,6 @@ mod claims;
 #[allow(dead_code)] // benches/store uses the rest
 #[path = "../store/client.rs"]
 mod client;
-mod contention;
-mod counter;
-mod etcd;
 mod large;
 #[allow(dead_code)] // benches/scale uses the rest
 mod seeds;
@@ -72,28 +64,19 @@ fn main() {
         let rounds = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(500);
         return claims::figures(&Runtime::new().unwrap(), rounds);
     }
-    if args.first().is_some_and(|arg| arg == "contention") {
-        let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
-        return contention::figures(&Runtime::new().unwrap(), times);
-    }
-    if args.first().is_some_and(|arg| arg == "counter") {
-        let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
-        return counter::figures(&Runtime::new().unwrap(), times);
-    }
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
         None => 1_000,
         Some(Ok(rounds)) => rounds,
         // `cargo test --benches` and name filters end up here. There is nothing to do.
         Some(Err(_)) => {
             return println!(
-                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | contention [TIMES] | counter [TIMES] | crowd [TIMES] | encrypted [TIMES]]"
+                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | crowd [TIMES] | encrypted [TIMES]]"
             );
         }
     };
     let runtime = Runtime::new().unwrap();
     println!("{:<58}{:>10}{:>10}{:>10}", "figure", "median", "p99", "maximum");
     let alone = runtime.block_on(one_by_one(rounds));
-    etcd::puts(rounds);
     let crowds: Vec<f64> = (0..5).map(|_| runtime.block_on(crowd(None)).rate).collect();
     let best = crowds.iter().copied().fold(0.0, f64::max);
     show("registrations a second, 1,000 peers at once, 3 seeds", "/s", crowds);

@@ -39,7 +39,7 @@ impl Seeds {
 
     /// Prepares seeds without starting them.
     pub fn prepare(count: usize) -> Self {
-        // This folder is on the same disk as that of etcd; /tmp may be in memory.
+        // This folder is on a disk; /tmp may be in memory.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let held: Vec<TcpListener> =
             (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();

@@ -11,7 +11,7 @@ use crate::client::Client;
 /// Number of payloads in a request that has many.
 pub const PAYLOADS: usize = 500;
 /// Number of keys that each client writes in turn.
-const KEYS: u64 = 100;
+pub const KEYS: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

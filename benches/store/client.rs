@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,7 +51,7 @@ impl Client {
         }
     }
 
-    /// Writes a value in the protocol of `server`: `etcd`, `Redis`, or otherwise rumormill. `gossip` publishes it.
+    /// Writes a value in the protocol of `server`: `Redis`, or otherwise rumormill. `gossip` publishes it.
     async fn write(&mut self, server: &str, key: &str, value: &str) {
         let (method, path, body) = match server {
             "Redis" => {
@@ -65,10 +64,6 @@ impl Client {
                 let body = format!(r#"{{"payload":"{value}"}}"#);
                 while self.ask("POST", "/gossip", &body).await.0 != 202 {}
                 return;
-            }
-            "etcd" => {
-                let [key, value] = [key, value].map(|text| BASE64_STANDARD.encode(text));
-                ("POST", "/v3/kv/put".into(), format!(r#"{{"key":"{key}","value":"{value}"}}"#))
             }
             _ => ("PUT", format!("/kvs/{key}"), format!(r#"{{"value":"{value}"}}"#)),
         };

@@ -1,24 +1,14 @@
-//! Measures what one peer gives to many clients: reads against nginx, the cost of a long write, and watchers
-//! against etcd. nginx and `wrk` have to be installed.
+//! Measures reads of one peer against nginx, and the cost of a long write. nginx and `wrk` have to be installed.
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 
 use super::client::Client;
 use super::replicas::Replicas;
-use super::rivals::Rival;
-use super::usage::{processor_time, resident};
-use super::{millis, show};
-
-const WATCHERS: usize = 5_000;
+use super::show;
+use super::usage::processor_time;
 
 /// A list of small records with about this many bytes.
 fn document(bytes: usize) -> String {
@@ -28,11 +18,8 @@ fn document(bytes: usize) -> String {
 }
 
 pub async fn measure() {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536), most).unwrap();
     reads().await;
     long_writes().await;
-    watchers().await;
 }
 
 /// Requests a second over 32 connections.
@@ -108,82 +95,4 @@ async fn long_writes() {
     }
     show("processor time of a durable write of 900 kB", "ms", times);
     show("against parsing it once with serde_json", "times", ratios);
-}
-
-/// A server with the requests of its watchers and its writer.
-struct Watched {
-    addr: SocketAddr,
-    pid: u32,
-    watch: (&'static str, String),
-    write: (&'static str, &'static str, String),
-    /// A text that each event of a change has.
-    mark: String,
-}
-
-async fn watchers() {
-    let (replicas, value) = (Replicas::start(1, true).await, "v".repeat(1_000));
-    let ours = Watched {
-        addr: replicas.addrs[0],
-        pid: replicas.pid(0),
-        watch: ("GET /kvs?watch=true&prefix=key", String::new()),
-        write: ("PUT", "/kvs/key", json!({ "value": value }).to_string()),
-        mark: "\"key\":\"key\"".to_owned(),
-    };
-    let (time, memory) = watch("a peer", &ours).await;
-    let rivals = Rival::start_all();
-    let Some(etcd) = rivals.iter().find(|rival| rival.name == "etcd") else { return };
-    let [key, value] = ["key", &value].map(|text| BASE64_STANDARD.encode(text));
-    let theirs = Watched {
-        addr: etcd.addr,
-        pid: etcd.pid(),
-        watch: ("POST /v3/watch", json!({ "create_request": { "key": key } }).to_string()),
-        write: ("POST", "/v3/kv/put", json!({ "key": key, "value": value }).to_string()),
-        mark: "\"events\"".to_owned(),
-    };
-    let (their_time, their_memory) = watch("etcd over HTTP", &theirs).await;
-    show("the peer's time against etcd's", "times", vec![time / their_time]);
-    show("the peer's memory against etcd's", "times", vec![memory / their_memory]);
-}
-
-/// Returns the median milliseconds until a change has reached all watchers, and their memory in MiB.
-async fn watch(name: &str, server: &Watched) -> (f64, f64) {
-    let (mut writer, (method, path, body)) = (Client::connect(server.addr).await, &server.write);
-    while !matches!(writer.ask(method, path, body).await.0, 200 | 201) {}
-    let (before, (arrived, mut arrivals)) = (resident(server.pid), mpsc::unbounded_channel());
-    let (line, content) = &server.watch;
-    let request = format!(
-        "{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{content}",
-        content.len()
-    );
-    let mut tasks = tokio::task::JoinSet::new();
-    for _ in 0..WATCHERS {
-        let (mut stream, mut buffer) = (TcpStream::connect(server.addr).await.unwrap(), [0; 4_096]);
-        stream.write_all(request.as_bytes()).await.unwrap();
-        assert!(stream.read(&mut buffer).await.unwrap() > 0 && buffer.starts_with(b"HTTP/1.1 200"));
-        let (arrived, mark) = (arrived.clone(), server.mark.clone());
-        tasks.spawn(async move {
-            while let Ok(length @ 1..) = stream.read(&mut buffer).await {
-                if String::from_utf8_lossy(&buffer[..length]).contains(&mark) {
-                    arrived.send(()).unwrap();
-                }
-            }
-        });
-    }
-    let mut times = Vec::new();
-    for _ in 0..15 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        let start = Instant::now();
-        assert_eq!(writer.ask(method, path, body).await.0, 200);
-        for _ in 0..WATCHERS {
-            tokio::time::timeout(Duration::from_secs(30), arrivals.recv()).await.unwrap();
-        }
-        times.push(millis(start.elapsed()));
-    }
-    let memory = resident(server.pid) - before;
-    tasks.shutdown().await;
-    times.sort_by(f64::total_cmp);
-    let median = times[times.len() / 2];
-    show(&format!("a change of 1 kB reaches {WATCHERS} watchers of {name}"), "ms", times);
-    show("their memory", "MiB", vec![memory]);
-    (median, memory)
 }

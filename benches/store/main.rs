@@ -6,17 +6,17 @@
 //! alone. The client is a process of its own. If allowed, everything runs in its own network
 //! namespace, so that no other traffic is counted.
 //!
-//! `-- rates` measures only writes a second. etcd and Redis take turns with the replica, if they are
+//! `-- rates` measures only writes a second. Redis takes turns with the replica, if it is
 //! installed. `-- writers 10 100` measures fleets of these sizes in which every member writes. `-- publish`
-//! measures messages a second over HTTP from one member to five others. `-- clients` measures reads against nginx, a long
-//! write, and watchers against etcd.
+//! measures messages a second over HTTP from one member to five others. `-- clients` measures reads against nginx, and a long
+//! write.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod client;
 mod clients;
+mod redis;
 mod replicas;
-mod rivals;
 #[allow(dead_code)] // other benchmarks use the rest
 #[path = "../registry/usage.rs"]
 mod usage;
@@ -30,8 +30,8 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use self::client::{Client, value};
+use self::redis::Redis;
 use self::replicas::Replicas;
-use self::rivals::Rival;
 
 /// Keys of a full store.
 const KEYS: usize = 100_000;
@@ -143,12 +143,12 @@ fn load(server: &str, addr: SocketAddr, connections: usize, seconds: u64) -> f64
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }
 
-/// Measures writes a second at one replica, in turns with the other stores.
+/// Measures writes a second at one replica, in turns with Redis.
 async fn rates() {
     let (durable, ephemeral) = (Replicas::start(1, true).await, Replicas::start(1, false).await);
-    let rivals = Rival::start_all();
+    let redis = Redis::start();
     let mut servers = vec![("durable", durable.addrs[0]), ("--ephemeral", ephemeral.addrs[0])];
-    servers.extend(rivals.iter().map(|rival| (rival.name, rival.addr)));
+    servers.extend(redis.as_ref().map(|redis| ("Redis", redis.addr)));
     let round = || servers.iter().map(|(name, addr)| load(name, *addr, 16, 2)).collect::<Vec<_>>();
     // The first round is the warm-up.
     round();

@@ -1,0 +1,151 @@
+//! The programs against etcd over gRPC, and against NATS. The systems take turns, each time with new processes.
+//!
+//! `benches/all services` runs it. The arguments are the folder with `seed` and `peer`, and optionally the number of rounds
+//! and the names of rows. It needs Debian's `etcd-server`, `nats-server` and `protobuf-compiler`.
+
+#[allow(dead_code)] // other benchmarks use the rest
+#[path = "../../../store/client.rs"]
+mod client;
+#[path = "../../../requests/cluster.rs"]
+mod cluster;
+mod etcd;
+#[allow(dead_code)] // benches/requests uses the rest
+#[path = "../../../requests/load.rs"]
+mod load;
+mod locks;
+mod nats;
+mod servers;
+#[allow(dead_code)] // other benchmarks use the rest
+#[path = "../../../registry/usage.rs"]
+mod usage;
+mod watchers;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use self::cluster::{Cluster, Launch};
+use self::etcd::Etcd;
+use self::load::Kind;
+
+const ROUNDS: usize = 5;
+const WARM_UP: Duration = Duration::from_millis(500);
+const TIME: Duration = Duration::from_secs(3);
+/// Number of peers, and of etcd's members.
+const MEMBERS: usize = 3;
+/// Number of peers, and of NATS servers, that get each message.
+const RECEIVERS: usize = 5;
+
+#[derive(Clone, Copy)]
+enum Row {
+    /// So many clients send this kind of request to one member.
+    Requests(Kind, usize),
+    Messages,
+    /// So many clients take one lock in turn. Each has a peer of its own, or one of etcd's members.
+    Turns {
+        clients: usize,
+        counts: bool,
+    },
+    Watchers,
+}
+
+const ROWS: [(&str, Row); 10] = [
+    ("lock", Row::Requests(Kind::Lock, 16)),
+    ("lock-alone", Row::Requests(Kind::Lock, 1)),
+    ("put", Row::Requests(Kind::Put(1), 32)),
+    ("put-copies", Row::Requests(Kind::Put(2), 32)),
+    ("put-alone", Row::Requests(Kind::Put(1), 1)),
+    ("contention", Row::Turns { clients: 8, counts: false }),
+    ("counter", Row::Turns { clients: 8, counts: true }),
+    ("counter-3", Row::Turns { clients: 3, counts: true }),
+    ("watchers", Row::Watchers),
+    ("messages", Row::Messages),
+];
+
+/// The figures of a row, each with its unit.
+type Figures = Vec<(f64, &'static str)>;
+
+async fn ours(launch: Launch<'_>, row: Row) -> Figures {
+    let (kind, clients, cluster) = match row {
+        Row::Requests(kind, clients) => (kind, clients, Cluster::start(launch, MEMBERS).await),
+        Row::Messages => (
+            Kind::PublishMany,
+            4,
+            Cluster::start(Launch { log_level: "warn", ..launch }, RECEIVERS).await,
+        ),
+        Row::Turns { clients, counts } => {
+            let cluster = Cluster::start(launch, clients).await;
+            return vec![(
+                locks::turns::<client::Client>(&cluster.peers, counts).await,
+                "a second",
+            )];
+        }
+        Row::Watchers => return watchers::of_peer(&Cluster::start(launch, 1).await).await,
+    };
+    load::run(&cluster.peers[..1], kind, clients, WARM_UP).await;
+    vec![(load::run(&cluster.peers[..1], kind, clients, TIME).await.1, "a second")]
+}
+
+async fn theirs(launch: Launch<'_>, row: Row) -> Figures {
+    let rate = match row {
+        Row::Requests(kind, clients) => {
+            let etcd = Etcd::start(launch.scratch, MEMBERS).await;
+            etcd.run(kind, clients, WARM_UP).await;
+            etcd.run(kind, clients, TIME).await
+        }
+        Row::Messages => nats::rate(launch.scratch, RECEIVERS, TIME).await,
+        Row::Turns { clients, counts } => {
+            let etcd = Etcd::start(launch.scratch, MEMBERS).await;
+            let servers: Vec<_> = etcd.members.iter().copied().cycle().take(clients).collect();
+            locks::turns::<etcd::Session>(&servers, counts).await
+        }
+        Row::Watchers => return watchers::of_etcd(&Etcd::start(launch.scratch, 1).await).await,
+    };
+    vec![(rate, "a second")]
+}
+
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let Some(programs) = words.first().and_then(|folder| PathBuf::from(folder).canonicalize().ok())
+    else {
+        return println!(
+            "usage: services FOLDER [ROUNDS] [{}]...",
+            ROWS.map(|row| row.0).join("|")
+        );
+    };
+    let rounds = words.iter().find_map(|word| word.parse().ok()).unwrap_or(ROUNDS);
+    let is_named = |name: &str| words.iter().any(|word| word == name);
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536), most).unwrap();
+    let launch =
+        Launch { programs: &programs, scratch: &programs, wrapper: &[], log_level: "info" };
+    println!("{:<12}{:>12}{:>12}{:>8}", "", "rumormill", "rival", "ratio");
+    for (name, row) in ROWS {
+        if !is_named(name) && ROWS.iter().any(|(name, _)| is_named(name)) {
+            continue;
+        }
+        let mut all = Vec::new();
+        for _ in 0..rounds {
+            all.push((ours(launch, row).await, theirs(launch, row).await));
+        }
+        for (index, (_, unit)) in all[0].0.iter().enumerate() {
+            let of = |figure: fn(f64, f64) -> f64| {
+                median(all.iter().map(|(a, b)| figure(a[index].0, b[index].0)))
+            };
+            println!(
+                "{name:<12}{:>12.0}{:>12.0}{:>8.2}  {unit}",
+                of(|a, _| a),
+                of(|_, b| b),
+                of(|a, b| a / b)
+            );
+        }
+    }
+}
