@@ -9,6 +9,7 @@ use crate::config::fleet_args::Order;
 use crate::console::fleet::{failure_of, in_order};
 use crate::console::{Failure, Style};
 use crate::proto::gossip::MAX_PAYLOAD;
+use crate::task;
 
 /// Bytes of stdin that are read at once. Their lines fit into one request, even if JSON escapes each byte.
 const BUFFER: usize = 128 << 10;
@@ -70,10 +71,10 @@ pub(super) async fn run(
     loop {
         let mut batch = Vec::new();
         // The connection has to see its end while the input is quiet, so this thread must not block.
-        let read = tokio::task::spawn_blocking(move || (lines.fill(&mut batch), lines, batch));
+        let read = task::spawn_blocking(move || (lines.fill(&mut batch), lines, batch));
         let has_more;
         (has_more, lines, batch) =
-            read.await.map_err(|error| Failure::mistake(error.to_string()))?;
+            read.await.map_err(|_| Failure::mistake("stdin cannot be read"))?;
         if !batch.is_empty() {
             let body = json!({ "topic": topic, "payloads": batch });
             client.ask("POST", &path, &body).await.map_err(|error| {

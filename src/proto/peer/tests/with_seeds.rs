@@ -803,7 +803,8 @@ fn rounds_until_held(answers_try: bool) -> Option<u32> {
             .collect();
         let silent = answers.iter().map(|(conn, _)| *conn).max();
         answers.retain(|(conn, _)| Some(*conn) != silent);
-        voted.stage.now = voted.stage.now + Duration::from_millis(1);
+        // A try that has no answer by then takes its place in the line.
+        voted.stage.now = voted.stage.now + Duration::from_millis(20);
         answers.into_iter().for_each(|(conn, answer)| voted.stage.hear(conn, answer));
         voted.stage.peer.claims_held(voted.stage.now).count() == 1
     })

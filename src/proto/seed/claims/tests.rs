@@ -150,6 +150,7 @@ fn a_released_vote_does_not_come_back_from_a_slower_seed_after_a_restart() {
     let mut stage = Stage::new();
     stage.request(1, "leader", 7);
     stage.release(1, "leader", 7, true);
+    stage.votes.wake(&mut stage.fixture.context(NOW + WRITE_DELAY));
     stage.restart();
     stage.table(1, 7);
     stage.votes.list_changed(&mut stage.fixture.context(NOW));
