@@ -13,7 +13,7 @@ use super::answer::{ApiError, Served, bad, ok};
 use super::client_socket::{ClientSocket, closed};
 use super::long_requests::LongRequests;
 use super::request_body::without_mark;
-use super::sse::Event;
+use super::sse::{Event, Form};
 use crate::json::marked;
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::mutex::lock;
@@ -115,7 +115,7 @@ impl Answerers {
             Ok::<_, Stopped>(())
         };
         self.dispatcher.get_or_try_init(start).await?;
-        long_requests.stream(|client| {
+        long_requests.stream(Form::BareIds, |client| {
             let mut programs = self.lock();
             programs.last_number += 1;
             let number = programs.last_number;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
@@ -18,9 +19,10 @@ use super::answer::{
 use super::client_socket::{ClientSocket, closed};
 use super::lanes::Lane;
 use super::long_requests::LongRequests;
+use super::metadata::{METADATA, RequestMetadata, wait_for_past, with_past};
 use super::request_body::as_documented;
 use super::routing::{delete, get, put};
-use super::sse::{Event, EventSender, open_stream};
+use super::sse::{Event, EventSender, Form, open_stream};
 use crate::json::marked;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
@@ -37,14 +39,16 @@ const HALF_CLOSED: Duration = Duration::from_millis(250);
 const RELEASING: Duration = Duration::from_millis(500);
 /// Maximum number of changes of a holder that wait for one client. Its stream ends at the next one.
 const WAITING_CHANGES: usize = 4_096;
+/// Maximum number of the last holders' writes that the metadata of a grant names.
+const MAX_NAMED_PAST: usize = 32;
 
 type Name = Result<Path<String>, PathRejection>;
 type Parameters = SortedMap<String, String>;
 
 /// Returns the routes of claims. Those that wait or last are counted in `long_claims`.
 pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {
-    let claim = move |State(peer): State<PeerHandle>, client, uri, name| {
-        claim(peer.for_urgent_work(), long_claims, client, uri, name)
+    let claim = move |State(peer): State<PeerHandle>, client, uri, name, brought, body| {
+        claim(peer.for_urgent_work(), long_claims, client, uri, name, brought, body)
     };
     let holder = move |State(peer): State<PeerHandle>, lane: Option<Extension<Lane>>, uri, name| {
         let peer = if lane.is_some_and(|lane| *lane == Lane::Front) {
@@ -84,7 +88,7 @@ fn missing_json(MissingWrites { count, writers, silent }: &MissingWrites) -> Val
     json!({ "writes": count, "writers": writers, "silent": silent })
 }
 
-fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
+pub fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
     let token = parameters.remove("token").map(|text| text.parse());
     token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
 }
@@ -162,7 +166,7 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
     }
     let mut watch = peer.watch_holder(name, WAITING_CHANGES).await?;
     let mut found = Ok(watch.found.recv().await.ok_or(ClaimError::Leaving)??);
-    long_requests.stream(|client| async move {
+    long_requests.stream(Form::BareIds, |client| async move {
         // The whole watch moves into the task, because dropping it ends the lookup.
         let watch = &mut watch;
         loop {
@@ -201,8 +205,11 @@ async fn claim(
     client: Option<Extension<ClientSocket>>,
     uri: Uri,
     name: Name,
+    brought: RequestMetadata,
+    body: Bytes,
 ) -> Served {
     let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
+    let brought = brought.with_body(&body, &[METADATA])?[METADATA].clone();
     let (wait, lease) = (time_of(parameters, "wait")?, time_of(parameters, "lease")?);
     let (ttl, token) = (time_of(parameters, "ttl")?, token_of(parameters)?);
     if ttl.is_some_and(|ttl| !(LEASES.0..=LEASES.1).contains(&ttl)) {
@@ -244,15 +251,20 @@ async fn claim(
         () = hung_up => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
         claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data) => claim?,
     };
+    let past = match claim.past() {
+        // The metadata of the whole store always fits a header.
+        past if past.len() > MAX_NAMED_PAST => peer.store().settle(None).await?.floor,
+        past => past.clone(),
+    };
     if term != ClaimTerm::Client {
         let grant = grant_json(&claim);
         claim.keep();
-        return Ok(ok(&grant));
+        return Ok(with_past(ok(&grant), brought, past));
     }
     if let Some(client) = &client {
         client.give_up_after(lease);
     }
-    let (events, answer) = open_stream();
+    let (events, answer) = open_stream(Form::BareIds);
     task::spawn(async move {
         let promised = hold(&claim, events, client.as_ref()).await;
         drop(slot);
@@ -265,7 +277,7 @@ async fn claim(
             let _ = peer.finish(claim.name().into(), claim.token(), Work::Unfinished).await;
         }
     });
-    Ok(answer)
+    Ok(with_past(answer, brought, past))
 }
 
 /// Keeps a claim until its client closes the connection, and sends the client each time that is left.
@@ -309,10 +321,21 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
     promised
 }
 
-/// Releases a name that this peer holds. With `token` it releases only that grant.
-async fn release(State(peer): State<PeerHandle>, uri: Uri, name: Name) -> Served {
+/// Releases a name that this peer holds. With `token` it releases only that grant. The next holder gets the writes in
+/// the client's metadata, so this peer waits for those first.
+async fn release(
+    State(peer): State<PeerHandle>,
+    uri: Uri,
+    name: Name,
+    brought: RequestMetadata,
+    body: Bytes,
+) -> Served {
     let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
     let (peer, token) = (peer.for_urgent_work(), token_of(parameters)?);
+    let body = brought.with_body(&body, &[METADATA])?;
+    if !body[METADATA].is_null() {
+        wait_for_past(&peer, &body).await?;
+    }
     report_work(&peer, &name, token, parameters).await?;
     if !peer.release(Arc::clone(&name), token).await? {
         return Err(match token {

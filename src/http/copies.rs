@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 
 use super::answer::{ApiError, bad, parameters_of, time_of};
 use super::client_socket::ClientSocket;
+use super::fence::Fence;
 use super::store_routes::StoreRoutes;
 use crate::node::Store;
 
@@ -16,17 +17,18 @@ const MAX_COPIES: usize = 3;
 /// Time for which a write waits for its copies by default.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`.
+/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`, and its claim.
 pub struct Writer {
     copies: usize,
     timeout: Duration,
     client: Option<ClientSocket>,
+    fence: Fence,
 }
 
 impl<S: Sync> FromRequestParts<S> for Writer {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let mut parameters = parameters_of(&parts.uri)?;
         let timeout = time_of(&mut parameters, "timeout")?;
         let copies = match (parameters.remove("copies").map(|text| text.parse()), timeout) {
@@ -41,6 +43,7 @@ impl<S: Sync> FromRequestParts<S> for Writer {
             copies,
             timeout: timeout.unwrap_or(TIMEOUT),
             client: parts.extensions.get().cloned(),
+            fence: Fence::from_request_parts(parts, state).await?,
         })
     }
 }
@@ -52,7 +55,7 @@ impl Writer {
         routes: &StoreRoutes,
         write: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
-        let written = write(routes.store().copies(self.copies, self.timeout));
+        let written = write(self.fence.around(routes.store()).copies(self.copies, self.timeout));
         if self.copies == 1 {
             return Ok(written.await);
         }

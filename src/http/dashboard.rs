@@ -20,7 +20,7 @@ use crate::proto::message::Role;
 const PAGE: &str = include_str!("dashboard/index.html");
 
 /// Name, media type and content of each file.
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
     ("style.css", CSS, include_str!("dashboard/style.css")),
     ("main.js", JS, include_str!("dashboard/main.js")),
@@ -28,6 +28,8 @@ const FILES: [(&str, &str, &str); 10] = [
     ("graph.js", JS, include_str!("dashboard/graph.js")),
     ("charts.js", JS, include_str!("dashboard/charts.js")),
     ("overlay.js", JS, include_str!("dashboard/overlay.js")),
+    ("health.js", JS, include_str!("dashboard/health.js")),
+    ("locks.js", JS, include_str!("dashboard/locks.js")),
     ("votes.js", JS, include_str!("dashboard/votes.js")),
     ("messages.js", JS, include_str!("dashboard/messages.js")),
     ("store.js", JS, include_str!("dashboard/store.js")),
@@ -56,7 +58,10 @@ fn shown(kind: &'static str, text: impl Into<String>) -> Response {
 /// Returns the routes of the page.
 pub fn routes(role: Role, me: &Addr) -> Router {
     let role = if role == Role::Seed { "seed" } else { "peer" };
-    let page = PAGE.replace("{role}", role).replace("{address}", &me.to_string());
+    let page = PAGE
+        .replace("{role}", role)
+        .replace("{address}", &me.to_string())
+        .replace("{version}", env!("CARGO_PKG_VERSION"));
     // At `/cluster`, a browser resolves relative links against `/`.
     let page = async move |request: Request| {
         let base = prefix_of(&request).rsplit_once('/').map(|(_, last)| format!("./{last}/"));
@@ -81,7 +86,7 @@ mod tests {
 
     /// Maximum size in bytes of the page with all its files, so that it loads fast over a slow
     /// connection.
-    const MOST: usize = 60_000;
+    const MOST: usize = 72_000;
 
     #[test]
     fn the_dashboard_is_small_and_loads_nothing_external() {

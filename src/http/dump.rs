@@ -41,23 +41,33 @@ pub fn answer_all(open: Arc<OpenView>) -> Response {
 }
 
 /// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's metadata if it is
-/// given.
-pub fn answer_list(open: Arc<OpenView>, listing: &Listing, seen: Option<&Seen>) -> Response {
+/// given. With `conflicts` it also names the keys that have siblings.
+pub fn answer_list(
+    open: Arc<OpenView>,
+    listing: &Listing,
+    conflicts: bool,
+    seen: Option<&Seen>,
+) -> Response {
+    let conflicts = conflicts.then(|| {
+        let entries = open.view.entries(&Listing { values: true, ..listing.clone() });
+        plain(",\"conflicts\":[").chain(joined(entries, conflict)).chain(plain("]"))
+    });
     let (view, listing, values) = (open.view.clone(), listing.clone(), listing.values);
-    let parts = list(move || view.entries(&listing), values, seen);
-    in_pieces("application/json", parts, open)
+    let parts =
+        list(move || view.entries(&listing), values, seen).chain(conflicts.into_iter().flatten());
+    in_pieces("application/json", parts.chain(plain("}")), open)
 }
 
 /// Like [`answer_list`], for few entries.
 pub fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -> Response {
     let mut text = Text::default();
-    for part in list(|| entries.iter().cloned(), values, seen) {
+    for part in list(|| entries.iter().cloned(), values, seen).chain(plain("}")) {
         text.append(part);
     }
     ([(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
 }
 
-/// The parts of a list. Each call of `entries` begins the same one.
+/// The parts of a list, without its last brace. Each call of `entries` begins the same one.
 fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
     entries: F,
     values: bool,
@@ -76,7 +86,6 @@ fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
         .chain(plain("]"))
         .chain(with_values.into_iter().flatten())
         .chain(seen)
-        .chain(plain("}"))
 }
 
 pub fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
@@ -94,6 +103,13 @@ fn value(text: &mut Text, (key, versions): &Entry) {
 fn siblings(text: &mut Text, (key, versions): &Entry) {
     if versions.len() > 1 {
         text.json(key).push(":").values(versions);
+    }
+}
+
+/// Writes the key if it has more than one version.
+fn conflict(text: &mut Text, (key, versions): &Entry) {
+    if versions.len() > 1 {
+        text.json(key);
     }
 }
 

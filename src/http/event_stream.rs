@@ -16,7 +16,7 @@ use super::answer::{Served, bad, parameters_of};
 use super::long_requests::LongRequests;
 use super::request_body::as_documented;
 use super::routing::get;
-use super::sse::{Ended, Event, EventSender, KEEP_ALIVE, WRITE_BYTES};
+use super::sse::{Ended, Event, EventSender, Form, KEEP_ALIVE, WRITE_BYTES};
 use super::text::Text;
 use crate::json::rfc3339;
 use crate::node::wakers::{MAX_PASSED, Wakeup};
@@ -48,27 +48,41 @@ pub fn missed_event_of(missed: Missed) -> Option<Event> {
     Some(Event::default().event("missed").data(&json!({ "missed": count })))
 }
 
-/// An event that has only the id with which a client resumes at the item `next`.
-pub fn position(next: u64) -> Event {
-    Event::default().id(next - 1)
+/// The id with which a client resumes at the item `next`.
+pub fn id_before(next: u64) -> u64 {
+    next - 1
 }
 
 /// The first event of a stream, with which a client can resume before the first item. None if the
 /// client has to be told of a gap first.
-pub fn opening<T>(follower: &Follower<T>) -> Option<Event> {
-    (!follower.is_lost()).then(|| position(follower.number()))
+pub fn opening<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
+    (!follower.is_lost()).then(|| client.position(id_before(follower.number())))
+}
+
+/// Selects and formats the items of a stream.
+pub trait Show<T> {
+    /// The data of an item's event. None leaves the item out.
+    fn show(&mut self, item: &T) -> Option<Text>;
+    /// Called when items were missed.
+    fn gap(&mut self) {}
+}
+
+impl<T, F: Fn(&T) -> Option<Text>> Show<T> for F {
+    fn show(&mut self, item: &T) -> Option<Text> {
+        self(item)
+    }
 }
 
 pub fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
 
-/// Sends a follower's gaps and items to a client, until that is gone. `show` formats an item, or leaves it out. With a
+/// Sends a follower's gaps and items to a client, until that is gone. With a
 /// `wakeup`, the stream sleeps through the items that are not for it.
 pub async fn pass_on<T>(
     mut follower: Follower<T>,
     mut wakeup: Option<Wakeup>,
-    show: impl Fn(&T) -> Option<Text>,
+    mut filter: impl Show<T>,
     client: EventSender,
 ) -> Ended {
     // The first item that the client's last id does not cover, and the bytes of the items since then.
@@ -98,11 +112,12 @@ pub async fn pass_on<T>(
         let mut events = Event::default();
         if let Some(gap) = missed_event_of(missed) {
             resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
-            events = gap.then(position(resumes_at));
+            events = gap.then(client.position(id_before(resumes_at)));
+            filter.gap();
         }
         left_out_bytes += bytes;
         for (number, item) in items {
-            if let Some(data) = show(&item) {
+            if let Some(data) = filter.show(&item) {
                 events = events.then(Event::default().id(number).text(data));
                 resumes_at = number + 1;
             }
@@ -112,7 +127,7 @@ pub async fn pass_on<T>(
             skipped.is_some() || left_out >= MAX_PASSED.0 || left_out_bytes >= MAX_PASSED.1;
         if left_out > 0 && (is_far || position_due <= Instant::now()) {
             resumes_at = follower.number();
-            events = events.then(position(resumes_at));
+            events = events.then(client.position(id_before(resumes_at)));
         }
         if resumes_at == follower.number() {
             (left_out_bytes, position_due) = (0, Instant::now() + KEEP_ALIVE);
@@ -142,10 +157,10 @@ async fn events(
         (Some(FROM_START), _) => log.follow_newest(u64::MAX),
         (last, _) => log.follow(last),
     };
-    let first = opening(&follower);
-    long_requests.stream(|client| async move {
-        client.send_all(first).await?;
-        pass_on(follower, None, |line| Some(to_json(line).to_string().into()), client).await
+    long_requests.stream(Form::of(&headers), |client| async move {
+        client.send_all(opening(&follower, &client)).await?;
+        pass_on(follower, None, |line: &Logged| Some(to_json(line).to_string().into()), client)
+            .await
     })
 }
 

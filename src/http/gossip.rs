@@ -23,7 +23,7 @@ use super::event_stream::{last_id_of, missed_event_of};
 use super::long_requests::LongRequests;
 use super::request_body::{as_documented, body_of};
 use super::routing::{get, post};
-use super::sse::{Event, KEEP_ALIVE};
+use super::sse::{Event, Form, KEEP_ALIVE};
 use crate::json;
 use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
 use crate::node::{PeerHandle, Stopped};
@@ -82,7 +82,11 @@ async fn messages(
             None if has_old => Start::Oldest,
             None => Start::Now,
         };
-        return watch(&long_requests, MessageFeed::open(peer, start, topic.map(Arc::from)).await?);
+        return watch(
+            &long_requests,
+            Form::of(&headers),
+            MessageFeed::open(peer, start, topic.map(Arc::from)).await?,
+        );
     }
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
     let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
@@ -108,12 +112,12 @@ async fn messages(
     ))
 }
 
-fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
+fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Served {
     let copy = |machine: &PeerMachine, message: HeldMessage<'_>, mark| {
         (MessageView::of(machine, message), message.published(), mark)
     };
-    long_requests.stream(|client| async move {
-        let position = |cursor: &Cursor| Event::default().id(cursor);
+    long_requests.stream(form, |client| async move {
+        let position = |cursor: &Cursor| client.position(cursor);
         // With this id a client can resume even if it disconnects before the first message.
         client.send_all(feed.cursor().map(position)).await?;
         loop {
@@ -141,7 +145,7 @@ fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
             }
             for (cursor, (message, published, mark)) in messages {
                 let message = with_mark(whole(&message, published), mark);
-                events = events.then(position(&cursor).data(&message));
+                events = events.then(Event::default().id(&cursor).data(&message));
             }
             room.send(events);
         }

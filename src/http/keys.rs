@@ -1,4 +1,4 @@
-//! The routes for many keys: list them, follow their changes, and write several at once.
+//! The routes for many keys: list them, and write several at once.
 
 use std::sync::Arc;
 
@@ -12,25 +12,19 @@ use super::budget::BUDGET;
 use super::condition::condition_of;
 use super::copies::Writer;
 use super::dump;
-use super::event_stream::{last_of, missed_event_of, opening, pass_on, position};
+use super::fence::Fence;
+use super::key_watch::{self, WatchQuery};
 use super::metadata::{
     METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, wait_for_past,
 };
 use super::request_body::{Tree, take_field};
-use super::sse::StreamEnd;
 use super::store_routes::StoreRoutes;
-use super::text::Text;
 use crate::json::{self, TTL};
-use crate::node::{Missed, Store};
+use crate::node::Store;
 use crate::proto::kv::condition::Condition;
-use crate::proto::kv::request::{KeyChange, MAX_EDITS, Request, StoreError};
+use crate::proto::kv::request::{MAX_EDITS, Request, StoreError};
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::write::{Edit, Edited, size_of};
-
-/// The kind of the event that follows the initial keys of a watch.
-const SYNCED: &str = "synced";
-/// The id of a client that has only a part of the initial keys. No change has this number.
-const UNSYNCED: u64 = 0;
 
 /// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a view.
 const MAX_COPIED: usize = 256 << 10;
@@ -40,35 +34,41 @@ const MAX_COPIED: usize = 256 << 10;
 const EDIT_BYTES: usize = 1 << 10;
 
 /// The query of `GET /kvs`.
-struct ListQuery {
-    listing: Listing,
-    watch: bool,
-    /// Whether a watch begins with the keys that exist.
-    initial: bool,
+enum KeysQuery {
+    /// With `conflicts`, the list also names its keys that have siblings.
+    List {
+        listing: Listing,
+        conflicts: bool,
+    },
+    Watch(WatchQuery),
 }
 
-fn asked_of(uri: &Uri) -> Result<ListQuery, ApiError> {
+fn asked_of(uri: &Uri) -> Result<KeysQuery, ApiError> {
     let mut parameters = parameters_of(uri)?;
     parameters.remove(METADATA);
-    let values = flag_of(&mut parameters, "values")?;
-    let watch = flag_of(&mut parameters, "watch")?;
-    let initial = flag_of(&mut parameters, "initial")?;
-    if initial && !watch {
-        return Err(bad("initial goes with watch=true"));
-    }
+    let mut flag = |name| flag_of(&mut parameters, name);
+    let (values, watch, initial, changed) =
+        (flag("values")?, flag("watch")?, flag("initial")?, flag("changed")?);
     let prefix = parameters.remove("prefix").unwrap_or_default();
-    let other = parameters.keys().next().map(String::as_str).or(values.then_some("values"));
-    if let Some(name) = other
-        && watch
-    {
-        return Err(bad(format!("{name} does not go with watch=true")));
+    if watch {
+        return match parameters.keys().next().map(String::as_str).or(values.then_some("values")) {
+            Some(name) => Err(bad(format!("{name} does not go with watch=true"))),
+            None => Ok(KeysQuery::Watch(WatchQuery { prefix, initial, changed })),
+        };
+    }
+    if initial || changed {
+        return Err(bad(format!(
+            "{} goes with watch=true",
+            if initial { "initial" } else { "changed" }
+        )));
     }
     let limit = parameters.remove("limit").map(|limit| {
         let limit = limit.parse().ok().filter(|limit| *limit > 0);
         limit.ok_or_else(|| bad("limit is a number of keys, at least 1"))
     });
     let (after, limit) = (parameters.remove("after"), limit.transpose()?);
-    Ok(ListQuery { listing: Listing { prefix, after, limit, values }, watch, initial })
+    let conflicts = flag_of(&mut parameters, "conflicts")?;
+    Ok(KeysQuery::List { listing: Listing { prefix, after, limit, values }, conflicts })
 }
 
 /// Lists keys, or follows their changes.
@@ -76,19 +76,25 @@ pub async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
+    fence: Fence,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let (peer, body) = (&routes.peer, brought.with_body(&body, &[METADATA])?);
-    let ListQuery { listing, watch, initial } = asked_of(&uri)?;
-    if watch {
-        wait_for_past(peer, &body).await?;
-        return self::watch(&routes, listing.prefix, initial, last_of(&headers)).await;
-    }
+    let (listing, conflicts) = match asked_of(&uri)? {
+        KeysQuery::List { listing, conflicts } => (listing, conflicts),
+        KeysQuery::Watch(query) => {
+            wait_for_past(peer, &body).await?;
+            return key_watch::answer(&routes, query, &headers).await;
+        }
+    };
     let seen = seen_of(peer, &body).await?;
     let (values, brings_metadata) = (listing.values, seen.is_some());
     let is_shown = values || brings_metadata;
-    if let Some((entries, seen)) = peer.store().short_list(&listing, seen.clone()).await?
+    // This request also checks the claim of a list that is read from a view.
+    if let Some((entries, seen)) =
+        fence.around(peer.store()).short_list(&listing, seen.clone()).await?
+        && !conflicts
         && entries.iter().map(|(key, versions)| size_of(key, versions)).sum::<usize>() <= MAX_COPIED
     {
         let answer = dump::answer_short_list(&entries, values, is_shown.then_some(&seen));
@@ -96,59 +102,8 @@ pub async fn read(
     }
     let open = routes.views.open(peer, seen.clone()).await?;
     let seen = Store::seen_with(&open.view, &listing, seen).await?;
-    let answer = dump::answer_list(open, &listing, is_shown.then_some(&seen));
+    let answer = dump::answer_list(open, &listing, conflicts, is_shown.then_some(&seen));
     Ok(told(answer, seen.to_metadata()))
-}
-
-/// Answers with an event for each change of a key with this prefix. If `initial` is set, the keys
-/// that exist come first. They are skipped for a resuming client that has had them all.
-async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option<u64>) -> Served {
-    let StoreRoutes { peer, long_requests, views } = routes;
-    let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-    let watched = prefix.as_str().into();
-    let show =
-        move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_text(change));
-    if !initial || last.is_some_and(|id| id != UNSYNCED) {
-        let (follower, wakeup) = peer.store().changes_of(watched, last).await?;
-        return long_requests.stream(|client| async move {
-            client.send_all(opening(&follower)).await?;
-            pass_on(follower, Some(wakeup), show, client).await
-        });
-    }
-    let (follower, wakeup) = peer.store().changes_of(watched, None).await?;
-    let open = views.open(peer, None).await?;
-    let seen = Store::seen_with(&open.view, &listing, None).await?;
-    long_requests.stream(|client| async move {
-        // Keys of an interrupted listing may have been deleted since.
-        client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
-        let mut event = position(UNSYNCED + 1);
-        let entries = open.view.entries(&listing).take_while(|_| !open.has_to_end());
-        let events = entries.map(|(key, versions)| {
-            let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
-            std::mem::take(&mut event).text(change_text(&change))
-        });
-        client.send_all(events).await?;
-        if open.has_to_end() {
-            return Err(StreamEnd::Slow);
-        }
-        let listed = open.view.context().clone();
-        drop(open);
-        // Browsers deliver no event without data.
-        let synced = json!({ METADATA: seen.to_metadata() });
-        client.send(position(follower.number()).event(SYNCED).data(&synced)).await?;
-        // The first changes may be older than the initial keys.
-        let show_later = move |change: &KeyChange| {
-            if change.seen.is_within(&listed) { None } else { show(change) }
-        };
-        pass_on(follower, Some(wakeup), show_later, client).await
-    })
-}
-
-fn change_text(KeyChange { key, versions, seen }: &KeyChange) -> Text {
-    let mut text = Text::with_capacity(128);
-    text.push("{").name(METADATA).json(&seen.to_metadata()).name("key").json(key);
-    text.key_values(versions, false).push("}");
-    text
 }
 
 /// Parses the `if-match` and `if-none-match` fields of one write in a batch. They have the same

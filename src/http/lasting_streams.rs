@@ -18,10 +18,9 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 
-use super::accept;
 use super::answer::is_overloaded;
 use super::client_socket::{ClientSocket, VANISHED_AFTER};
-use super::sse::{EVENTS, HEADERS, STILL_HERE};
+use super::sse::{EVENTS, Form, HEADERS, STILL_HERE, STILL_HERE_LINE};
 use super::stages::CurrentRoutes;
 use crate::task;
 
@@ -77,8 +76,7 @@ fn accepts_only_events(Parts { method, uri, headers, .. }: &Parts) -> bool {
         uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
     *method == Method::GET
         && (is_watch || uri.path() == "/events" || uri.path().starts_with("/queries/"))
-        && accept::names(headers, EVENTS)
-        && !accept::admits(headers, "application/json")
+        && Form::of(headers) == Form::Positions
 }
 
 /// A wait for room would take the connections that the limit protects.
@@ -145,7 +143,7 @@ impl Stream for Probed {
             return Poll::Ready(Some(Ok(probe)));
         }
         let chunk = ready!(Pin::new(&mut self.events).poll_next(cx));
-        self.is_in_event = matches!(&chunk, Some(Ok(chunk)) if !chunk.ends_with(b"\n\n"));
+        self.is_in_event = matches!(&chunk, Some(Ok(chunk)) if !chunk.ends_with(b"\n\n") && *chunk != STILL_HERE_LINE);
         Poll::Ready(chunk)
     }
 }

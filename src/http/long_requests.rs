@@ -11,7 +11,7 @@ use super::answer::{ApiError, OverLimit, Served, bad, over_limits_of};
 use super::budget::Overload;
 use super::client_socket::{ClientSocket, closed};
 use super::connection_limits::{about_file_limit, within_file_limit};
-use super::sse::{Ended, EventSender, StreamEnd, open_stream};
+use super::sse::{Ended, EventSender, Form, StreamEnd, open_stream};
 use crate::node::{Handle, Hosted};
 use crate::proto::base::limits::Limit;
 use crate::task;
@@ -95,12 +95,12 @@ impl LongRequests {
     }
 
     /// Answers with a stream of the events that `send` produces, until the client or the node is gone.
-    pub fn stream<F>(&self, send: impl FnOnce(EventSender) -> F) -> Served
+    pub fn stream<F>(&self, form: Form, send: impl FnOnce(EventSender) -> F) -> Served
     where
         F: Future<Output = Ended> + Send + 'static,
     {
         let (slot, over_limit) = (self.enter()?, Arc::clone(&self.over_limit));
-        let (client, answer) = open_stream();
+        let (client, answer) = open_stream(form);
         // The box keeps the task small: each `async` block would otherwise hold a copy of the future.
         let sending = Box::pin(send(client.clone()));
         let node_ended = self.node_ended.as_ref().map(|ended| ended());

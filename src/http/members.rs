@@ -15,6 +15,7 @@ use super::long_requests::LongRequests;
 use super::member_feed::MemberFeed;
 use super::request_body::as_documented;
 use super::routing::get;
+use super::sse::Form;
 use super::tags::TagFilter;
 use crate::json;
 use crate::node::{Missed, News, PeerHandle, Stopped};
@@ -94,7 +95,7 @@ async fn members(
     let selection = Selection { tags, former };
     require_members(&peer).await?;
     if is_watch {
-        return watch(peer, &long_requests, &feed, selection, last_of(&headers)).await;
+        return watch(peer, &long_requests, &feed, selection, &headers).await;
     }
     let _charge = reserve_list(&peer).await?;
     let members = selection.members(&peer).await?;
@@ -160,11 +161,12 @@ async fn watch(
     long_requests: &LongRequests,
     feed: &MemberFeed,
     selection: Selection,
-    last: Option<u64>,
+    headers: &HeaderMap,
 ) -> Served {
+    let last = last_of(headers);
     let changes = feed.changes(&peer).await?.clone();
     let mut follower = changes.follow(last);
-    long_requests.stream(|client| async move {
+    long_requests.stream(Form::of(headers), |client| async move {
         let mut needs_list = last.is_none();
         loop {
             if std::mem::take(&mut needs_list) {
@@ -181,10 +183,12 @@ async fn watch(
                 client.send(event).await?;
                 continue;
             }
-            for (number, change) in
-                items.iter().filter(|(_, item)| item.sides().any(|side| selection.has(side)))
-            {
-                client.send(numbered(*number, &change.to_json())).await?;
+            for (index, (number, change)) in items.iter().enumerate() {
+                if change.sides().any(|side| selection.has(side)) {
+                    client.send(numbered(*number, &change.to_json())).await?;
+                } else if index + 1 == items.len() {
+                    client.send(client.position(number)).await?;
+                }
             }
         }
     })

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::answer::{ApiError, bad, is_import, json_of, parameters_of};
 use super::request_body::{Tree, body_of, split_body, take_field};
 use crate::node::PeerHandle;
-use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, is_name};
+use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
 use crate::proto::kv::request::{KeyError, StoreError};
 use crate::proto::peer::PeerMachine;
@@ -124,6 +124,24 @@ pub fn told(mut response: Response, seen: Value) -> Response {
 /// Builds a JSON response, and passes the metadata in `body` on to the response header.
 pub fn answer(status: StatusCode, body: &Value) -> Response {
     told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
+}
+
+/// Adds the metadata of a grant to its answer: what the client has `brought`, and the writes of the last holders.
+pub fn with_past(mut response: Response, brought: Value, past: VersionVector) -> Response {
+    let metadata = match brought {
+        Value::Object(mut brought) => {
+            for (replica, count) in past.iter() {
+                let floor = brought.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
+                *floor = floor.as_u64().unwrap_or(0).max(count).into();
+            }
+            brought.into()
+        }
+        _ if past.is_empty() => return response,
+        // A client without metadata counts as having seen these writes, so it may replace them.
+        _ => Seen::of(past).to_metadata(),
+    };
+    response.headers_mut().extend(own_header_of(&metadata).map(|header| (HEADER, header)));
+    response
 }
 
 /// Formats the metadata of an own answer for a header. While a member of release 0.1.1 runs, long metadata is spelled
@@ -248,11 +266,14 @@ impl From<StoreError> for ApiError {
             StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
                 failure.with(METADATA, seen.to_metadata()).showing(versions)
             }
+            StoreError::ClaimLost => failure
+                .with("claim", "lost")
+                .with("reason", "the grant is over, or another peer has made it; nothing was done"),
             StoreError::Behind => failure.with(
                 "reason",
                 "this replica lacks writes that the client has seen; if they are lost for good, \
                  as after all peers were restored from a backup, send the request without \
-                 causal-metadata",
+                 causal-metadata; under a claim they may also be those of its last holders",
             ),
             _ => failure,
         }

@@ -30,9 +30,9 @@
 // | `request_body` | the body of a request, and the checks against the description |
 // | `answer`, `openapi` | JSON answers and errors; the description of the API |
 // | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
-// | `store`, `keys`, `dump`, `export`, `import` | the key-value store |
+// | `store`, `keys`, `key_watch`, `dump`, `export`, `import` | the key-value store |
 // | `claims` | names that one member holds at a time |
-// | `metadata`, `condition` | causal metadata; conditional requests |
+// | `metadata`, `condition`, `fence` | causal metadata; conditional requests; requests of a holder |
 // | `sse`, `event_stream` | the log, and any other stream of events |
 
 mod accept;
@@ -53,10 +53,12 @@ mod dashboard;
 mod dump;
 mod event_stream;
 mod export;
+mod fence;
 mod gossip;
 mod import;
 mod import_lines;
 mod inquiries;
+mod key_watch;
 mod keys;
 mod lanes;
 mod lasting_streams;

@@ -23,6 +23,7 @@ fn document() -> Value {
 pub fn description(role: Role) -> Value {
     let mut document = document();
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+    widen_integers(&mut document);
     let tag = if role == Role::Seed { "seed" } else { "peer" };
     // Shared responses that are named after a status code apply to every operation.
     let common = document["components"]["responses"].as_object().into_iter().flatten();
@@ -42,6 +43,20 @@ pub fn description(role: Role) -> Value {
     }
     paths.retain(|_, operations| operations != &json!({}));
     document
+}
+
+/// Gives each integer 64 bits. Without a format, generated clients take 32, in which no token or incarnation fits.
+fn widen_integers(part: &mut Value) {
+    match part {
+        Value::Array(items) => items.iter_mut().for_each(widen_integers),
+        Value::Object(fields) => {
+            fields.values_mut().for_each(widen_integers);
+            if fields.get("type").is_some_and(|kind| kind == "integer" || kind[0] == "integer") {
+                fields.insert("format".to_owned(), "int64".into());
+            }
+        }
+        _ => {}
+    }
 }
 
 /// The input that an operation takes.
@@ -132,5 +147,11 @@ mod tests {
         assert_eq!(allowed("/kvs/import").unwrap(), "DELETE,GET,HEAD,POST,PUT");
         assert_eq!(allowed("/view/10.0.0.1:1/kvs").unwrap(), "GET,HEAD");
         assert_eq!(allowed("/nothing"), None);
+    }
+
+    #[test]
+    fn each_integer_has_64_bits() {
+        let text = description(Role::Peer).to_string();
+        assert_eq!(text.matches("\"int64\"").count(), text.matches("\"integer\"").count());
     }
 }

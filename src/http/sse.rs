@@ -7,13 +7,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::{HeaderName, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 
+use super::accept;
 use super::budget::BUDGET;
 use super::text::{Parts, Text};
 
@@ -27,12 +28,32 @@ pub const WRITE_BYTES: usize = 32 << 10;
 pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A comment, which clients ignore.
 pub const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
+/// The same without an empty line, which httpx-sse would take for an event once the stream has had an id.
+pub const STILL_HERE_LINE: Bytes = Bytes::from_static(b": still here\n");
 /// The headers of a stream. nginx buffers an answer unless it has the last one.
 pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
     (header::CONTENT_TYPE, HeaderValue::from_static(EVENTS)),
     (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
 ];
+
+/// How a stream gives its client an id without an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// As an event that has only the id. Released clients take each event with data for an item.
+    BareIds,
+    /// As the event `position` with empty JSON. Some libraries for events skip an event without data, or fail on it.
+    Positions,
+}
+
+impl Form {
+    /// A library for events accepts nothing else, and passes each kind of event to a listener of its own.
+    pub fn of(headers: &HeaderMap) -> Self {
+        let is_library =
+            accept::names(headers, EVENTS) && !accept::admits(headers, "application/json");
+        if is_library { Self::Positions } else { Self::BareIds }
+    }
+}
 
 /// An event, or several that are written together. No field has a line break.
 #[derive(Debug, Default)]
@@ -84,7 +105,7 @@ pub type Ended = Result<(), StreamEnd>;
 
 /// The sending end of a stream.
 #[derive(Clone, Debug)]
-pub struct EventSender(mpsc::Sender<Parts>);
+pub struct EventSender(mpsc::Sender<Parts>, Form);
 
 /// Room for one write to a stream.
 pub struct Room<'a>(mpsc::Permit<'a, Parts>);
@@ -99,6 +120,16 @@ impl Room<'_> {
 }
 
 impl EventSender {
+    /// The event that only gives the client an id with which to resume.
+    pub fn position(&self, id: impl Display) -> Event {
+        match self.1 {
+            Form::BareIds => Event::default().id(id),
+            Form::Positions => {
+                Event::default().id(id).event("position").data(&serde_json::json!({}))
+            }
+        }
+    }
+
     /// Waits until the client's queue and the budget have room. A long event is made only then, because many streams
     /// may wait at once.
     pub async fn room(&self) -> Result<Room<'_>, StreamEnd> {
@@ -141,10 +172,12 @@ impl EventSender {
 }
 
 /// Returns the sender of a new stream, and the answer that carries its events.
-pub fn open_stream() -> (EventSender, Response) {
+pub fn open_stream(form: Form) -> (EventSender, Response) {
     let (sender, queue) = mpsc::channel(WAITING);
-    let events = Events { queue, parts: Parts::default(), silence: Box::pin(sleep(KEEP_ALIVE)) };
-    (EventSender(sender), (HEADERS, Body::from_stream(events)).into_response())
+    let keep_alive = if form == Form::Positions { STILL_HERE_LINE } else { STILL_HERE };
+    let events =
+        Events { queue, keep_alive, parts: Parts::default(), silence: Box::pin(sleep(KEEP_ALIVE)) };
+    (EventSender(sender, form), (HEADERS, Body::from_stream(events)).into_response())
 }
 
 /// The body of a stream.
@@ -152,6 +185,7 @@ struct Events {
     queue: mpsc::Receiver<Parts>,
     /// The rest of the present write.
     parts: Parts,
+    keep_alive: Bytes,
     /// Ends when a keep-alive is due.
     silence: Pin<Box<Sleep>>,
 }
@@ -171,7 +205,7 @@ impl Stream for Events {
             }
             Poll::Pending => {
                 ready!(self.silence.as_mut().poll(cx));
-                Some(STILL_HERE)
+                Some(self.keep_alive.clone())
             }
         };
         self.silence.as_mut().reset(Instant::now() + KEEP_ALIVE);

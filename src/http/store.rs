@@ -20,6 +20,7 @@ use super::answer::{
 use super::condition::condition_of;
 use super::copies::Writer;
 use super::export::{EXPORT, export};
+use super::fence::Fence;
 use super::metadata::{
     METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, with_metadata,
 };
@@ -139,6 +140,7 @@ async fn read(
     uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
+    fence: Fence,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
@@ -153,10 +155,12 @@ async fn read(
     // that sends metadata means the key, and any other one means the key if it exists.
     let wish = (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
     if is_framed || wish == Some(Ordering::Greater) {
+        fence.refuse("an export")?;
         return export(seen).await;
     }
-    let may_export = wish == Some(Ordering::Equal) && seen.is_none();
-    let found = match routes.peer.store().get(key.as_str(), seen).await {
+    let may_export =
+        wish == Some(Ordering::Equal) && seen.is_none() && !parameters.contains_key("claim");
+    let found = match fence.around(routes.peer.store()).get(key.as_str(), seen).await {
         Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,
     };

@@ -53,6 +53,8 @@ pub struct Claim {
     /// Its sender is dropped when the peer reports the loss.
     validity: latest::Receiver<Validity>,
     inherited: Inherited,
+    /// The time of the grant, by the system's clock or tokio's, whichever is behind.
+    granted: Instant,
     guard: CancelOnDrop,
 }
 
@@ -207,9 +209,20 @@ impl Claim {
     }
 
     /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant` may
-    /// stand still while the machine sleeps, so read it again before each piece of work.
+    /// stand still while the machine sleeps, so read it again before each piece of work. Once the claim is lost, it
+    /// is in the past, also for a test that has paused tokio's clock.
     pub fn valid_until(&self) -> Instant {
-        tokio::time::Instant::now().into_std() + self.time_left()
+        let now = tokio::time::Instant::now().into_std();
+        match self.time_left() {
+            Duration::ZERO => self.granted,
+            left => now + left,
+        }
+    }
+
+    /// The writes of the last holders that this peer has.
+    #[cfg(feature = "http")]
+    pub(crate) fn past(&self) -> &crate::proto::base::version_vector::VersionVector {
+        &self.inherited.past
     }
 
     /// Keeps the name until it is released or its time to live is over.
@@ -320,7 +333,8 @@ impl PeerHandle {
         });
         let Grant { token, validity, inherited } = granted.await??;
         guard.is_granted = true;
-        Ok(Claim { name, token, validity, inherited, guard })
+        let granted = Instant::now().min(tokio::time::Instant::now().into_std());
+        Ok(Claim { name, token, validity, inherited, granted, guard })
     }
 
     /// Gives the machine the command that `ask` returns, and waits for the answer.

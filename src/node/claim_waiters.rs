@@ -10,6 +10,7 @@ use super::log::HostLog;
 use crate::clock::Clock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder};
 use crate::proto::message::claims::{FencingToken, NamedClaim};
@@ -33,11 +34,13 @@ impl Validity {
     }
 }
 
-/// The last holder of a granted name, and the mark of the grant.
-#[derive(Clone, Copy, Debug, Default)]
+/// The last holder of a granted name, the mark of the grant, and the writes that it has waited for.
+#[derive(Clone, Debug, Default)]
 pub struct Inherited {
     pub last_holder: LastHolder,
     pub is_incomplete: bool,
+    #[cfg_attr(not(feature = "http"), expect(dead_code))]
+    pub past: VersionVector,
 }
 
 /// The answer to a claim or a renewal.
@@ -82,8 +85,8 @@ impl ClaimWaiters {
                 let held = self.held.entry((name, token));
                 held.or_insert_with(|| latest::Sender::new(validity)).set(validity);
             }
-            ClaimReply::Inherited { last_holder, is_incomplete, .. } => {
-                self.inherited = Inherited { last_holder, is_incomplete };
+            ClaimReply::Inherited { last_holder, is_incomplete, past, .. } => {
+                self.inherited = Inherited { last_holder, is_incomplete, past };
             }
             // The name may stay taken for the time that was left.
             ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),

@@ -146,7 +146,7 @@ impl Store {
         Self { reports_unconfirmed: true, ..self }
     }
 
-    pub(super) fn for_holder(self, held: HeldName) -> Self {
+    pub(crate) fn for_holder(self, held: HeldName) -> Self {
         Self { holder: Some(held), ..self }
     }
 

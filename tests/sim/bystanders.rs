@@ -260,7 +260,9 @@ impl Run {
         for (id, reply) in self.load.other_replies.replace(Vec::new()).unwrap_or_default() {
             let Some(bystander) = self.bystanders.get_mut(&id) else { continue };
             let (kind, from, step) = match reply {
-                ToHost::Claim(ClaimReply::Inherited { held, last_holder, is_incomplete }) => {
+                ToHost::Claim(ClaimReply::Inherited {
+                    held, last_holder, is_incomplete, ..
+                }) => {
                     (bystander.held, bystander.waits_since) = (Some(held), None);
                     let free_since = self.free_since.take().unwrap_or(now);
                     let is_lost = last_holder == LastHolder::Lost;

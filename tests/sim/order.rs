@@ -173,7 +173,7 @@ fn claim(
     let (request, term) = (RequestId(u64::MAX), ClaimTerm::Program);
     load.world.command(id, ClaimCommand::Claim { request, claim, term, data });
     reply(load, id, |reply| match reply {
-        ToHost::Claim(ClaimReply::Inherited { held, last_holder, is_incomplete }) => {
+        ToHost::Claim(ClaimReply::Inherited { held, last_holder, is_incomplete, .. }) => {
             Some(Ok((held.clone(), *last_holder, *is_incomplete)))
         }
         ToHost::Claim(ClaimReply::Claimed { result: Err(error), .. }) => Some(Err(error.clone())),

@@ -11,6 +11,7 @@ use super::RequestId;
 use super::config::MAX_WAIT;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClaim};
 
 /// The lease of a claim that names none.
@@ -169,8 +170,8 @@ pub enum ClaimReply {
     /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
     Valid { name: Arc<str>, token: FencingToken, until: Time },
     /// The last holder of a name. The peer reports it just before the grant. With `is_incomplete`, this replica may lack writes of
-    /// the last holders.
-    Inherited { held: HeldName, last_holder: LastHolder, is_incomplete: bool },
+    /// the last holders. `past` stands for those that it has, and is empty for an unordered claim.
+    Inherited { held: HeldName, last_holder: LastHolder, is_incomplete: bool, past: VersionVector },
     /// This peer no longer holds the claim with this token.
     Lost { name: Arc<str>, token: FencingToken },
     /// Whether this peer held the claim that was to be ended.

@@ -99,3 +99,44 @@ fn a_client_that_does_not_read_delays_nobody_and_learns_how_many_it_missed() {
     let mut resumed = peer.follow("/gossip?watch=true", Some(&start));
     assert_eq!(resumed.event(), ("missed".to_owned(), json!({ "missed": count - held })));
 }
+
+#[test]
+fn a_filtered_stream_of_members_carries_its_position() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut stream = peer.follow("/members?watch=true&tag=role=web", None);
+    stream.event();
+    let listed = stream.last_id.clone();
+    peer.ask("PUT /tags", &json!({ "role": "db" }));
+    assert_eq!(stream.any_event(), (String::new(), Value::Null));
+    assert_ne!(stream.last_id, listed);
+}
+
+#[test]
+fn a_watch_of_changed_values_gets_no_renewal() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let put = |value: u8| peer.ask("PUT /kvs/service", &json!({ "value": value, "ttl": "1h" }));
+    put(1);
+    let path = "/kvs?watch=true&changed=true";
+    let [mut plain, mut initial] =
+        [path, &format!("{path}&initial=true")].map(|path| peer.follow(path, None));
+    assert_eq!(
+        (initial.event().1["value"].take(), initial.event().0),
+        (json!(1), "synced".to_owned())
+    );
+    for value in [1, 1, 1, 2, 2, 1] {
+        put(value);
+    }
+    peer.ask("DELETE /kvs/service", &Value::Null);
+    put(1);
+    assert_eq!(plain.event().1["value"], 2);
+    // The present value is 1, which the resuming client has not had since it got the 2.
+    let mut resumed = peer.follow(path, Some(&plain.last_id));
+    let values = |stream: &mut Stream, count| {
+        (0..count).map(|_| stream.event().1["value"].take()).collect::<Value>()
+    };
+    assert_eq!(values(&mut plain, 3), json!([1, null, 1]));
+    assert_eq!(values(&mut initial, 4), json!([2, 1, null, 1]));
+    assert_eq!(values(&mut resumed, 4), json!([2, 1, null, 1]));
+}

@@ -719,6 +719,7 @@ impl NameClaims {
             }
         }
         votes.granted(cx.now());
+        let past = if is_ordered { inherited.had.clone() } else { VersionVector::new() };
         let mut held = Held {
             command: Some(command),
             votes,
@@ -736,7 +737,7 @@ impl NameClaims {
             held.data.ask_again(cx, &name);
         }
         held.report_validity(cx, &self.name);
-        cx.turn().reply(ClaimReply::Inherited { held: name, last_holder, is_incomplete });
+        cx.turn().reply(ClaimReply::Inherited { held: name, last_holder, is_incomplete, past });
         (self.held, self.failures) = (Some(held), 0);
         log(cx, GRANTED, &self.name, token);
         reply(cx, command, Ok(token));

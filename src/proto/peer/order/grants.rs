@@ -19,7 +19,8 @@ use crate::proto::peer::event::{Patience, WonName};
 /// How the wait for the writes of the last holders has ended.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inherited {
-    /// The writes that are missing.
+    /// The writes that are here, and those that are missing.
+    pub had: VersionVector,
     pub lacks: VersionVector,
     missing: MissingWrites,
     /// What the next holder needs if this one runs nothing.
@@ -183,10 +184,11 @@ impl Grant {
             *caught_up = Some(CaughtUp { at, writes: store.cover().clone() });
         }
         let missing = self.missing(store, silent);
+        let had = accepted.past.clone();
         match (is_complete, self.waits()) {
-            (true, _) => Inherited { lacks, missing, given: accepted.clone(), accepted },
-            (false, true) => Inherited { lacks, missing, given: self.needed, accepted },
-            (false, false) => Inherited { lacks, missing, ..self.pass_through() },
+            (true, _) => Inherited { had, lacks, missing, given: accepted.clone(), accepted },
+            (false, true) => Inherited { had, lacks, missing, given: self.needed, accepted },
+            (false, false) => Inherited { had, lacks, missing, ..self.pass_through() },
         }
     }
 }
