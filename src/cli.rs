@@ -25,8 +25,8 @@ use crate::client::Client;
 use crate::config::advertise::Advertise;
 use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
 use crate::config::{
-    AttachArgs, Common, LockArgs, LogLevel, NodeOptions, PeerArgs, PeerOptions, SeedOptions, Token,
-    may_list, read_seeds, read_token, unknown_variables,
+    AttachArgs, CLAIM_FENCE, CLAIM_TOKEN, Common, LockArgs, LogLevel, NodeOptions, PeerArgs,
+    PeerOptions, SeedOptions, Token, may_list, read_seeds, read_token, unknown_variables,
 };
 use crate::console::{self, AnyCommand, Command, Commands, Console, Failure, Style};
 use crate::http::{self, Gate, Origins};
@@ -44,6 +44,7 @@ use crate::storage::{
 };
 use crate::{maelstrom, os};
 
+mod backup;
 mod data_dir;
 mod exit_reason;
 mod feed;
@@ -272,6 +273,10 @@ fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
 /// The client for `peer --attach`.
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
     let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
+    let client = match (std::env::var(CLAIM_FENCE), std::env::var(CLAIM_TOKEN)) {
+        (Ok(name), Ok(token)) if !name.is_empty() => client.fenced(&name, &token),
+        _ => client,
+    };
     let Some(file) = token_file else { return Ok(client) };
     let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
@@ -292,12 +297,11 @@ fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
         return runtime.block_on(one_command::print_raw(client, key));
     }
     if command != Command::Nothing {
-        return runtime.block_on(one_command::run(
-            client,
-            &AnyCommand::Basic(command),
-            style,
-            *wait,
-        ));
+        let command = match (command, console.ttl) {
+            (Command::Put(key, value), Some(ttl)) => AnyCommand::PutFor(key, value, ttl),
+            (command, _) => AnyCommand::Basic(command),
+        };
+        return runtime.block_on(one_command::run(client, &command, style, *wait));
     }
     // Check `/health` first, so that an unreachable process is reported before the prompt appears.
     let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
+use super::backup;
 use super::exit_reason::{ExitReason, warn};
 use super::feed::{Feed, text_of};
 use super::followed_state::Subject;
@@ -40,6 +41,14 @@ pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
             }
             ShellCommand::Answer { query, program } => {
                 return until_stopped(program, answer(client, query, program)).await;
+            }
+            ShellCommand::Export => {
+                return backup::export(client).await.map_err(ExitReason::of_failure);
+            }
+            ShellCommand::Import { file } => {
+                return backup::import(client, file.as_deref(), style)
+                    .await
+                    .map_err(ExitReason::of_failure);
             }
             ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
                 let done = publish_lines::run(client, topic.as_deref(), *order, style).await;

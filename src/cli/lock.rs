@@ -20,7 +20,7 @@ use super::supervisor::{
 use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
-use crate::config::{CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKEN, LockArgs};
+use crate::config::{CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKEN, LockArgs};
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
@@ -159,9 +159,14 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     let (linger, ends_leftovers) =
         if args.keep_children { (job::LINGER, false) } else { (LINGER, true) };
     let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
+    // A lock inside a fenced one replaces its token, so it takes the fence over.
+    let is_fenced =
+        args.fenced || std::env::var_os(CLAIM_FENCE).is_some_and(|outer| !outer.is_empty());
+    let fence = if is_fenced { args.name.clone() } else { String::new() };
     // A lock inside the command is a part of a run that has begun.
     let variables = [
         (CLAIM_TOKEN, token.to_string()),
+        (CLAIM_FENCE, fence),
         (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
         (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
         (&input_check::variable(), String::new()),

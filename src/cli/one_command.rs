@@ -57,7 +57,7 @@ fn input(is_text: bool) -> Result<String, Failure> {
 
 /// The command that the arguments give, with its options.
 pub(super) fn command_of(
-    ConsoleArgs { args, text, raw, .. }: &ConsoleArgs,
+    ConsoleArgs { args, text, raw, ttl, .. }: &ConsoleArgs,
 ) -> Result<Command, Failure> {
     let (mut words, mut warning) = (args.command.clone(), None);
     if let [put, key, value @ ..] = &args.command[..]
@@ -82,6 +82,9 @@ pub(super) fn command_of(
         command if *text && !matches!(command, Command::Put(..)) => {
             Err(Failure::mistake("--text goes only with put"))
         }
+        command if ttl.is_some() && !matches!(command, Command::Put(..)) => {
+            Err(Failure::mistake("--ttl goes only with put and tag set"))
+        }
         command => Ok(command),
     }
 }
@@ -92,6 +95,9 @@ pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failu
         .ask("GET", &path_of(key), &Value::Null)
         .await
         .map_err(|error| Failure::from(&error))?;
+    if let Some(warning) = console::about_siblings(&found["siblings"]) {
+        warn("peer", &warning);
+    }
     let text = found["value"].as_str().map_or_else(|| found["value"].to_string(), str::to_owned);
     match io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -108,7 +114,10 @@ pub(super) async fn run(
     style: Style,
     wait: Option<Duration>,
 ) -> Result<(), Failure> {
-    let is_write = matches!(command, AnyCommand::Basic(Command::Put(..) | Command::Delete(_)));
+    let is_write = matches!(
+        command,
+        AnyCommand::Basic(Command::Put(..) | Command::Delete(_)) | AnyCommand::PutFor(..)
+    );
     let is_message = matches!(
         command,
         AnyCommand::Basic(Command::Publish(_)) | AnyCommand::Fleet(FleetCommand::Publish { .. })

@@ -5,6 +5,8 @@
 //! has seen. So no replica returns older data to it, and its writes replace only values that it has
 //! seen. A write that may have been applied is never retried.
 
+#[cfg(feature = "programs")]
+mod backup;
 mod connection;
 mod error;
 mod events;

@@ -72,7 +72,7 @@ pub enum Attempt {
 pub(super) struct HttpAnswer {
     status: StatusCode,
     headers: HeaderMap,
-    body: Value,
+    pub(super) body: Value,
     /// Whether error messages include the server's hint.
     explains: bool,
 }
@@ -143,6 +143,8 @@ pub struct Client {
     /// Whether errors include the server's advice. Off by default, because programs match on the
     /// exact error text.
     explains: bool,
+    /// The query parameters that name the claim on which each request to the store depends.
+    pub(super) fence: Option<String>,
 }
 
 impl Client {
@@ -156,6 +158,7 @@ impl Client {
             learnt: VecDeque::new(),
             copies: None,
             explains: false,
+            fence: None,
         }
     }
 
@@ -165,8 +168,7 @@ impl Client {
         let server = Server::Within(std::sync::Arc::new(connect));
         // There is only one node, so there is no other one to try.
         let servers = Servers::new(vec![server]);
-        Self { servers, seen: Value::Null, learnt: VecDeque::new(), copies: None, explains: true }
-            .retry_for(Duration::ZERO)
+        Self { servers, ..Self::new([""; 0]) }.explaining().retry_for(Duration::ZERO)
     }
 
     /// Makes errors include the advice of the server.
@@ -174,6 +176,12 @@ impl Client {
     pub(crate) fn explaining(mut self) -> Self {
         self.explains = true;
         self
+    }
+
+    /// Lets each read and write of the store fail unless the grant with this token lasts.
+    #[cfg(feature = "programs")]
+    pub(crate) fn fenced(self, name: &str, token: &str) -> Self {
+        Self { fence: Some(format!("claim={}&token={}", encoded(name), encoded(token))), ..self }
     }
 
     /// Sets the token to send with each request (`--http-token-file`).
@@ -506,7 +514,13 @@ impl Client {
     }
 
     async fn send(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        let answer = self.servers.ask(asked).await?;
+        let fence = self.fence.as_ref().filter(|_| asked.path.starts_with("/kvs"));
+        let sign = if asked.path.contains('?') { '&' } else { '?' };
+        let fenced = fence.map(|fence| format!("{}{sign}{fence}", asked.path));
+        let answer = self
+            .servers
+            .ask(ApiRequest { path: fenced.as_deref().unwrap_or(asked.path), ..asked })
+            .await?;
         let answer = self.read(answer).await?;
         if answer.body["uncertain"] == true {
             let reason = answer.body["error"].as_str().unwrap_or_default().to_owned();

@@ -57,6 +57,14 @@ pub(crate) enum ShellCommand {
         #[command(flatten)]
         program: Program,
     },
+    /// Prints the whole store as lines of JSON, for a backup; exits with 1 unless all of it was printed
+    Export,
+    /// Writes the keys of an export, and leaves all others; exits with 1 if it is cut or lines were left out
+    Import {
+        /// The output of export; without it, stdin
+        #[arg(value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
     #[command(flatten)]
     Once(FleetCommand),
 }
@@ -134,6 +142,9 @@ pub(crate) struct ConsoleArgs {
     /// With put: store the value as a text, and not as JSON. The value - is read from stdin
     #[arg(long, requires = "command")]
     pub text: bool,
+    /// With put: delete the value after this time, unless it is written again
+    #[arg(long, value_name = "DUR", requires = "command", value_parser = values::duration)]
+    pub ttl: Option<Duration>,
     /// With get: print a text as it is, without quotes and a newline
     #[arg(long, requires = "command", conflicts_with = "versions")]
     pub raw: bool,
@@ -206,6 +217,12 @@ pub(crate) enum FleetCommand {
         #[command(flatten)]
         order: Order,
     },
+    /// Prints the present members that have these tags
+    #[command(alias = "peers")]
+    Members {
+        #[command(flatten)]
+        filter: Filter,
+    },
     /// Prints the fingerprints of the network keys that the node has
     Fingerprints,
 }
@@ -272,9 +289,10 @@ impl AttachSyntax {
         let options = commands.iter().flat_map(clap::Command::get_opts);
         let with_value = options.filter(|option| !option.is_require_equals_set());
         let mut with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
-        with_value.push("topic");
+        with_value.extend(["topic", "tag", "ttl"]);
         let own =
             args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
+        let has_tag = own.clone().any(|word| word == "--tag" || word.starts_with("--tag="));
         let is_of_fleet = own.clone().any(|word| {
             ["--topic", "--unordered", "--lines"].contains(&&*word) || word.starts_with("--topic=")
         });
@@ -284,7 +302,10 @@ impl AttachSyntax {
                 Some(option) if with_value.contains(&option) => drop(words.next()),
                 Some(_) => {}
                 None if word == "lock" => return Self::Lock,
-                None if word == "on" || word == "answer" || FLEET_WORDS.contains(&&*word) => {
+                None if (word == "members" || word == "peers") && has_tag => return Self::Fleet,
+                None if ["on", "answer", "export", "import"].contains(&&*word)
+                    || FLEET_WORDS.contains(&&*word) =>
+                {
                     return Self::Fleet;
                 }
                 None if word == "publish" && is_of_fleet => return Self::Fleet,

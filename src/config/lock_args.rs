@@ -10,6 +10,8 @@ use crate::proto::message::claims::LEASES;
 
 /// The variable in which the command gets the fencing token.
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
+/// The variable with the name on which `peer --attach` lets its requests to the store depend. Empty without `--fenced`.
+pub(crate) const CLAIM_FENCE: &str = "RUMORMILL_CLAIM_FENCE";
 /// The variables that show how the last holder has ended, and whether writes of the last holders may be missing.
 pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
 pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";
@@ -76,6 +78,10 @@ pub(crate) struct LockArgs {
     /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those at this peer
     #[arg(long, conflicts_with_all = ["require_data", "data_wait"])]
     pub unordered: bool,
+
+    /// Let get, put, delete and keys in COMMAND fail once the name is lost, and while writes of the last holders may be missing
+    #[arg(long, conflicts_with = "unordered")]
+    pub fenced: bool,
 
     /// The program and its arguments; no shell reads them
     #[arg(last = true, required = true, value_name = "COMMAND")]

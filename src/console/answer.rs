@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::command::{Command, HELP};
-use crate::client::{Client, ClientError, encoded, path_of};
+use crate::client::{Client, ClientError, Written, encoded, path_of};
 use crate::json::{MEMBER_FIELDS, printable};
 
 /// Pause before a lost stream is followed again.
@@ -101,11 +101,7 @@ async fn versions_of(client: &mut Client, key: &str) -> Result<Value, ClientErro
 
 async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>, ClientError> {
     let answer = match command {
-        Command::Put(key, value) => {
-            let written = client.put(key, value.clone()).await?;
-            let result = if written.created { "created" } else { "replaced" };
-            Output::said(result, json!({ "result": result }))
-        }
+        Command::Put(key, value) => written(&client.put(key, value.clone()).await?),
         Command::Get(key) => values(versions_of(client, key).await?),
         Command::Versions(key) => versions(versions_of(client, key).await?),
         Command::Delete(key) => match client.delete(key).await? {
@@ -172,6 +168,17 @@ async fn state_of(client: &mut Client) -> Result<Value, ClientError> {
     }
 }
 
+pub fn written(written: &Written) -> Output {
+    let result = if written.created { "created" } else { "replaced" };
+    Output::said(result, json!({ "result": result }))
+}
+
+/// The warning for a key with this list of values, if they are several.
+pub fn about_siblings(values: &Value) -> Option<String> {
+    let count = all(values).len();
+    (count > 1).then(|| format!("the key has {count} siblings: values that were written concurrently; the first one counts, and put replaces all"))
+}
+
 pub fn published(answer: Value) -> Output {
     Output::said(format!("published id={}", plain(&answer["id"])), answer)
 }
@@ -217,7 +224,7 @@ fn keys(keys: Value) -> Output {
 }
 
 /// Formats the members. A peer also lists its neighbours.
-fn members(mut answer: Value) -> Output {
+pub fn members(mut answer: Value) -> Output {
     let mut members = answer["members"].take();
     let mut fields = MEMBER_FIELDS.to_vec();
     if let Some(neighbours) = answer.get("neighbours") {
@@ -282,18 +289,26 @@ pub struct Output {
     text: String,
     /// Whether a peer's own terminal also shows that text instead of the data.
     is_text_on_screen: bool,
+    /// A line for stderr.
+    pub(super) warning: Option<String>,
 }
 
 impl Output {
     /// Creates an answer of a few words, with the same as JSON.
     pub fn said(words: impl Into<String>, data: Value) -> Self {
         let words = words.into();
-        Self { data, text: words.clone(), words: Some(words), is_text_on_screen: false }
+        Self {
+            data,
+            text: words.clone(),
+            words: Some(words),
+            is_text_on_screen: false,
+            warning: None,
+        }
     }
 
     /// Creates an answer with data, and its text for people.
     pub fn data(data: Value, text: String) -> Self {
-        Self { data, words: None, text, is_text_on_screen: false }
+        Self { data, words: None, text, is_text_on_screen: false, warning: None }
     }
 
     /// As [`Output::data`], but a peer's own terminal shows the text too.
@@ -372,7 +387,7 @@ fn aligned(lines: &[Vec<String>]) -> String {
 pub fn values(versions: Value) -> Output {
     let values = all(&versions).iter().map(|version| printable(&version["value"].to_string()));
     let text = values.collect::<Vec<_>>().join("\n");
-    Output::text(versions, text)
+    Output { warning: about_siblings(&versions), ..Output::text(versions, text) }
 }
 
 /// Formats the versions of a key.

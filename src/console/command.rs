@@ -11,12 +11,14 @@ use crate::proto::kv::store::MAX_KEY;
 pub const HELP: &str = "\
 put KEY JSON          write a value; a KEY with spaces is quoted as JSON is
 put --text KEY TEXT   write a text as it is
+put --ttl DUR KEY ... write a value that is deleted after that time
 get KEY               the value of a key; with --versions each version and its metadata
 delete KEY            delete it
 keys [PREFIX]         the keys of this replica, or those that begin so
 getpeer IP:PORT KEY   the versions that that peer has
 getpeer IP:PORT       ask that peer for its keys
 peers, members        the members, which of them are neighbours, and when the gone went
+                      --tag NAME=VALUE shows only the present members with that tag
 publish TEXT          gossip a text to everybody; publish --topic NAME TEXT gives it a topic
 tag                   the tags of this peer; tag set NAME=VALUE... [--ttl DUR] and tag unset NAME... change them
 query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout DUR limits the wait
@@ -124,7 +126,7 @@ impl Command {
                     "lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned()
                 );
             }
-            "on" | "answer" => {
+            "on" | "answer" | "export" | "import" => {
                 return Err(format!(
                     "{name} runs from a shell: see peer --attach ADDR {name} --help"
                 ));
@@ -223,6 +225,8 @@ fn address_of(command: &str, text: &str) -> Result<Addr, String> {
 
 /// A warning if the JSON of a line `put KEY JSON` has a number that is stored in another spelling.
 pub(crate) fn respelling(line: &str) -> Option<String> {
+    let plain = without_ttl(line).ok()?;
+    let line = plain.as_ref().map_or(line, |(_, plain)| plain);
     let (key, mut rest) = key_of(line.trim().strip_prefix("put")?).ok()?;
     while key != "--text"
         && let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit())
@@ -239,6 +243,19 @@ pub(crate) fn respelling(line: &str) -> Option<String> {
         rest = &rest[given.len()..];
     }
     None
+}
+
+/// Takes `--ttl DUR` out of a line `put --ttl DUR ...` or `put --text --ttl DUR ...`. None for any other line.
+pub(super) fn without_ttl(line: &str) -> Result<Option<(std::time::Duration, String)>, String> {
+    let Some(("put", rest)) = line.trim().split_once(char::is_whitespace) else { return Ok(None) };
+    let rest = rest.trim_start();
+    let (option, rest) =
+        rest.strip_prefix("--text ").map_or(("", rest), |rest| ("--text", rest.trim_start()));
+    let Some(rest) = rest.strip_prefix("--ttl ") else { return Ok(None) };
+    let (time, rest) = word(rest)?;
+    let ttl = json::parse_duration(&time)
+        .map_err(|error| format!("--ttl takes a time such as 30s: {error}"))?;
+    Ok(Some((ttl, format!("put {option} {rest}"))))
 }
 
 fn put_of(text: &str) -> Result<Command, String> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::answer::{Failure, Output, all, plain, published, table};
+use super::answer::{Failure, Output, all, members, plain, published, table};
 use super::command::word;
 use crate::client::{Client, ClientError, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
@@ -21,7 +21,8 @@ pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
     if name == "publish" {
         return publish_of(rest);
     }
-    FLEET_WORDS.contains(&name.as_str()).then(|| {
+    let selects_members = matches!(name.as_str(), "members" | "peers") && rest.starts_with("--tag");
+    (selects_members || FLEET_WORDS.contains(&name.as_str())).then(|| {
         let (mut words, mut rest) = (vec![name], rest);
         while !rest.is_empty() {
             let (next, after) = word_or_tag(rest)?;
@@ -96,6 +97,7 @@ pub async fn execute(
         FleetCommand::Query { .. } => (answers(&answer), unanswered(&answer)),
         FleetCommand::Tag { .. } => (tags(&answer["tags"]), None),
         FleetCommand::Publish { .. } => (published(answer), None),
+        FleetCommand::Members { .. } => (members(answer), None),
         FleetCommand::Fingerprints => (fingerprints(&answer["keys"]), None),
     };
     show(output);
@@ -149,6 +151,9 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
             in_order("/gossip", *order),
             json!({ "topic": topic, "payload": text.join(" ").trim() }),
         ),
+        FleetCommand::Members { filter } => {
+            ("GET", format!("/members?former=false{}", parameters_of(filter)), Value::Null)
+        }
         FleetCommand::Fingerprints => ("GET", "/fingerprints".to_owned(), Value::Null),
     };
     client.ask(method, &path, &body).await

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use self::above_prompt::AbovePrompt;
+pub(crate) use self::answer::about_siblings;
 pub use self::answer::{Failure, Style};
 pub use self::command::Command;
 pub(crate) use self::command::respelling;
@@ -214,10 +215,17 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
 pub(crate) enum AnyCommand {
     Basic(Command),
     Fleet(FleetCommand),
+    /// `put --ttl`.
+    PutFor(String, serde_json::Value, Duration),
 }
 
 impl AnyCommand {
     fn parse(line: &str) -> Result<Self, String> {
+        if let Some((ttl, rest)) = command::without_ttl(line)?
+            && let Command::Put(key, value) = Command::parse(&rest)?
+        {
+            return Ok(Self::PutFor(key, value, ttl));
+        }
         match fleet::parse(line) {
             Some(command) => command.map(Self::Fleet),
             None => Command::parse(line).map(Self::Basic),
@@ -236,6 +244,12 @@ impl AnyCommand {
         match self {
             Self::Basic(command) => answer::execute(client, command, show).await,
             Self::Fleet(command) => fleet::execute(client, command, show).await,
+            Self::PutFor(key, value, ttl) => {
+                client.forget();
+                let written = client.put_for(key, value.clone(), *ttl).await;
+                show(answer::written(&written.map_err(|error| Failure::from(&error))?));
+                Ok(())
+            }
         }
     }
 }
@@ -258,6 +272,9 @@ pub(crate) async fn run_any(
     let (mut data, mut written) = (serde_json::Value::Null, Ok(()));
     let mut show = |answer: answer::Output| {
         let shown = answer.shown(style);
+        if let Some(warning) = &answer.warning {
+            let _ = writeln!(io::stderr(), "peer: {warning}");
+        }
         data = answer.into_data();
         written = shown.map_or(Ok(()), |shown| writeln!(io::stdout(), "{shown}"));
         written.is_ok()
@@ -353,6 +370,9 @@ impl CommandLoop {
         let mut show = |answer: answer::Output| {
             if let Some(shown) = answer.shown(*style) {
                 printed = writeln!(io::stdout(), "{shown}").and_then(|()| io::stdout().flush());
+            }
+            if let Some(warning) = &answer.warning {
+                let _ = writeln!(io::stderr(), "warning: {warning}");
             }
             printed.is_ok()
         };

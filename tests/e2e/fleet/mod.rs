@@ -1,6 +1,7 @@
 //! A fleet that is run from the shell: streams, handlers, queries, tags and the recipes.
 
 mod commands;
+mod console;
 mod followers;
 mod handlers;
 mod long_requests;

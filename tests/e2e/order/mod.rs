@@ -3,5 +3,7 @@
 pub mod cluster;
 mod conflicts;
 mod counters;
+mod fences;
 mod last_holders;
 mod notices;
+mod python;

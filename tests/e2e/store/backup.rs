@@ -7,8 +7,7 @@ use std::net::{SocketAddr, TcpListener};
 use serde_json::json;
 
 use super::replicas::{Replicas, get, put};
-use crate::support::process::clean_command;
-use crate::support::require::require;
+use crate::support::process::{PEER, clean_command};
 use crate::support::wait::until;
 
 const OPERATING: &str = include_str!("../../../docs/operating.md");
@@ -16,7 +15,10 @@ const OPERATING: &str = include_str!("../../../docs/operating.md");
 /// Runs the block of commands that has `word`, for the replica at `addr`. Returns whether it succeeds.
 fn run_documented(replicas: &Replicas, word: &str, addr: SocketAddr) -> bool {
     let block = OPERATING.split("\n\n").find(|it| it.starts_with("    ") && it.contains(word));
-    let commands = block.unwrap().replace("127.0.0.1:8001", &addr.to_string());
+    let commands = block
+        .unwrap()
+        .replace("127.0.0.1:8001", &addr.to_string())
+        .replace("peer --attach", &format!("{PEER} --attach"));
     let mut shell = clean_command("sh");
     shell.args(["-c", &commands]).current_dir(replicas.path(".")).env("no_proxy", "*");
     shell.output().unwrap().status.success()
@@ -49,7 +51,6 @@ fn a_new_replica_exports_nothing_before_it_has_reached_a_contact() {
 
 #[test]
 fn the_documented_backup_keeps_the_last_whole_file() {
-    require!(Program("curl"));
     let mut replicas = Replicas::on_loopback(2);
     let [from, to] = replicas.addrs[..] else { panic!("two replicas") };
     for (place, addr) in [(0, from), (1, to)] {
@@ -57,7 +58,7 @@ fn the_documented_backup_keeps_the_last_whole_file() {
         replicas.wait_for_view(&[place]);
     }
     (0..3).for_each(|key| drop(put(from, &format!("k{key}"), json!(key))));
-    assert!(run_documented(&replicas, "/kvs/export", from));
+    assert!(run_documented(&replicas, " export > ", from));
     let whole = fs::read_to_string(replicas.path("store.jsonl")).unwrap();
     // A proxy that speaks HTTP/1.0 ends a cut answer like a whole one.
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -68,11 +69,11 @@ fn the_documented_backup_keeps_the_last_whole_file() {
                 assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
                 write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", &whole[..length]).unwrap();
             });
-            assert!(!run_documented(&replicas, "/kvs/export", proxy.local_addr().unwrap()));
+            assert!(!run_documented(&replicas, " export > ", proxy.local_addr().unwrap()));
         });
         assert_eq!(fs::read_to_string(replicas.path("store.jsonl")).unwrap(), whole);
     }
-    assert!(run_documented(&replicas, "/kvs/import", to));
+    assert!(run_documented(&replicas, " import store", to));
     assert_eq!(get(to, "/kvs").unwrap().1["keys"], json!(["k0", "k1", "k2"]));
 }
 

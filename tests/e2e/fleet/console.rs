@@ -1,0 +1,77 @@
+//! The commands of `peer --attach` for expiry, tags, siblings and backups.
+
+use serde_json::json;
+
+use super::members::Fleet;
+
+#[test]
+fn put_takes_a_ttl_and_members_takes_tags_on_the_command_line_and_at_the_prompt() {
+    let fleet = Fleet::new();
+    let (web, other) = (fleet.start("--tag role=web"), fleet.start(""));
+    other.until_listed("tag=role=web", 1);
+    assert_eq!(fleet.attach(&other, "put one 1 --ttl 1h").1, "created\n");
+    assert_eq!(fleet.attach(&other, "get one --ttl 1h").0, 2);
+    fleet.sandbox.write("lines", "put --text --ttl 1h two 1.10\nmembers --tag role=web\n");
+    for listed in
+        [fleet.attach(&other, "members --tag role=web").1, fleet.attach(&other, "< lines").1]
+    {
+        assert!(
+            listed.contains(&web.addr.to_string()) && !listed.contains(&other.addr.to_string()),
+            "{listed}"
+        );
+    }
+    for (key, value) in [("one", json!(1)), ("two", json!("1.10"))] {
+        let found = other.get(&format!("/kvs/{key}"));
+        assert_eq!((&found["value"], &found["ttl"]), (&value, &json!("1h")));
+    }
+}
+
+#[test]
+fn siblings_are_named_on_stderr_and_in_a_list() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    for (key, value) in [("colour", "red"), ("colour", "green"), ("size", "small")] {
+        peer.ask(&format!("PUT /kvs/{key}"), &json!({ "value": value, "causal-metadata": {} }));
+    }
+    for (words, printed) in [("get colour", "\"green\"\n\"red\"\n"), ("get colour --raw", "green")]
+    {
+        let (code, said, warned) = fleet.attach(&peer, words);
+        assert!(
+            (code, said.as_str()) == (0, printed) && warned.contains("2 siblings"),
+            "{said} {warned}"
+        );
+    }
+    assert_eq!(fleet.attach(&peer, "get size").2, "");
+    assert_eq!(
+        peer.get("/kvs?conflicts=true"),
+        json!({ "keys": ["colour", "size"], "conflicts": ["colour"] })
+    );
+}
+
+#[test]
+fn an_export_is_imported_whole_and_a_damaged_one_is_reported() {
+    let fleet = Fleet::new();
+    let (source, target) =
+        (fleet.start_seedless(None, ""), fleet.start_seedless(None, "--network other"));
+    for key in 0..5 {
+        source.ask(&format!("PUT /kvs/{key}"), &json!({ "value": "x".repeat(500_000) }));
+    }
+    assert_eq!(fleet.attach(&source, "export > backup").0, 0);
+    assert_eq!(fleet.attach(&source, "export > /dev/full").0, 1);
+    for words in ["import backup", "import < backup"] {
+        assert_eq!(
+            fleet.attach(&target, words),
+            (0, "imported written=5\n".to_owned(), String::new())
+        );
+    }
+    assert_eq!(target.get("/kvs?values=true")["values"], source.get("/kvs?values=true")["values"]);
+    let backup = fleet.until_file("backup", |_| true);
+    for (text, why) in
+        [(&backup[..backup.rfind("{\"end").unwrap()], "cut off"), ("{}\n[]\n", "line 2")]
+    {
+        fleet.sandbox.write("damaged", text);
+        let (code, _, error) = fleet.attach(&target, "import damaged");
+        assert!(code == 1 && error.contains(why), "{error}");
+    }
+    assert_eq!(fleet.attach(&target, "import nothing").0, 2);
+}

@@ -1,0 +1,101 @@
+//! Holders that use the store over HTTP: with the token of their claim, or with metadata at other peers.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, claim, get, put, request, wait_for_value};
+use crate::support::http::send;
+use crate::support::wait::{NEVER, TIMEOUT};
+
+#[test]
+fn a_former_holder_can_neither_write_nor_read_with_its_token() {
+    let mut cluster = Cluster::on_loopback();
+    let peers = cluster.start_processes(0..2);
+    let fence = |grant: &Value| format!("claim=job&token={}", grant["token"]);
+    let former = fence(&claim(peers[0], "&ttl=500ms"));
+    let holder = fence(&claim(peers[1], ""));
+    assert_eq!(
+        request(peers[1], &format!("PUT /kvs/count?{holder}"), &json!({ "value": 5 })).0,
+        201
+    );
+    wait_for_value(&peers, "count", 5);
+    let batch = json!({ "writes": [{ "key": "count", "value": 1 }] });
+    for (line, body) in [
+        ("PUT /kvs/count", json!({ "value": 1 })),
+        ("DELETE /kvs/count", Value::Null),
+        ("POST /kvs", batch),
+        ("GET /kvs/count", Value::Null),
+        ("GET /kvs", Value::Null),
+    ] {
+        let (status, answer) = request(peers[0], &format!("{line}?{former}"), &body);
+        assert_eq!((status, &answer["claim"]), (412, &json!("lost")), "{line}");
+    }
+    for line in ["GET /kvs?watch=true&", "GET /kvs/export?framed=true&", "POST /kvs/import?"] {
+        assert_eq!(request(peers[1], &format!("{line}{holder}"), &Value::Null).0, 400, "{line}");
+    }
+    assert_eq!(request(peers[1], "GET /kvs/count?claim=job", &Value::Null).0, 400);
+    assert_eq!(get(peers[0], "count"), 5);
+}
+
+#[test]
+fn the_commands_under_a_fenced_lock_fail_once_it_is_lost() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let script = "$ATTACH put count 1; $ATTACH get count; env | grep ^RUMORMILL_CLAIM > variables";
+    assert_eq!(cluster.lock(peer, &["--fenced"], script).1, "created\n1\n");
+    for words in ["put count 2", "get count", "delete count", "keys"] {
+        let line = format!(
+            "set -a; . ./variables; exec {} --attach {peer} {words}",
+            crate::support::process::PEER
+        );
+        let late = crate::harness::output(&mut cluster.network.sandbox.sh(&line));
+        let error = String::from_utf8_lossy(&late.stderr);
+        assert!(
+            late.status.code() == Some(1) && error.contains("the grant is over"),
+            "{words}: {error}"
+        );
+    }
+    assert_eq!(get(peer, "count"), 1);
+}
+
+/// Sends a request with a client's metadata in the header, and keeps that of the answer.
+fn in_session(peer: SocketAddr, line: &str, body: &str, seen: &mut String) -> (u16, Value) {
+    let header = format!("Causal-Metadata: {seen}");
+    let answer = send(peer, line, &["Host: localhost", &header], body.as_bytes(), TIMEOUT).unwrap();
+    if let Some(told) = answer.head.lines().find_map(|line| line.strip_prefix("causal-metadata: "))
+    {
+        told.clone_into(seen);
+    }
+    (answer.status, serde_json::from_str(&answer.body).unwrap())
+}
+
+#[test]
+fn metadata_carries_the_writes_of_a_holder_between_peers_that_are_cut_off() {
+    Cluster::on_hosts(3, |mut cluster| {
+        let peers = cluster.start_processes(0..3);
+        put(peers[0], "count", 0);
+        wait_for_value(&peers, "count", 0);
+        let (take, mut first, mut second) =
+            (format!("PUT /claims/job?wait={NEVER}"), String::new(), String::new());
+        cluster.cut(2, 0..2, true);
+        // The lock is at one peer, and the write at another.
+        let token = in_session(peers[0], &take, "", &mut first).1["token"].take();
+        assert_eq!(in_session(peers[1], "PUT /kvs/count", r#"{"value":1}"#, &mut first).0, 200);
+        let release = format!("DELETE /claims/job?token={token}");
+        assert_eq!(
+            in_session(peers[2], &release, "", &mut first).0,
+            503,
+            "that peer lacks the write"
+        );
+        assert_eq!(in_session(peers[0], &release, "", &mut first).0, 200);
+        // The next client has never used the store.
+        assert_eq!(in_session(peers[0], &take, "", &mut second).0, 200);
+        assert_eq!(
+            in_session(peers[2], "GET /kvs/count", "", &mut second).0,
+            503,
+            "no old value is shown"
+        );
+        assert_eq!(in_session(peers[1], "GET /kvs/count", "", &mut second).1["value"], 1);
+    });
+}
