@@ -117,8 +117,17 @@ impl Namespaces {
 
     /// Disconnects a host from all others.
     pub fn unplug(&self, place: usize) {
-        let done = ip(&format!("-n {} link set v{} down", self.hub, place + 1));
-        assert!(done, "links can be cut where hosts were made");
+        self.set_link(place, "down");
+    }
+
+    /// Connects it again.
+    pub fn plug(&self, place: usize) {
+        self.set_link(place, "up");
+    }
+
+    fn set_link(&self, place: usize, state: &str) {
+        let done = ip(&format!("-n {} link set v{} {state}", self.hub, place + 1));
+        assert!(done, "links can be set where hosts were made");
     }
 
     /// Replaces the IP of a host.
