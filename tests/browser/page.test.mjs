@@ -18,7 +18,7 @@ const QUIET = ['--disable-background-networking', '--disable-component-update', 
 const HOSTILE = '<img src=x onerror="window.hacked = 1"><script>window.hacked = 1</script>';
 const LOOKS = [[1280, 900, 'light'], [1280, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark']];
 const LONG = `${HOSTILE}${'W'.repeat(170)}`;
-const VIEWS = { seeds: ['overlay', 'votes', 'events'], peers: ['overlay', 'messages', 'store', 'links', 'events'] };
+const VIEWS = { seeds: ['overlay', 'votes', 'events'], peers: ['overlay', 'messages', 'store', 'locks', 'links', 'events'] };
 
 let network, browser;
 /** Errors of all pages, violations of the content policy, and requests to other sites. */
@@ -93,14 +93,15 @@ test('concurrent values stand beside each other until one is kept', async () => 
   await ask(network.peers[1], `kvs/${encodeURIComponent(HOSTILE.slice(0, 45))}`, 'PUT', { value: 1 });
   await until('both are everywhere', async () => (await ask(network.peers[0], 'kvs/colour')).siblings?.length === 2);
   const page = await open(network.peers[0], 'store');
-  await page.getByRole('button', { name: 'colour' }).click();
+  await page.locator('#keys li', { hasText: '▲ siblings' }).getByRole('button', { name: 'colour' }).click();
   await until('both are shown', async () => (await page.locator('.version').count()) === 2);
   await page.locator('.version', { hasText: 'red' }).getByText('Keep this one').click();
   await until('one is left', async () => (await page.locator('.version').count()) === 1);
   await until('everywhere', async () => (await ask(network.peers[3], 'kvs/colour')).value === 'red');
   // A change at another node appears without a reload.
-  await ask(network.peers[2], 'kvs/colour', 'PUT', { value: 'green' });
-  await page.locator('.version', { hasText: 'green' }).waitFor();
+  await ask(network.peers[2], 'kvs/colour', 'PUT', { value: 'green', ttl: '1h' });
+  await page.locator('.version', { hasText: new RegExp(`green.*written ../../${new Date().getFullYear()}.*ttl 1h`) }).waitFor();
+  await until('the mark is gone', async () => await page.getByText('▲ siblings').count() === 0);
   await page.context().close();
 });
 
@@ -200,6 +201,7 @@ test('with the keyboard alone, and with less motion', async () => {
 });
 
 test('each view is readable by everybody: axe finds nothing, wide and narrow, light and dark', async () => {
+  await ask(network.peers[1], 'claims/leader?wait=10s', 'PUT');
   for (const [kind, views] of Object.entries(VIEWS)) {
     for (const look of LOOKS) {
       const page = await open(network[kind][0], views[0], look, { reducedMotion: 'reduce' });
@@ -221,8 +223,9 @@ test('held names are shown, and are unknown while the seeds are down', async (t)
   const small = await Network.start({ seeds: 1, peers: 1 });
   t.after(() => small.stop());
   const { token } = await ask(small.peers[0], 'claims/leader?wait=10s', 'PUT');
-  const page = await open(small.peers[0], 'overlay');
+  const page = await open(small.peers[0], 'locks');
   await page.locator('#claims tr', { hasText: 'leader' }).getByText(String(token)).waitFor();
+  await page.locator('#claims').getByText(/^[1-9]\d? s$/).waitFor();
   const before = wrong.length;
   small.seeds[0].child.kill('SIGKILL');
   await page.locator('#claims').getByText(/^Unknown: .*seeds/).waitFor();
@@ -255,6 +258,22 @@ test('the header shows a lost quorum and a node that is not ready, and recovers 
     await page.context().close();
   }
   assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
+test('a dead seed and a dead member are visible on the first page', async (t) => {
+  const small = await Network.start({ peers: 3 });
+  t.after(() => small.stop());
+  const pages = { seed: await open(small.seeds[0], 'overlay'), peer: await open(small.peers[0], 'overlay') };
+  for (const { child } of [small.seeds[2], small.peers[2]]) child.kill('SIGKILL');
+  for (const [name, page] of Object.entries(pages)) {
+    await header(page, /^degraded: 1 seed does not answer$/);
+    await page.locator('#health', { hasText: /▲ 2 of 3 seeds, quorum 2.*2 alive.*▲ 1 dead.*ready/ }).waitFor();
+    await page.locator('#seed-row .dead', { hasText: small.seeds[2].address }).waitFor();
+    assert.match(await page.locator('h1').innerText(), /rumormill \d+\.\d+\.\d+/);
+    await page.screenshot({ path: join(shots, `dead-seed-${name}.png`) });
+    assert.deepEqual(await violations(page), [], name);
+    await page.context().close();
+  }
 });
 
 test('messages show their topic, and long text does not widen the page', async () => {
@@ -290,14 +309,14 @@ test('the tag `name` is shown beside the address, as text', async (t) => {
     const name = `web-${look[0]}`;
     await ask(web, 'tags', 'PUT', { name, role: 'web' });
     await named('#members td', web, name);
-    for (const place of ['#members td', '#card h2', '#claims td']) await named(place, long, LONG);
+    for (const place of ['#members td', '#card h2']) await named(place, long, LONG);
     await page.screenshot({ path: join(shots, `names-${look[0]}.png`), fullPage: true });
     assert.ok(await excessWidth(page) <= 0);
     assert.deepEqual(await violations(page), []);
     await ask(web, 'gossip', 'POST', { payload: 'hello' });
-    for (const [view, place] of [['messages', '#latest li'], ['links', '#ends td'], ['store', '#replicas td']]) {
+    for (const [view, place] of [['locks', '#claims td'], ['messages', '#latest li'], ['links', '#ends td'], ['store', '#replicas td']]) {
       await page.evaluate((to) => { location.hash = to; }, view);
-      await named(place, web, name);
+      await (view === 'locks' ? named(place, long, LONG) : named(place, web, name));
       assert.ok(await excessWidth(page) <= 0, view);
     }
     assert.equal(await page.evaluate(() => window.hacked), undefined);
@@ -330,10 +349,10 @@ function collisions(all) {
   return all.filter((one) => cut(one) || all.some((other) => other !== one && overlap(one, other))).map(({ text }) => text);
 }
 
-test('networks of 3, 12 and 30 peers', async (t) => {
+test('networks of 3, 12, 30 and 40 peers', async (t) => {
   const grown = await Network.start({ seeds: 1, peers: 0 });
   t.after(() => grown.stop());
-  for (const size of [3, 12, 30]) {
+  for (const size of [3, 12, 30, 40]) {
     while (grown.peers.length < size) {
       const name = grown.peers.length === 1 ? LONG : `web-${grown.peers.length}`;
       const tags = grown.peers.length % 3 ? ['--tag', `name=${name}`, '--tag', 'role=web'] : [];
@@ -346,7 +365,7 @@ test('networks of 3, 12 and 30 peers', async (t) => {
         await page.setViewportSize({ width, height });
         await page.evaluate(() => new Promise((done) => { requestAnimationFrame(() => requestAnimationFrame(done)); }));
       };
-      await t.test(`${size} members are on the first screen at ${kind}`, async () => {
+      if (size <= 30) await t.test(`${size} members are on the first screen at ${kind}`, async () => {
         for (const [width, height] of [[1280, 720], [1440, 900]]) {
           await resize(width, height);
           const hidden = await page.evaluate(() => {
@@ -362,7 +381,9 @@ test('networks of 3, 12 and 30 peers', async (t) => {
           await page.screenshot({ path: join(shots, `${kind}-${size}-${width}.png`), fullPage: width < 960 });
           const { graph, charts } = await labels(page);
           assert.deepEqual(collisions([...graph, ...charts]), [], `width ${width}`);
-          assert.ok(graph.length >= (width < 1280 ? 1 : size / 2), `width ${width}: only ${graph.length} labels`);
+          const symbols = await page.evaluate(() => window.overlayGraph.list.map(({ degree }) => degree));
+          assert.ok(kind === 'seeds' || !symbols.includes(0), 'a loose dot looks like a partition');
+          assert.ok(graph.length >= (width < 1280 ? 1 : symbols.length / 2), `width ${width}: only ${graph.length} labels`);
           assert.ok(await excessWidth(page) <= 0, `width ${width}`);
         }
       });

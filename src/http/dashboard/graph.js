@@ -6,6 +6,7 @@ const REST = 0.004; // where the layout stands still
 const COOLING = 0.975;
 const FLASH = 700; // for so long what lasted a moment only can be seen
 const LABEL = 20; // characters of a name in the picture
+const HUBS = 5; // members of a large network that are labelled for their many links
 /** Directions from a symbol to its label, best first. */
 const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0]];
 
@@ -29,26 +30,29 @@ export class Graph {
     canvas.addEventListener('wheel', (event) => { event.preventDefault(); this.zoom(Math.exp(-event.deltaY / 400), event.offsetX, event.offsetY); }, { passive: false });
   }
 
-  /** Shows these members, `{ id, status, name }`, and links, pairs of ids. */
+  /**
+   * Shows these members, `{ id, status, name, weight }`, and links, pairs of ids. A weight enlarges a symbol, and puts its label
+   * first. A link with a third item is a way through other members.
+   */
   set(members, links) {
     const now = performance.now();
     const old = this.nodes;
     const is = `${members.length} ${links.length}`;
     this.nodes = new Map();
-    for (const { id, status, name } of members) {
+    for (const { id, status, name, weight = 0 } of members) {
       const node = old.get(id) ?? { id, x: NaN, y: 0, vx: 0, vy: 0, since: now };
       if (node.status && node.status !== status) node.changed = now;
-      Object.assign(node, { status, name, degree: 0, near: [] });
+      Object.assign(node, { status, name, weight, degree: 0, near: [] });
       this.nodes.set(id, node);
     }
-    this.links = links.map(([a, b]) => [this.nodes.get(a), this.nodes.get(b)]).filter(([a, b]) => a && b);
+    this.links = links.map(([a, b, indirect]) => [this.nodes.get(a), this.nodes.get(b), indirect]).filter(([a, b]) => a && b);
     for (const [a, b] of this.links) {
       a.degree += 1; b.degree += 1;
       a.near.push(b); b.near.push(a);
     }
     const list = [...this.nodes.values()].sort((a, b) => b.degree - a.degree);
     list.forEach((node, rank) => {
-      node.size = (3.5 + 1.6 * Math.sqrt(node.degree)) * Math.min(1, Math.sqrt(160 / list.length));
+      node.size = (3.5 + 1.6 * Math.sqrt(node.degree + node.weight)) * Math.min(1, Math.sqrt(160 / list.length));
       if (Number.isNaN(node.x)) this.place(node, rank);
     });
     const changed = this.list.length !== list.length || this.said !== is;
@@ -180,10 +184,13 @@ export class Graph {
       pen.stroke();
     };
     pen.globalAlpha = Math.max(0.08, Math.min(0.8, 650 / this.links.length));
-    line(this.links, colour.link, 1);
+    line(this.links.filter(([, , indirect]) => !indirect), colour.link, 1);
+    pen.setLineDash([3 / view.scale, 5 / view.scale]);
+    line(this.links.filter(([, , indirect]) => indirect), colour.link, 1);
+    pen.setLineDash([]);
     pen.globalAlpha = 1;
     const chosen = this.nodes.get(this.chosen) ?? this.over;
-    if (chosen) line(chosen.near.map((other) => [chosen, other]), colour.accent, 2);
+    if (chosen) line(this.links.filter(([a, b, indirect]) => !indirect && (a === chosen || b === chosen)), colour.accent, 2);
     this.drawNodes(pen, colour);
     this.drawNames(pen, colour, chosen, width, height);
   }
@@ -209,8 +216,9 @@ export class Graph {
 
   /** Draws each label on a free side of its symbol. A label without room appears on zoom or hover. */
   drawNames(pen, colour, chosen, width, height) {
-    const named = this.list.length <= 40 ? this.list : this.sought?.length ? this.sought.slice(0, 30) : [];
-    if (!named.length && !chosen) return;
+    // An operator looks for the members in trouble, and then for those with the most links.
+    const urgent = this.list.filter(({ status, weight }) => weight || status === 'suspect' || status === 'dead').slice(0, 30);
+    const named = [...urgent, ...this.list.length <= 40 ? this.list : this.list.slice(0, HUBS)];
     const { view } = this;
     pen.save();
     pen.setTransform(this.dots, 0, 0, this.dots, 0, 0);
@@ -295,7 +303,7 @@ export class Graph {
       const over = this.at(event);
       if (over === this.over) return;
       this.over = over;
-      this.canvas.title = over ? `${over.id}${over.name ? ` ${over.name}` : ''}: ${over.status}, ${over.degree} links` : '';
+      this.canvas.title = over ? `${over.id}${over.name ? ` ${over.name}` : ''}: ${over.status}` : '';
     }
     this.paint();
   }

@@ -1,8 +1,10 @@
 // Selects the view, shows the log, and shows how current the data is.
 
+import { health } from './health.js';
+import { locks } from './locks.js';
 import { messages } from './messages.js';
 import { overlay } from './overlay.js';
-import { Snapshot, byId, entry, isSeed, log, setNames, shown } from './parts.js';
+import { byId, entry, isSeed, log, shown } from './parts.js';
 import { links, store } from './store.js';
 import { votes } from './votes.js';
 
@@ -32,7 +34,7 @@ byId('hold').onclick = () => {
   if (!events.held) events.open();
 };
 
-const views = isSeed ? { overlay, votes, events } : { overlay, messages, store, links, events };
+const views = isSeed ? { overlay, votes, events } : { overlay, messages, store, locks, links, events };
 let current, name;
 
 /** Decodes `%20` and the like, if the text is valid. */
@@ -56,19 +58,14 @@ function route() {
   current.open(what.join('/') || undefined);
 }
 
-log.hears.add((line, old) => current?.hear(line, old));
-
-const names = new Snapshot('members', 5000, setNames, () => {});
-let state = 'connecting';
-const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
-  const lost = of > 0 && reached <= of / 2;
-  const seeds = lost ? `; ${reached} of ${of} seeds reachable` : '';
-  state = ready && !lost ? 'live' : `${ready ? 'no quorum' : 'not ready'}: ${reason}${seeds}`;
+log.hears.add((line, old) => {
+  current?.hear(line, old);
+  if (!old) health.hear(line);
 });
 
 /** Shows the node's state, and the age of data that is late. */
 function tell() {
-  const now = Date.now();
+  const [now, { state, readiness }] = [Date.now(), health];
   const oldest = Math.min(now, ...[...shown].map(({ at, next }) => at + next + 3000));
   const place = byId('feed');
   const late = [...shown].find(({ failed }) => failed);
@@ -81,6 +78,7 @@ function tell() {
   const words = broken ? `${why}; shown as of ${since} s ago, trying again` : state;
   if (place.textContent !== words) place.textContent = words;
   place.classList.toggle('broken', broken || unwell);
+  byId('health').classList.toggle('stale', broken && why !== state);
 }
 setInterval(tell, 250);
 
@@ -89,15 +87,13 @@ function look() {
   if (document.hidden) {
     // A browser opens only six connections to a site, so a hidden page frees its own.
     log.stream.close();
-    readiness.stop();
-    names.stop();
+    health.close();
     current?.close();
     return;
   }
   log.lines.length = 0;
   log.stream.open();
-  readiness.start();
-  if (!isSeed) names.start();
+  health.open();
   name = undefined;
   route();
 }

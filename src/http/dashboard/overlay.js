@@ -8,7 +8,9 @@ const LASTS = 60_000; // so long somebody who is gone stays in the picture
 const FEW_GONE = 20;
 const ROWS = 100;
 const TABLES = 1000; // so often at most is what stands beside the picture made anew
-const graph = new Graph(byId('graph'), (id) => { location.hash = `overlay/${id}`; });
+const OTHERS = 'others'; // the symbol for the members to which this peer has no link
+const FEW_TROUBLED = 12; // so many of those get a symbol of their own, if they are not alive
+const graph = new Graph(byId('graph'), (id) => { if (id !== OTHERS) location.hash = `overlay/${id}`; });
 const gone = new Map(); // since when
 let members = [];
 let chosen, later;
@@ -31,10 +33,11 @@ function show(all, links) {
   }
   members = all;
   const here = all.filter(({ address }) => !gone.has(address) || now < gone.get(address) + LASTS);
-  graph.set(here.map(({ address, status }) => ({ id: address, status, name: nameOf(address) })), links);
+  const nodes = here.map(({ address, status }) => ({ id: address, status, name: nameOf(address) }));
+  if (isSeed) graph.set(nodes, links); else graph.set(...surroundings(nodes, links));
   const alive = all.filter(({ status }) => is[status]).length;
   byId('legend').replaceChildren(...[`${count(alive, 'member')}, ${count(links.length, 'link')}${isSeed ? '' : ' of this peer'}`,
-    '● alive', '▲ suspect', '✕ dead', '○ left'].map((words) => el('span', {}, words)));
+    '● alive', '▲ suspect', '✕ dead', '○ left', ...graph.nodes.has(OTHERS) ? ['┄ reached through neighbours'] : []].map((words) => el('span', {}, words)));
   const alone = () => {
     later = undefined;
     if (isSeed) byId('degrees').replaceChildren(el('h2', {}, 'Links of a member'), ...[degrees(members.filter(({ status }) => is[status]).map(({ degree }) => degree))].flat());
@@ -44,6 +47,21 @@ function show(all, links) {
   if (chosen && !isSeed) card();
   if (first) alone();
   else later ??= setTimeout(alone, TABLES);
+}
+
+/**
+ * The picture of a peer, which knows only its own links. One symbol stands for the members behind its neighbours,
+ * because loose dots would look like a partition.
+ */
+function surroundings(nodes, links) {
+  const near = new Set([me, ...links.flat()]);
+  const far = nodes.filter(({ id }) => !near.has(id));
+  const single = [...far.filter(({ id }) => id === chosen), ...far.filter(({ id, status }) => id !== chosen && status !== 'alive').slice(0, FEW_TROUBLED)];
+  const others = far.filter((node) => node.status === 'alive' && !single.includes(node)).length;
+  const shown = [...nodes.filter(({ id }) => near.has(id)), ...single].map((node) => node.id === me ? { ...node, name: 'this peer', weight: 9 } : node);
+  if (!others) return [shown, links];
+  const behind = [...links.map(([, neighbour]) => neighbour), ...single.filter(({ status }) => status === 'alive' || status === 'suspect').map(({ id }) => id)];
+  return [[...shown, { id: OTHERS, status: 'alive', name: count(others, 'more member'), weight: 30 }], [...links, ...behind.map((id) => [OTHERS, id, 'indirect'])]];
 }
 
 const told = ({ tags = {} }, except) => Object.entries(tags).filter(([name]) => name !== except).map((tag) => tag.join('=')).join(', ');
@@ -61,11 +79,6 @@ function list() {
   byId('found').textContent = found.length > ROWS ? `${ROWS} of ${found.length}; find shows others` : words ? `${found.length} found` : '';
   renew(byId('members'), table(['member', 'status', isSeed ? 'links' : 'since', ...tagged ? ['tags'] : []], rows));
 }
-
-const claims = new Snapshot('claims', 5000, ({ claims: all }) => {
-  const rows = all.map(({ name, holder, token }) => [name, link(holder), String(token)]);
-  byId('claims').replaceChildren(...rows.length ? [el('h2', {}, 'Held names'), ...[table(['name', 'holder', 'token'], rows)].flat()] : []);
-}, (reason) => byId('claims').replaceChildren(el('h2', {}, 'Held names'), el('p', { class: 'quiet' }, `Unknown: ${reason}`)));
 
 /** The decisions of the seeds about a member, with each vote. */
 export function decision({ change, committed, time, proposer, reporters, votes, peer }) {
@@ -118,12 +131,10 @@ export const overlay = {
   open(address) {
     chosen = address;
     network.start();
-    if (!isSeed) claims.start();
     card().then(() => { if (address) reveal(byId('card')); });
   },
   close() {
     network.stop();
-    claims.stop();
   },
   hear(line, old) {
     if (old) return;

@@ -8,10 +8,11 @@ const path = (key) => `kvs/${encodeURIComponent(key)}`;
 const failed = (place, error) => byId(place).replaceChildren(el('p', { class: 'no' }, error.message));
 
 /** Shows the keys up to the last requested one. */
-const keys = new Snapshot('', 10_000, ({ keys: all }) => {
+const keys = new Snapshot('', 10_000, ({ keys: all, conflicts }) => {
   const more = all.length > PAGE;
   const page = all.slice(0, PAGE);
-  const row = (key) => el('li', {}, el('button', { type: 'button', onclick: () => { chosen = key; value().then(() => reveal(byId('versions'))); } }, key));
+  const row = (key) => el('li', {}, el('button', { type: 'button', onclick: () => { chosen = key; value().then(() => reveal(byId('versions'))); } }, key),
+    conflicts.includes(key) ? el('span', { class: 'suspect' }, ' ▲ siblings') : []);
   renew(byId('keys'), page.length ? page.map(row) : el('li', { class: 'quiet' }, 'No key.'));
   byId('more').hidden = !more && !after.length;
   byId('more').textContent = more ? 'More' : 'From the first';
@@ -19,7 +20,7 @@ const keys = new Snapshot('', 10_000, ({ keys: all }) => {
 });
 function list() {
   const from = after.length ? `&after=${encodeURIComponent(after[0])}` : '';
-  keys.path = `kvs?limit=${PAGE + 1}&prefix=${encodeURIComponent(byId('prefix').value)}${from}`;
+  keys.path = `kvs?conflicts=true&limit=${PAGE + 1}&prefix=${encodeURIComponent(byId('prefix').value)}${from}`;
   keys.soon();
 }
 
@@ -37,7 +38,8 @@ const value = gently(async () => {
       } catch (error) { failed('versions', error); }
     };
     const box = (version) => el('div', { class: 'version' }, el('pre', {}, JSON.stringify(version.value, null, 1)),
-      el('p', { class: 'quiet' }, `written at ${version.node_id}, Lamport time ${version.lamport}`),
+      el('p', { class: 'quiet' }, `written ${day(version.ts * 1000)} at ${version.node_id}, Lamport time ${version.lamport}`),
+      version.ttl ? el('p', {}, `ttl ${version.ttl}; it had ${version.expires_in} left at ${new Date().toLocaleTimeString('en-GB')}`) : [],
       // Without exact numbers the kept value might change.
       versions.length > 1 && (isExact || !/\d{16}/.test(JSON.stringify(version.value))) ? el('button', { type: 'button', onclick: keep(version) }, 'Keep this one') : []);
     byId('versions').replaceChildren(el('h2', {}, key), versions.length > 1 ? el('p', { class: 'suspect' }, `▲ ${versions.length} values were written at the same time. The first one is shown to clients until somebody settles it.`) : '',

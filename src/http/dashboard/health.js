@@ -1,0 +1,45 @@
+// The health of the network, above each view: the seeds, the members, and whether this node is ready.
+
+import { Snapshot, byId, count, el, me, setNames } from './parts.js';
+
+const RECENT = 600_000; // a death counts as trouble for so long
+const facts = { seeds: [], members: [], ready: [] };
+
+const fact = (trouble, words) => el('li', { class: trouble || undefined }, trouble ? `▲ ${words}` : words);
+function show(name, ...items) {
+  facts[name] = items;
+  byId('health').replaceChildren(...Object.values(facts).flat());
+}
+
+const members = new Snapshot('members', 3000, (said) => {
+  setNames(said);
+  const [alive, suspect, dead] = ['alive', 'suspect', 'dead'].map((wanted) => said.members.filter(({ status }) => status === wanted));
+  const hasNewDeath = dead.some(({ gone }) => Date.now() - new Date(gone) < RECENT);
+  show('members', fact(false, `${alive.length} alive`), fact(suspect.length && 'suspect', `${suspect.length} suspected`), fact(hasNewDeath && 'dead', `${dead.length} dead`));
+}, () => show('members', fact('suspect', 'members unknown')));
+
+const seeds = new Snapshot('seeds', 2000, ({ seeds: all }) => {
+  const seed = ({ address, reachable }) => el('li', { class: reachable === false ? 'dead' : undefined },
+    `${reachable === false ? '✕' : '■'} seed ${address}${address === me ? ' (this one)' : reachable === false ? ' does not answer' : ''}`);
+  byId('seed-row').replaceChildren(...all.map(seed));
+}, () => {});
+
+const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
+  const quorum = Math.floor(of / 2) + 1;
+  const lost = of > 0 && reached < quorum;
+  if (health.reached !== reached) seeds.soon();
+  health.reached = reached;
+  if (!ready || lost) health.state = `${ready ? 'no quorum' : 'not ready'}: ${reason}${lost ? `; ${reached} of ${of} seeds reachable` : ''}`;
+  else health.state = reached < of ? `degraded: ${count(of - reached, 'seed does', 'seeds do')} not answer` : 'live';
+  show('seeds', of ? fact(lost ? 'dead' : reached < of && 'suspect', `${reached} of ${count(of, 'seed')}, quorum ${quorum}`) : fact(false, 'no seeds'));
+  show('ready', fact(!ready && 'dead', ready ? 'ready' : 'not ready'));
+});
+
+export const health = {
+  /** The state in words. Only that of a node in trouble has a colon. */
+  state: 'connecting',
+  readiness,
+  open() { [readiness, seeds, members].forEach((snapshot) => snapshot.start()); },
+  close() { [readiness, seeds, members].forEach((snapshot) => snapshot.stop()); },
+  hear({ event }) { if (/committed|^dead node confirmed|^suspect|^suspicion/.test(event)) members.soon(); },
+};
