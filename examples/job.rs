@@ -1,7 +1,7 @@
 //! A job that one member runs at a time: `cargo run -p demo --example job -- SEED...`.
 //!
-//! Start the seeds of README first, and this program in two terminals. When the one that counts is stopped, the other
-//! goes on with the next number. The test at the end runs with `cargo test -p demo --example job`.
+//! Start the seeds of README first, and this program in three terminals. When the one that counts is stopped, another
+//! goes on with the next number. No number comes twice, because a round begins only once two members have its number. The test at the end runs with `cargo test -p demo --example job`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -13,8 +13,10 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The name that the members compete for.
 const LOCK: &str = "job";
-/// The key with the number of finished rounds.
+/// The key with the number of the last round that has begun.
 const ROUNDS: &str = "rounds";
+/// Time for which a round waits until a second member has its number.
+const COPY_TIME: Duration = Duration::from_secs(5);
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,7 +42,7 @@ async fn work(claim: &Claim, report: impl Fn(u64)) {
     loop {
         match count_round(claim).await {
             Ok(round) => report(round),
-            // For example, the writes of the last holder have not arrived yet.
+            // For example, the writes of the last holder have not arrived yet, or no other member runs.
             Err(error) => eprintln!("this round is left out: {error}"),
         }
         sleep(INTERVAL).await;
@@ -49,7 +51,8 @@ async fn work(claim: &Claim, report: impl Fn(u64)) {
 
 async fn count_round(claim: &Claim) -> std::result::Result<u64, StoreError> {
     // The store of the claim has what the last holder wrote, and refuses writes once the lock is lost.
-    let store = claim.store();
+    // Without the second copy, a holder that is cut off would run rounds that the next one never learns of.
+    let store = claim.store().copies(2, COPY_TIME);
     let round = store.get_as::<u64>(ROUNDS).await?.unwrap_or(0) + 1;
     store.put_as(ROUNDS, &round).await?;
     Ok(round)
@@ -69,22 +72,31 @@ async fn main() -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use rumormill::Addr;
     use rumormill::testing::TestNetwork;
     use tokio::sync::mpsc;
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn another_member_goes_on_with_the_next_round_after_a_crash() -> Result<()> {
-        let network = TestNetwork::new(1).with_seeds(3);
+    type Rounds = mpsc::UnboundedReceiver<(Addr, u64)>;
+
+    /// Starts three members. Returns their network, and each round with the member that has run it.
+    async fn start(number: u64) -> Result<(TestNetwork, Rounds)> {
+        let network = TestNetwork::strict(number).with_seeds(3);
         network.start_seeds().await?;
-        let (reports, mut rounds) = mpsc::unbounded_channel();
+        let (reports, rounds) = mpsc::unbounded_channel();
         for index in 0..3 {
             let peer = network.peer(index).peer().await?;
             peer.ready().await?;
             let (reports, address) = (reports.clone(), peer.address());
             tokio::spawn(run(peer.handle(), move |round| _ = reports.send((address, round))));
         }
+        Ok((network, rounds))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn another_member_goes_on_with_the_next_round_after_a_crash() -> Result<()> {
+        let (network, mut rounds) = start(1).await?;
         let (leader, first) = rounds.recv().await.ok_or("no round")?;
         assert_eq!((first, rounds.recv().await), (1, Some((leader, 2))));
 
@@ -92,6 +104,26 @@ mod tests {
         network.crash(leader);
         let (successor, round) = rounds.recv().await.ok_or("no round")?;
         assert!(successor != leader && round == 3, "{successor} has run round {round}");
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_round_runs_twice_when_the_holder_is_cut_off() -> Result<()> {
+        for (number, seconds) in [(1, 3), (2, 17), (3, 40)] {
+            let (network, mut rounds) = start(number).await?;
+            let (leader, mut last) = rounds.recv().await.ok_or("no round")?;
+            network.isolate(leader);
+            sleep(Duration::from_secs(seconds)).await;
+            network.heal();
+            while last < 50 {
+                let (member, round) = rounds.recv().await.ok_or("no round")?;
+                assert!(
+                    round > last,
+                    "{member} has run round {round} after {last}, with a cut of {seconds} s"
+                );
+                last = round;
+            }
+        }
         Ok(())
     }
 }

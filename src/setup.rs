@@ -20,7 +20,7 @@ use crate::proto::machine::network::listed::{network_of, parse_seed_list};
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
 use crate::proto::message::Role;
 #[cfg(feature = "durable")]
-use crate::storage::Directory;
+use crate::storage::{Directory, MemoryDisk};
 
 /// Starts a peer or a seed as the programs do.
 ///
@@ -48,7 +48,12 @@ pub struct Setup {
     #[cfg(feature = "encryption")]
     keys: Option<Result<NetworkKeys, String>>,
     #[cfg(feature = "durable")]
-    pub(crate) data_dir: Option<Directory>,
+    data_dir: Option<Directory>,
+    /// The disk of a machine in a test, which takes the place of each directory.
+    #[cfg(feature = "durable")]
+    pub(crate) test_disk: Option<MemoryDisk>,
+    /// Whether the node is in a test whose seeds run without keys.
+    pub(crate) has_plain_seeds: bool,
     tags: Vec<(Arc<str>, Arc<str>)>,
     is_insecure: bool,
     log: Option<EventLog>,
@@ -80,6 +85,9 @@ impl Setup {
             keys: None,
             #[cfg(feature = "durable")]
             data_dir: None,
+            #[cfg(feature = "durable")]
+            test_disk: None,
+            has_plain_seeds: false,
             tags: Vec::new(),
             is_insecure: false,
             log: None,
@@ -141,10 +149,8 @@ impl Setup {
     /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever the path is.
     #[cfg(feature = "durable")]
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
-        match self.data_dir {
-            Some(Directory::Memory(_)) => self,
-            _ => Self { data_dir: Some(path.as_ref().into()), ..self },
-        }
+        let dir = self.test_disk.clone().map_or_else(|| path.as_ref().into(), Directory::Memory);
+        Self { data_dir: Some(dir), ..self }
     }
 
     /// Adds a tag of the peer.
@@ -171,6 +177,11 @@ impl Setup {
         mut self,
         change: impl FnOnce(PeerConfig) -> PeerConfig,
     ) -> Result<Peer, StartError> {
+        if self.has_keys() && self.has_plain_seeds {
+            return refused(
+                "this peer has keys, and the seeds of the test have none; start them with start_seeds_with(|seed| seed.keys(..))",
+            );
+        }
         let contacts = self.listed_contacts()?;
         let (place, _guard) = self.wait_for_place().await;
         let (mut port, me, network) = self.open_port(Role::Peer, place).await?;
@@ -198,7 +209,11 @@ impl Setup {
     ///
     /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new identity.
     pub async fn seed(mut self) -> Result<Seed, StartError> {
-        if self.has_keys() && self.data_path().is_none() && self.platform.place().is_none() {
+        #[cfg(feature = "durable")]
+        let has_disk = self.data_dir.is_some();
+        #[cfg(not(feature = "durable"))]
+        let has_disk = self.platform.place().is_some();
+        if self.has_keys() && !has_disk {
             return refused(
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );

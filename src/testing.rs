@@ -7,6 +7,7 @@
 //! too, in real time.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::setup::Setup;
 #[cfg(feature = "durable")]
-use crate::storage::{Directory, MemoryDisk};
+use crate::storage::MemoryDisk;
 
 /// The time at which each network begins: 1 January 2026, 00:00 UTC.
 const BEGINNING: Time = Time::from_micros(1_767_225_600_000_000);
@@ -30,8 +31,8 @@ const FIRST_PEER: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 1, 0, 1), 6000);
 
 /// The machines of a test, and the faults between them. Cheap to clone.
 ///
-/// Each node has a machine of its own, with a disk that outlasts a [crash](Self::crash). A message takes 1 ms to
-/// another machine. Faults name a machine by the address of its node.
+/// Each node has a machine of its own, with a disk that outlasts a [crash](Self::crash). Begin with
+/// [`strict`](Self::strict), which finds more mistakes than [`new`](Self::new). Faults name a machine by the address of its node.
 ///
 /// The same number gives the same run, on a runtime with one thread and paused time. That needs a test that is
 /// repeatable itself: no random numbers of its own, no order from a `HashMap`, and `biased` in each `select!`.
@@ -42,13 +43,13 @@ const FIRST_PEER: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 1, 0, 1), 6000);
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use rumormill::testing::TestNetwork;
 ///
-/// let network = TestNetwork::new(1).with_seeds(3);
+/// let network = TestNetwork::strict(1).with_seeds(3);
 /// network.start_seeds().await?;
-/// let peer = network.peer(0).peer().await?;
+/// let peer = network.peer(0).data_dir("data").peer().await?;
 /// peer.store().put_as("colour", "blue").await?;
 ///
 /// network.crash(peer.address());
-/// let peer = network.peer(0).peer().await?;
+/// let peer = network.peer(0).data_dir("data").peer().await?;
 /// peer.ready().await?;
 /// assert_eq!(peer.store().get_as::<String>("colour").await?.as_deref(), Some("blue"));
 /// # Ok(()) }
@@ -57,6 +58,9 @@ const FIRST_PEER: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 1, 0, 1), 6000);
 pub struct TestNetwork {
     number: u64,
     seeds: u16,
+    is_strict: bool,
+    /// Whether `start_seeds` has started the seeds, which then have no keys.
+    has_plain_seeds: Arc<AtomicBool>,
     clock: Clock,
     switch: Switch,
     machines: Arc<Mutex<SortedMap<Addr, Machine>>>,
@@ -80,9 +84,24 @@ fn socket_of(node: Addr) -> SocketAddr {
 impl TestNetwork {
     /// A network without seeds, whose peers join through peer 0. All random choices of its nodes follow from
     /// `number`. Call this within the test's runtime.
+    ///
+    /// A message takes 1 ms to another machine, and each node uses its machine's disk.
     pub fn new(number: u64) -> Self {
         let clock = Clock::start_virtual(BEGINNING);
-        Self { number, seeds: 0, clock, switch: Switch::default(), machines: Arc::default() }
+        let (has_plain_seeds, switch, machines) = Default::default();
+        Self { number, seeds: 0, is_strict: false, has_plain_seeds, clock, switch, machines }
+    }
+
+    /// As [`new`](Self::new), but closer to a real network.
+    ///
+    /// - A node uses its machine's disk only if its settings have a `data_dir`. Otherwise a crash loses its data.
+    /// - A message takes 1 to 25 ms. That time follows from `number`, and differs between routes and between messages. So run a
+    ///   test with many numbers to find a race.
+    /// - A peer with keys fails to start beside the seeds of [`start_seeds`](Self::start_seeds), which it could never join.
+    pub fn strict(number: u64) -> Self {
+        let network = Self { is_strict: true, ..Self::new(number) };
+        network.switch.draw_delays(number);
+        network
     }
 
     /// The same network with the seeds 0 to `count - 1`. Locks need seeds.
@@ -110,23 +129,46 @@ impl TestNetwork {
         setup.platform = machine.platform.clone();
         #[cfg(feature = "durable")]
         {
-            setup.data_dir = Some(Directory::Memory(machine.disk.clone()));
+            setup.test_disk = Some(machine.disk.clone());
+            if !self.is_strict {
+                setup = setup.data_dir("");
+            }
         }
+        setup.has_plain_seeds = self.is_strict && self.has_plain_seeds.load(Ordering::Relaxed);
         match self.seeds {
             0 => setup.contacts([self.peer_address(0)]),
             _ => setup.seeds(self.seed_addresses()),
         }
     }
 
-    /// Starts all seeds with their plain settings. They go on if the result is dropped.
+    /// Starts all seeds with a disk and without keys. They go on if the result is dropped.
     ///
     /// # Errors
     ///
     /// If one of them runs already.
     pub async fn start_seeds(&self) -> Result<Vec<Seed>, StartError> {
+        let seeds = self.start_seeds_with(|setup| setup).await?;
+        self.has_plain_seeds.store(!seeds.is_empty(), Ordering::Relaxed);
+        Ok(seeds)
+    }
+
+    /// As [`start_seeds`](Self::start_seeds), with further settings. Give the seeds the keys and the network name that the
+    /// peers have.
+    ///
+    /// # Errors
+    ///
+    /// If one of them runs already, or a setting cannot be used.
+    pub async fn start_seeds_with(
+        &self,
+        change: impl Fn(Setup) -> Setup,
+    ) -> Result<Vec<Seed>, StartError> {
+        self.has_plain_seeds.store(false, Ordering::Relaxed);
         let mut seeds = Vec::new();
         for index in 0..self.seeds {
-            seeds.push(self.seed(index).seed().await?);
+            let setup = self.seed(index);
+            #[cfg(feature = "durable")]
+            let setup = setup.data_dir("");
+            seeds.push(change(setup).seed().await?);
         }
         Ok(seeds)
     }

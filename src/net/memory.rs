@@ -10,6 +10,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use tokio::io::ReadBuf;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -21,6 +23,9 @@ use crate::task;
 /// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on while
 /// nodes exchange messages.
 const DEFAULT_DELAY: Duration = Duration::from_millis(1);
+/// Greatest time in milliseconds that a route with a drawn delay takes, and by which each write to it may be later.
+const MAX_DRAWN_DELAY: u64 = 20;
+const MAX_JITTER: u64 = 5;
 /// Maximum bytes in one direction of a connection that are sent and not read yet.
 const WINDOW: usize = 256 << 10;
 
@@ -42,6 +47,22 @@ struct State {
     names: SortedMap<String, IpAddr>,
     /// Number of crashes of each host.
     crashes: SortedMap<IpAddr, u64>,
+    /// Set if delays are drawn. It has the usual delay of each route that was used.
+    drawn: Option<(SmallRng, SortedMap<Route, u64>)>,
+}
+
+impl State {
+    fn delay(&mut self, route: Route) -> Duration {
+        match (self.routes.delays.get(&route), &mut self.drawn) {
+            (Some(delay), _) => *delay,
+            (None, None) => DEFAULT_DELAY,
+            (None, Some((rng, usual))) => {
+                let usual =
+                    *usual.entry(route).or_insert_with(|| rng.random_range(1..=MAX_DRAWN_DELAY));
+                Duration::from_millis(usual + rng.random_range(0..=MAX_JITTER))
+            }
+        }
+    }
 }
 
 /// The faults of the network. Each pair is a sender and a receiver.
@@ -65,6 +86,11 @@ impl Routes {
 pub(crate) type Accepted = (Reader, Writer, SocketAddr);
 
 impl Switch {
+    /// Draws the delay of each route and write from this number, unless a test sets it.
+    pub fn draw_delays(&self, number: u64) {
+        self.state().drawn = Some((SmallRng::seed_from_u64(number), SortedMap::new()));
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.0.state)
     }
@@ -122,8 +148,8 @@ impl Switch {
 
     /// Waits until something that was sent at this time has arrived.
     async fn travel(&self, route: Route, sent: Instant) {
-        let delay = self.state().routes.delays.get(&route).copied();
-        sleep_until(sent + delay.unwrap_or(DEFAULT_DELAY)).await;
+        let delay = self.state().delay(route);
+        sleep_until(sent + delay).await;
         loop {
             let changed = self.0.routes_changed.notified();
             if !self.state().routes.is_cut(route) {

@@ -232,7 +232,9 @@ fn only_os_depends_on_the_operating_system() {
     let mut found = Vec::new();
     files(&root().join("src"), ".rs", &mut found);
     // The library cannot make the unsafe call of `bin::allocator`.
-    found.retain(|file| !is_test(file) && top(&module_of(file)) != "os" && module_of(file) != "bin::allocator");
+    found.retain(|file| {
+        !is_test(file) && top(&module_of(file)) != "os" && module_of(file) != "bin::allocator"
+    });
     assert!(found.len() > 100, "the files were found");
     for file in found {
         let code = code(&fs::read_to_string(&file).unwrap());

@@ -119,6 +119,64 @@ async fn a_crashed_peer_returns_with_its_data_or_without() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_strict_network_keeps_only_the_data_of_a_node_with_a_data_dir() {
+    for (has_dir, kept) in [(false, None), (true, Some(1))] {
+        let network = TestNetwork::strict(1);
+        let start = async || {
+            let setup = network.peer(0);
+            let peer = if has_dir { setup.data_dir("data") } else { setup }.peer().await.unwrap();
+            peer.ready().await.unwrap();
+            peer
+        };
+        start().await.store().put_as("key", &1).await.unwrap();
+        network.crash(network.peer_address(0));
+        assert_eq!(start().await.store().get_as::<u8>("key").await, Ok(kept));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_winner_of_a_race_in_a_strict_network_follows_from_its_number() {
+    let race = async |number| {
+        let network = TestNetwork::strict(number).with_seeds(3);
+        network.start_seeds().await.unwrap();
+        let peers = [ready_peer(&network, 0).await, ready_peer(&network, 1).await];
+        tokio::select! {
+            biased;
+            _ = peers[0].claim("job") => 0,
+            _ = peers[1].claim("job") => 1,
+        }
+    };
+    let mut winners = BTreeSet::new();
+    for number in 0..20 {
+        let winner = race(number).await;
+        assert_eq!(race(number).await, winner, "{number}");
+        winners.insert(winner);
+    }
+    assert_eq!(winners.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strict_network_refuses_a_peer_with_keys_beside_seeds_without() {
+    let (network, keys) =
+        (TestNetwork::strict(1).with_seeds(1), NetworkKey::fresh().unwrap().line());
+    network.start_seeds().await.unwrap();
+    let started = network.peer(0).keys(NetworkKeys::parse(&keys).unwrap()).peer().await;
+    assert!(started.unwrap_err().to_string().contains("start_seeds_with"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_lost_claim_is_in_the_past_on_both_clocks() {
+    let (network, _seeds) = in_memory(1).await;
+    let peer = ready_peer(&network, 0).await;
+    let claim = peer.claim("job").await.unwrap();
+    let clocks = || [Instant::now(), tokio::time::Instant::now().into_std()];
+    assert!(clocks()[1] < claim.valid_until());
+    network.isolate(peer.address());
+    claim.lost().await;
+    assert!(clocks().iter().all(|now| claim.valid_until() <= *now));
+}
+
+#[tokio::test(start_paused = true)]
 async fn seeds_that_all_crash_keep_their_members_and_their_tokens() {
     let (network, _seeds) = in_memory(3).await;
     let (stays, dies) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
