@@ -295,7 +295,8 @@ impl Run {
                         String::from_utf8_lossy(&gossip.payload).parse().ok(),
                     )
                 }
-                ToHost::Base(PeerReply::Tagged(member, tags)) => {
+                ToHost::Member(diff) if diff.before.tags != diff.after.tags => {
+                    let (member, tags) = (diff.address, &diff.after.tags);
                     if tags.contains_key("role")
                         && let Some(joined) = bystander.joined.take()
                     {

@@ -423,7 +423,7 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
     if std::env::var_os("RUMORMILL_SIM_HASH").is_some() {
         let mut all = DefaultHasher::new();
         outcomes.iter().for_each(|outcome| outcome.hash.hash(&mut all));
-        println!("{rule:?}: hash of all inputs {:016x}", all.finish());
+        println!("{rule:?}: hash of all inputs and effects {:016x}", all.finish());
     }
     if let (Some(median), Some(last)) = (healing.get(healing.len() / 2), healing.last()) {
         println!("healed after {median:?} (median), {last:?} (the slowest)");

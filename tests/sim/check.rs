@@ -19,6 +19,7 @@ use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::OpenFailure;
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
+use rumormill::proto::membership::registry::Status;
 use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::id::{MessageId, message_id};
 use rumormill::proto::message::{Envelope, Gossip};
@@ -245,7 +246,15 @@ impl Checks {
                     let incarnation = before.map_or(0, |(_, incarnation)| incarnation);
                     self.answered.insert(node.addr, incarnation);
                 }
-                Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Dead(peer)))) => {
+                Effect::Reply(ToHost::Member(diff))
+                    if diff.before.alive().is_some()
+                        && diff
+                            .after
+                            .record
+                            .as_ref()
+                            .is_some_and(|record| record.status == Status::Dead) =>
+                {
+                    let peer = &diff.address;
                     // Peers without seeds decide one death at a time, so the log counts deaths
                     // there.
                     let is_calm = self.calm_since.is_some_and(|since| now > since + AFTERMATH);

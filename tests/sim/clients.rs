@@ -431,7 +431,8 @@ impl World {
                 }
             }
             ToHost::Delivered(delivered) => self.delivered(process, &delivered),
-            ToHost::Base(PeerReply::Tagged(member, tags)) => {
+            ToHost::Member(diff) if diff.before.tags != diff.after.tags => {
+                let (member, tags) = (diff.address, &diff.after.tags);
                 // Tags have no mark but the counter.
                 let marks = self.nodes[process.0]
                     .peer()

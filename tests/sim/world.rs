@@ -331,6 +331,10 @@ impl World {
         }
         self.note(id, || format!("== starts, life {life}"));
         self.give(id, Input::Start);
+        // A host sends this once a program follows the members. Large networks have no programs, and save the memory.
+        if !self.nodes[id].is_seed() && (self.checks.is_some() || self.replies.is_some()) {
+            self.command(id, ToPeerMachine::FollowMembers);
+        }
     }
 
     /// Kills the process like `kill -9`. The kernel closes its connections.
@@ -505,6 +509,7 @@ impl World {
 
     fn apply(&mut self, id: NodeId, effect: Effect) {
         let addr = self.nodes[id].addr;
+        self.trace.feed(&effect);
         self.trace.line(self.now, &addr, || match &effect {
             Effect::Log(event) => format!("   {event}"),
             Effect::Reply(reply) => shortened(format_args!("-> {reply:?}")),
