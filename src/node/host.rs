@@ -31,13 +31,14 @@ use super::platform::Platform;
 use super::queue::Priority;
 use crate::clock::Clock;
 use crate::net::codec::{
-    DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VERSION_12, VersionRange,
+    DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VersionRange,
 };
 use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
@@ -795,7 +796,10 @@ impl<M: Hosted> Conns<M> {
             return self.send_as_it_is(log, conns, message);
         }
         conns.iter().try_for_each(|conn| {
-            let link = self.open.get_mut(conn).filter(|link| link.version >= VERSION_12);
+            let link = self
+                .open
+                .get_mut(conn)
+                .filter(|link| link.version.has(Ability::ReadsNumberedReplicas));
             let short =
                 link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
             self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {

@@ -19,11 +19,64 @@ pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
 pub const HIGHEST: ProtocolVersion = VERSION_14;
 
+/// What the process at the other end of a connection does, from some protocol version on. The machines ask for these, and
+/// compare no versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ability {
+    /// Accepts or declines offers of messages and writes.
+    TakesOffers,
+    /// Checks one signature for a burst of messages.
+    TakesBursts,
+    /// Understands that a pong is late because its sender is busy, and takes a longer round trip from the other end.
+    TakesDelayHints,
+    /// Sends and takes `NotReached` after a failed `ProbeMe`.
+    ReportsNotReached,
+    /// Compares members by the sum of the present ones.
+    SumsMembers,
+    /// Reports whether it has the data, and which writes.
+    ReportsState,
+    /// Compares tags by their sums, announces changes, and marks the end of its table.
+    SyncsTags,
+    /// Keeps its links during a stop, and says which data it has.
+    AnswersHandOver,
+    /// Takes the messages of the store in their short form.
+    ReadsNumberedReplicas,
+    /// Reads the packed form of a client's metadata.
+    ReadsPackedMetadata,
+    /// Reports what it needs of all members, and reads metadata with anchors.
+    ReportsNeeds,
+    /// Passes the pasts of deliveries on, and answers questions about their order.
+    KeepsOrder,
+    /// Tells a member the seed list in force.
+    AnswersListLookup,
+    /// Offers new messages before a history, if it is asked to.
+    OffersNewFirst,
+}
+
 /// A protocol version that this process speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProtocolVersion(pub(crate) u8);
 
 impl ProtocolVersion {
+    /// Whether a process with this version has an ability.
+    pub(crate) fn has(self, ability: Ability) -> bool {
+        use Ability::*;
+        self >= match ability {
+            TakesOffers => VERSION_11,
+            TakesBursts
+            | TakesDelayHints
+            | ReportsNotReached
+            | SumsMembers
+            | ReportsState
+            | SyncsTags
+            | AnswersHandOver
+            | ReadsNumberedReplicas
+            | ReadsPackedMetadata => VERSION_12,
+            ReportsNeeds | KeepsOrder | AnswersListLookup => VERSION_13,
+            OffersNewFirst => VERSION_14,
+        }
+    }
+
     /// The version number, as sent in the answer to a hello.
     pub const fn number(self) -> u8 {
         self.0

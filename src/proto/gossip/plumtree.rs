@@ -46,7 +46,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11, VERSION_12, VERSION_13};
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -296,7 +296,7 @@ impl Plumtree {
         peer: Addr,
         version: Option<ProtocolVersion>,
     ) {
-        if version >= Some(VERSION_11) {
+        if version.is_some_and(|version| version.has(Ability::TakesOffers)) {
             self.uplink.add(conn);
         }
         let start = self.list.first_position();
@@ -328,9 +328,9 @@ impl Plumtree {
                 inflow: Inflow::default(),
                 forged: 0,
                 former: 0,
-                is_checked: version >= Some(VERSION_13),
+                is_checked: version.is_some_and(|version| version.has(Ability::ReportsNeeds)),
                 missing: 0,
-                takes_bursts: version >= Some(VERSION_12),
+                takes_bursts: version.is_some_and(|version| version.has(Ability::TakesBursts)),
                 bursts: [None, None],
                 round_trip: None,
                 answered: Time::default(),

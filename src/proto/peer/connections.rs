@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
+use crate::proto::base::protocol_version::{Ability, LOWEST, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -211,9 +211,9 @@ impl Connections {
         self.handshakes.get(&conn).map_or(LOWEST, |handshake| handshake.version)
     }
 
-    /// Whether a connection has this protocol version or a later one.
-    pub fn speaks(&self, conn: Conn, version: ProtocolVersion) -> bool {
-        self.version(conn) >= version
+    /// Whether the process at the other end of a connection has an ability.
+    pub fn has(&self, conn: Conn, ability: Ability) -> bool {
+        self.version(conn).has(ability)
     }
 
     pub fn get(&self, conn: Conn) -> Option<Session> {

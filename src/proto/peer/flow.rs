@@ -6,7 +6,7 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -78,7 +78,7 @@ impl PeerMachine {
             self.update_round_trip(link, |measured| measured.add(now, took, is_quiet)).flatten();
         // The other side may never be quiet enough to find that out.
         if let Some(least) = longer
-            && self.cx.connections.speaks(link.conn, VERSION_12)
+            && self.cx.connections.has(link.conn, Ability::TakesDelayHints)
         {
             self.cx.turn().send(link.conn, Signal::RoundTrip(least));
         }

@@ -13,7 +13,7 @@ use super::event::PeerEvent;
 use super::peer_states::PeerStates;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -212,7 +212,7 @@ impl HandOver {
                 Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
             });
         self.questions.insert(conn, Question { at: cx.now(), ..question });
-        if cx.connections.speaks(conn, VERSION_12) {
+        if cx.connections.has(conn, Ability::AnswersHandOver) {
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
         } else {
             // Before version 12, a peer closes its links when it begins to stop. So any answer shows that it stays.
@@ -254,7 +254,9 @@ impl HandOver {
         link: Remote,
         took: Duration,
     ) {
-        if took <= cx.now().since(self.began) && !cx.connections.speaks(link.conn, VERSION_12) {
+        if took <= cx.now().since(self.began)
+            && !cx.connections.has(link.conn, Ability::AnswersHandOver)
+        {
             own.gossip.pass_on_unconfirmed(&mut cx.turn(), link.conn);
             self.count_answer(cx, own, link);
         }

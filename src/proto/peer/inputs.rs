@@ -11,7 +11,7 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_12};
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
@@ -457,7 +457,9 @@ impl PeerMachine {
             }
             // That is the same report before protocol version 12.
             Base(Message::Detection(Detection::Witness { peer: probed, .. }))
-                if is_open && probed == cx.me() && !cx.connections.speaks(conn, VERSION_12) =>
+                if is_open
+                    && probed == cx.me()
+                    && !cx.connections.has(conn, Ability::ReportsNotReached) =>
             {
                 self.reachability.failed(cx, peer);
             }
@@ -484,7 +486,9 @@ impl PeerMachine {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
-                if self.gossip.is_busy(cx.now()) && cx.connections.speaks(conn, VERSION_12) {
+                if self.gossip.is_busy(cx.now())
+                    && cx.connections.has(conn, Ability::TakesDelayHints)
+                {
                     cx.turn().send(conn, Signal::Busy);
                 }
                 cx.turn().send(conn, Message::Pong(number));

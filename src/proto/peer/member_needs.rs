@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_12, VERSION_13};
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -37,8 +37,8 @@ pub(super) struct MemberNeeds {
 /// Whether a member may have a need, as far as the protocol version of its link shows.
 fn follows_from(version: ProtocolVersion, need: Need) -> bool {
     match need {
-        Need::PlainMetadata => version < VERSION_12,
-        Need::PackedMetadata | Need::Signatures => version < VERSION_13,
+        Need::PlainMetadata => !version.has(Ability::ReadsPackedMetadata),
+        Need::PackedMetadata | Need::Signatures => !version.has(Ability::ReportsNeeds),
     }
 }
 

@@ -11,7 +11,7 @@ use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::{VERSION_11, VERSION_12};
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::heads::ANCHOR_MAKERS;
 use crate::proto::kv::metadata::Form;
@@ -268,7 +268,7 @@ impl PeerMachine {
         let version = cx.connections.version(conn);
         self.gossip.link_up(cx.now(), conn, peer, Some(version));
         cx.turn().send(conn, Signal::Hello);
-        if version >= VERSION_12 {
+        if version.has(Ability::ReportsState) {
             self.replica.report_progress_to(&mut cx.turn(), conn);
         }
         self.gossip.send_evicted(&mut cx.turn(), conn);
@@ -287,7 +287,7 @@ impl PeerMachine {
         if opened_here || is_behind {
             self.replica.begin_sync(&mut cx.turn(), conn);
         }
-        if version >= VERSION_11 {
+        if version.has(Ability::TakesOffers) {
             self.replica.offer_to(&mut cx.turn(), conn);
         }
         self.order.request_new_first(cx, vec![conn]);

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -112,7 +112,8 @@ impl TagFetch {
             let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
             let is_over = now >= link.since + timeout;
             let has_answered = link.sum.is_some() || neighbour.heard > link.since;
-            let marks_end = link.sum.is_some() && cx.connections.speaks(neighbour.conn, VERSION_12);
+            let marks_end =
+                link.sum.is_some() && cx.connections.has(neighbour.conn, Ability::SyncsTags);
             let is_lost = marks_end && now >= link.since + timeout * PATIENCE;
             if is_over && std::mem::take(&mut link.may_have_more) || is_lost {
                 link.since = now;

@@ -16,7 +16,7 @@ use super::tag_fetch::TagFetch;
 use super::waiting_tags::WaitingTags;
 use crate::proto::base::address::{Addr, Incarnation, RESTART_RISE};
 use crate::proto::base::frames::frames;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -269,7 +269,7 @@ impl TagTable {
                 self.fetch.sum_sent(conn);
                 cx.turn().send(conn, Tags::Sum(self.sum));
             }
-            Tags::Sum(_) if !cx.connections.speaks(conn, VERSION_12) => {
+            Tags::Sum(_) if !cx.connections.has(conn, Ability::SyncsTags) => {
                 if self.send_table(cx, conn, |_| true) {
                     cx.turn().send(conn, Tags::Changed(Vec::new()));
                 }
@@ -312,7 +312,7 @@ impl TagTable {
         }
         let (links, lazy): (Vec<Conn>, Vec<Conn>) =
             (cx.links().into_iter()).filter(|link| *link != conn).partition(|link| {
-                paths.eager.contains(link) || !cx.connections.speaks(*link, VERSION_12)
+                paths.eager.contains(link) || !cx.connections.has(*link, Ability::SyncsTags)
             });
         if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
             // They are from before this peer's restart.

@@ -22,7 +22,7 @@ use super::context::{Authority, Context, older, seniority};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_12};
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -307,7 +307,8 @@ impl DataState {
         }
         if let Some((writes, version)) = answer {
             // Before version 12 a member reports no state. Without seeds it says that with its list.
-            let is_synced = version < VERSION_12 && cx.authority() == Authority::Seeds;
+            let is_synced =
+                !version.has(Ability::ReportsState) && cx.authority() == Authority::Seeds;
             self.add(
                 cx,
                 store,
@@ -330,7 +331,7 @@ impl DataState {
         let Some(starting) = &mut self.starting else { return };
         starting.has_list |= has_caught_up;
         // From version 12 on, a member reports its state.
-        let is_state = !cx.connections.speaks(link.conn, VERSION_12);
+        let is_state = !cx.connections.has(link.conn, Ability::ReportsState);
         if is_state {
             starting.set_unsynced(link.addr, !has_caught_up);
         }
@@ -566,7 +567,7 @@ impl DataState {
         cx.authority() == Authority::Peers
             && cx.lineage.foundings().next().is_none()
             && cx.neighbours.iter().any(|(peer, link)| {
-                cx.connections.speaks(link.conn, VERSION_12)
+                cx.connections.has(link.conn, Ability::ReportsState)
                     && self
                         .reports
                         .get(peer)
@@ -579,7 +580,7 @@ impl DataState {
         let is_due = cx.connections.dialled_links() > 0
             || cx.neighbours.iter().any(|(peer, link)| {
                 let reports = cx.authority() == Authority::Peers
-                    || cx.connections.speaks(link.conn, VERSION_12);
+                    || cx.connections.has(link.conn, Ability::ReportsState);
                 reports && self.reports.get(peer).is_none()
             })
             || cx.authority() == Authority::Peers

@@ -8,7 +8,7 @@
 use rand::seq::IndexedRandom;
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::OpenResult;
@@ -73,7 +73,7 @@ impl Reachability {
         if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
             && !error.proves_nothing()
         {
-            let report = match cx.connections.speaks(conn, VERSION_12) {
+            let report = match cx.connections.has(conn, Ability::ReportsNotReached) {
                 true => Envelope::NotReached { address: peer, incarnation },
                 false => Detection::Witness { peer, incarnation }.into(),
             };

@@ -20,7 +20,7 @@ use super::search;
 use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -238,7 +238,7 @@ impl Seedless {
     /// version 12 on only the present ones count.
     pub fn compare(cx: &mut Context, links: Vec<Conn>) {
         let (links, earlier): (Vec<Conn>, Vec<Conn>) =
-            links.into_iter().partition(|conn| cx.connections.speaks(*conn, VERSION_12));
+            links.into_iter().partition(|conn| cx.connections.has(*conn, Ability::SumsMembers));
         let sum = sum_of_present(&cx.members);
         cx.turn().send_many(links, Envelope::MemberSum(sum));
         if !earlier.is_empty() {

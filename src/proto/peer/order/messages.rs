@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting};
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::protocol_version::VERSION_14;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
@@ -142,7 +142,7 @@ impl DeliveryOrder {
         let Some(since) = self.new.since.filter(|_| self.flaw != OrderFlaw::AwaitsHistory) else {
             return;
         };
-        links.retain(|conn| cx.connections.speaks(*conn, VERSION_14));
+        links.retain(|conn| cx.connections.has(*conn, Ability::OffersNewFirst));
         let age = cx.now().since(since) + REQUEST_DELAY;
         cx.turn().send_many(links, Ordered::WantsNew(age));
     }

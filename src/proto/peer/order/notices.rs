@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::proto::base::protocol_version::VERSION_13;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::order::{Cargo, MAX_NOTICES, Notice, Ordered};
@@ -57,7 +57,7 @@ impl Notices {
         if self.wake_at().is_some_and(|at| at <= cx.now()) {
             self.last_sent = cx.now();
             let mut links = cx.links();
-            links.retain(|conn| cx.connections.speaks(*conn, VERSION_13));
+            links.retain(|conn| cx.connections.has(*conn, Ability::KeepsOrder));
             cx.turn().send_many(links, Ordered::Moving(std::mem::take(&mut self.unsent)));
         }
     }

@@ -3,7 +3,7 @@
 //! The first message that arrives from an origin need not be its first one, and the earlier ones may be gone. So this
 //! peer asks its sender where to start. A sender that does not know that yet itself answers once it does.
 
-use crate::proto::base::protocol_version::VERSION_13;
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -74,7 +74,8 @@ impl Sequences {
 
     /// Asks a neighbour where to start, unless a message was delivered. Returns false if it cannot answer.
     pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
-        let can_answer = cx.connections.is_link(conn) && cx.connections.speaks(conn, VERSION_13);
+        let can_answer =
+            cx.connections.is_link(conn) && cx.connections.has(conn, Ability::KeepsOrder);
         let can_wait = !cx.config.delivery_wait.is_zero();
         if can_answer
             && can_wait

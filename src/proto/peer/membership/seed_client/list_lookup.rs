@@ -6,7 +6,7 @@
 use rand::RngExt;
 
 use super::connections::{SeedConnections, WITHOUT_QUORUM};
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13};
+use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Purpose;
 use crate::proto::message::seed_lists::ListLookup;
@@ -36,7 +36,7 @@ pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
 
 /// Sends the request over a connection that has just opened. A member of an earlier release would never answer.
 pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote, version: ProtocolVersion) {
-    if version < VERSION_13 {
+    if !version.has(Ability::AnswersListLookup) {
         cx.turn().close(conn);
         return;
     }
