@@ -152,47 +152,6 @@ impl Encoder {
     }
 }
 
-fn is_since_12(envelope: &Envelope) -> bool {
-    matches!(
-        envelope,
-        Envelope::Flow(Signal::Busy | Signal::RoundTrip(_))
-            | Envelope::Call(Call::Dropped { .. })
-            | Envelope::Custody(_)
-            | Envelope::DiskStalled(_)
-            | Envelope::Progress(_)
-            | Envelope::Numbered(_)
-            | Envelope::TagSync(_)
-            | Envelope::MemberSum(_)
-            | Envelope::KeyProof(_)
-            | Envelope::ListNews(_)
-            | Envelope::Burst(_)
-            | Envelope::NotReached { .. }
-            | Envelope::SyncDeclined
-            | Envelope::Expiring(..)
-    )
-}
-
-fn is_since_13(envelope: &Envelope) -> bool {
-    matches!(
-        envelope,
-        Envelope::Progress(Progress::Anchors(_))
-            | Envelope::Needs(_)
-            | Envelope::Ordered(_)
-            | Envelope::ListLookup(_)
-    )
-}
-
-fn is_since_14(envelope: &Envelope) -> bool {
-    match envelope {
-        Envelope::Ordered(message) => {
-            matches!(**message, Ordered::FirstNew(..) | Ordered::WantsNew(_))
-        }
-        envelope => {
-            matches!(envelope, Envelope::Progress(Progress::Size { .. } | Progress::AskSize))
-        }
-    }
-}
-
 /// Serialises a message for this protocol version.
 fn put_envelope(
     envelope: &Envelope,
@@ -215,11 +174,7 @@ fn put_envelope(
         _ => None,
     };
     let ttls = ttls.filter(|(_, ttls)| !ttls.is_empty());
-    // An older process would close the link on receiving a message that its version lacks.
-    if version < VERSION_14 && is_since_14(envelope)
-        || version < VERSION_13 && is_since_13(envelope)
-        || version < VERSION_12 && is_since_12(envelope)
-    {
+    if version < envelope.since() {
         return Err(EncodeError::Version(version));
     }
     if version >= VERSION_12 {

@@ -41,11 +41,3 @@ pub enum ReplicaState {
     /// The replica has the data of the network, which is these writes.
     Synced(VersionVector),
 }
-
-impl Custody {
-    /// Whether this message may overtake payloads. A question may not, because it asks whether they
-    /// have arrived.
-    pub(crate) fn goes_ahead(&self) -> bool {
-        !matches!(self, Self::Question { .. })
-    }
-}

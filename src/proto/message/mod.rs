@@ -35,6 +35,7 @@ pub mod seed_lists;
 pub mod signal;
 pub mod tags;
 pub mod topic;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -291,63 +292,5 @@ impl Envelope {
     /// A message about members, with the foundings if there are any.
     pub(crate) fn members(message: Members, foundings: Vec<Founding>) -> Self {
         if foundings.is_empty() { message.into() } else { Self::Members { message, foundings } }
-    }
-
-    /// Whether this message may jump the connection's send queue, as messages about liveness,
-    /// membership and flow do. `Parting` may not: it ends the connection, so earlier data must arrive first.
-    pub fn goes_ahead(&self) -> bool {
-        match self {
-            Self::Base(message) => match message {
-                Message::Ping(_)
-                | Message::Pong(_)
-                | Message::Detection(_)
-                | Message::Members(_)
-                | Message::ToSeed(_)
-                | Message::ToPeer(_)
-                | Message::Council(_)
-                | Message::Reconfiguration(_)
-                | Message::Claims(_) => true,
-                Message::Parting(_)
-                | Message::Broadcast(_)
-                | Message::AntiEntropy(_)
-                | Message::StoreSync(_)
-                | Message::Inspection(_)
-                | Message::Calls(_)
-                | Message::Tags(_) => false,
-            },
-            Self::Flow(signal) => !matches!(signal, Signal::Mark { .. }),
-            Self::Exchange(step) => step.goes_ahead(),
-            Self::ToVoter { .. }
-            | Self::ToClaimant(_)
-            | Self::Members { .. }
-            | Self::ProbeMe { .. }
-            | Self::Inquiry(_)
-            | Self::EarlierRun { .. }
-            | Self::MemberSum(_)
-            | Self::NotReached { .. }
-            | Self::DiskStalled(_)
-            | Self::KeyProof(_)
-            | Self::Needs(_)
-            | Self::ListNews(_) => true,
-            Self::Custody(message) => message.goes_ahead(),
-            Self::Numbered(message) => message.goes_ahead(),
-            Self::Progress(message) => message.goes_ahead(),
-            Self::Ordered(message) => {
-                matches!(
-                    **message,
-                    Ordered::AskStart(_)
-                        | Ordered::Start(..)
-                        | Ordered::Moving(_)
-                        | Ordered::FirstNew(..)
-                        | Ordered::WantsNew(_)
-                )
-            }
-            Self::Call(_)
-            | Self::TagSync(_)
-            | Self::Burst(_)
-            | Self::ListLookup(_)
-            | Self::SyncDeclined
-            | Self::Expiring(..) => false,
-        }
     }
 }

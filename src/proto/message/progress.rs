@@ -49,10 +49,4 @@ impl Progress {
             Self::Anchors(chains) => chains.iter().all(AnchorChain::is_sane),
         }
     }
-
-    /// Whether this message may overtake writes. A replica needs the anchors before it serves clients, and
-    /// the size before the offer.
-    pub(crate) fn goes_ahead(&self) -> bool {
-        matches!(self, Self::Anchors(_) | Self::Size { .. })
-    }
 }

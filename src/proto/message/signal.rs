@@ -105,9 +105,4 @@ impl Exchange {
             Self::End | Self::NoSnapshot(_) => None,
         }
     }
-
-    /// Whether this step may overtake writes.
-    pub(crate) fn goes_ahead(&self) -> bool {
-        matches!(self, Self::Accept(_) | Self::Decline(_))
-    }
 }

@@ -530,6 +530,9 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake(part));
         }
+        // Each of the next steps needs what the one before may have done in this turn. Gossip and the store apply what is due.
+        // Deliveries that have waited for it are made. The replica may be synced now, which ends the wait for the first tags.
+        // Neighbours are told the resulting state. The room on the links is shared last, when all payloads are known.
         self.step(Self::tick);
         self.step(|peer| peer.with_order(DeliveryOrder::end_turn));
         self.step(Self::check_data);
