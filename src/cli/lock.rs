@@ -244,7 +244,7 @@ async fn take(
     args: &LockArgs,
     path: &str,
     client: &mut Client,
-) -> Result<(Grant, std::net::TcpStream, bool), ExitReason> {
+) -> Result<(GrantStream, std::net::TcpStream, bool), ExitReason> {
     let refused = |error: ClientError| {
         let Failure { text, is_mistake } = Failure::from(&error);
         if let Some((_, missing)) =
@@ -282,7 +282,7 @@ async fn take(
         granted = client.put_for_events(&request("connection")).await;
     }
     let (events, socket) = granted.map_err(refused)?;
-    let mut grant = Grant::new(events, args.lease());
+    let mut grant = GrantStream::new(events, args.lease());
     while grant.token == 0 && grant.loss.is_none() {
         grant.follow().await;
     }
@@ -306,7 +306,7 @@ async fn take(
 }
 
 /// The claim, as its stream of events shows it.
-struct Grant {
+struct GrantStream {
     /// None once the stream has ended.
     events: Option<Events>,
     clock: Clock,
@@ -325,7 +325,7 @@ struct Grant {
     loss: Option<&'static str>,
 }
 
-impl Grant {
+impl GrantStream {
     fn new(events: Events, lease: Duration) -> Self {
         let (clock, never) = (Clock::start(), Time::default());
         Self {
@@ -367,7 +367,7 @@ impl Grant {
     }
 }
 
-impl Permit for Grant {
+impl Permit for GrantStream {
     fn check(&mut self) -> Option<Signal> {
         let left = self.valid_until.since(self.clock.now());
         if left <= self.lease / TERMINATE_SHARE {

@@ -261,11 +261,11 @@ impl FleetCommand {
     pub fn of_words(words: Vec<String>) -> Result<Self, String> {
         #[derive(Parser)]
         #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
-        struct Line {
+        struct PromptLine {
             #[command(subcommand)]
             command: FleetCommand,
         }
-        Line::try_parse_from(words).map(|line| line.command).map_err(|error| {
+        PromptLine::try_parse_from(words).map(|line| line.command).map_err(|error| {
             let text = error.to_string();
             let cause: Vec<&str> =
                 text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();

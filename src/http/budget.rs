@@ -40,7 +40,7 @@ impl Overload {
 }
 
 /// The address and length of a text in memory.
-type Place = (usize, usize);
+type TextId = (usize, usize);
 
 #[derive(Debug)]
 pub struct Budget {
@@ -55,7 +55,7 @@ pub struct Budget {
     begun_work: tokio::sync::Mutex<()>,
     begun_bodies: tokio::sync::Mutex<()>,
     /// The texts that answers share.
-    shared: Mutex<HashMap<Place, Weak<SharedText>>>,
+    shared: Mutex<HashMap<TextId, Weak<SharedText>>>,
     refused: [AtomicU64; Overload::LABELS.len()],
 }
 
@@ -171,7 +171,7 @@ impl Budget {
         Bytes::from_owner(Share(shared))
     }
 
-    fn shared(&self) -> MutexGuard<'_, HashMap<Place, Weak<SharedText>>> {
+    fn shared(&self) -> MutexGuard<'_, HashMap<TextId, Weak<SharedText>>> {
         // No update under this lock can panic halfway.
         lock(&self.shared)
     }
@@ -186,7 +186,7 @@ impl Budget {
     }
 }
 
-fn place_of(text: &[u8]) -> Place {
+fn place_of(text: &[u8]) -> TextId {
     (text.as_ptr().addr(), text.len())
 }
 

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 
 use super::answer::{ApiError, Served, reserve};
-use super::import_lines::{KeyLine, Line, Lines, Unreadable};
+use super::import_lines::{ImportLine, KeyLine, Lines, Unreadable};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use crate::node::PeerHandle;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
@@ -73,7 +73,7 @@ impl Import<'_> {
                 }
             };
             match (line, self.framed) {
-                (Ok(Line::Key(line)), framed) => {
+                (Ok(ImportLine::Key(line)), framed) => {
                     self.framed =
                         framed.map(|(keys, invalid)| (keys + u64::from(!line.adds), invalid));
                     self.add(number, line).await?;
@@ -82,14 +82,16 @@ impl Import<'_> {
                     self.framed = framed.map(|(keys, invalid)| (keys, invalid + 1));
                     self.refuse(Refusal { line: number, status: StatusCode::BAD_REQUEST, why });
                 }
-                (Ok(Line::Blank), _) => {}
-                (Ok(Line::Begin), None) => self.framed = Some((0, 0)),
-                (Ok(Line::End(all)), Some((keys, invalid)))
+                (Ok(ImportLine::Blank), _) => {}
+                (Ok(ImportLine::Begin), None) => self.framed = Some((0, 0)),
+                (Ok(ImportLine::End(all)), Some((keys, invalid)))
                     if (keys..=keys + invalid).contains(&all) =>
                 {
                     self.framed = None;
                 }
-                (Ok(Line::Begin | Line::End(_)), _) => return self.abort(number, CUT).await,
+                (Ok(ImportLine::Begin | ImportLine::End(_)), _) => {
+                    return self.abort(number, CUT).await;
+                }
             }
         }
         self.flush().await

@@ -29,7 +29,7 @@ const MAX_FIELD: usize = 4 * MAX_SIBLINGS;
 /// The fields of a line with a key.
 const FIELDS: [&str; 6] = ["key", "value", "siblings", "add", TTL, EXPIRES];
 
-pub enum Line {
+pub enum ImportLine {
     Key(KeyLine),
     /// The first line of a framed export.
     Begin,
@@ -96,7 +96,7 @@ fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredVa
     Ok(Some(value.with_ttl(left)))
 }
 
-fn parse(line: &[u8]) -> Result<Line, String> {
+fn parse(line: &[u8]) -> Result<ImportLine, String> {
     let fields = fields_of(line)?;
     let text = |name| fields.get(name).copied().unwrap_or(b"null");
     let field = |name| match json::Structure::of(text(name)).bytes {
@@ -105,10 +105,10 @@ fn parse(line: &[u8]) -> Result<Line, String> {
     };
     match [BEGIN, END].into_iter().find(|name| fields.contains_key(name)) {
         Some(name) if fields.len() > 1 => return Err(unknown(name)),
-        Some(BEGIN) => return Ok(Line::Begin),
+        Some(BEGIN) => return Ok(ImportLine::Begin),
         Some(end) => {
             let keys = field(end)?.get("keys").and_then(Value::as_u64);
-            return keys.map(Line::End).ok_or_else(|| format!("{end} has no number of keys"));
+            return keys.map(ImportLine::End).ok_or_else(|| format!("{end} has no number of keys"));
         }
         None => {}
     }
@@ -137,7 +137,12 @@ fn parse(line: &[u8]) -> Result<Line, String> {
     });
     let values: Vec<Option<StoredValue>> = oldest_first.collect::<Result<_, _>>()?;
     let expired = values.iter().filter(|value| value.is_none()).count();
-    Ok(Line::Key(KeyLine { key, adds, values: values.into_iter().flatten().collect(), expired }))
+    Ok(ImportLine::Key(KeyLine {
+        key,
+        adds,
+        values: values.into_iter().flatten().collect(),
+        expired,
+    }))
 }
 
 /// Splits a body into lines.
@@ -166,7 +171,10 @@ impl Lines {
     }
 
     /// The next line, or why it is invalid. None at the end of the body. The caller holds `held` bytes of earlier lines.
-    pub async fn next(&mut self, held: usize) -> Result<Option<Result<Line, String>>, Unreadable> {
+    pub async fn next(
+        &mut self,
+        held: usize,
+    ) -> Result<Option<Result<ImportLine, String>>, Unreadable> {
         let mut is_too_long = false;
         let line = loop {
             if let Some(more) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n')
@@ -204,7 +212,7 @@ impl Lines {
         Ok(Some(if is_too_long {
             Err(format!("it has more than {MAX_LINE} bytes; put one key on each line"))
         } else if line.trim_ascii().is_empty() {
-            Ok(Line::Blank)
+            Ok(ImportLine::Blank)
         } else {
             parse(line)
         }))

@@ -26,7 +26,7 @@ const KEPT_CAPACITY: usize = 64 << 10;
 
 /// Bytes that wait in one lane.
 #[derive(Debug, Default)]
-struct Lane {
+struct Unsent {
     /// Finished buffers, oldest first. Bytes already sent are removed from the front.
     pieces: VecDeque<Bytes>,
     /// The buffer that collects small frames, sent after `pieces`. `sent` counts its bytes already
@@ -36,7 +36,7 @@ struct Lane {
     len: usize,
 }
 
-impl Lane {
+impl Unsent {
     fn push(&mut self, frame: &Frame<'_>) {
         self.push_bytes(frame.before);
         if frame.shared.len() < SHARED {
@@ -123,8 +123,8 @@ pub(super) enum Priority {
 /// The bytes that wait for one connection.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
-    urgent: Lane,
-    data: Lane,
+    urgent: Unsent,
+    data: Unsent,
     /// Bytes left of the data frame that is being written, and the lengths of the data frames
     /// behind it.
     frame_left: usize,
@@ -194,7 +194,7 @@ impl SendQueue {
         }
     }
 
-    fn lane(&self, way: Priority) -> &Lane {
+    fn lane(&self, way: Priority) -> &Unsent {
         match way {
             Priority::Urgent => &self.urgent,
             Priority::Data => &self.data,

@@ -57,12 +57,12 @@ pub(super) struct Journal {
 
 /// The place of a record's content in the file.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct Span {
     offset: u64,
     length: usize,
 }
 
-impl Place {
+impl Span {
     /// The record's content within that of the whole file.
     pub fn within(self, file: &[u8]) -> &[u8] {
         let rest = usize::try_from(self.offset).ok().and_then(|offset| file.get(offset..));
@@ -75,7 +75,7 @@ impl Place {
 pub(super) struct Replay {
     /// The whole file, and the records in it that the database lacks.
     pub content: Vec<u8>,
-    pub records: Vec<Place>,
+    pub records: Vec<Span>,
     /// Whether the journal has an epoch, but ends neither with its header nor with a mark.
     pub is_cut: bool,
 }
@@ -206,12 +206,12 @@ impl Journal {
     }
 
     /// The place of the last record, whose content has this length.
-    pub fn last_place(&self, length: usize) -> Place {
-        Place { offset: (self.start() + self.length).saturating_sub(length as u64), length }
+    pub fn last_place(&self, length: usize) -> Span {
+        Span { offset: (self.start() + self.length).saturating_sub(length as u64), length }
     }
 
     /// Reads a record again. The journal must not have been rewound since.
-    pub fn read_at(&mut self, place: Place) -> io::Result<Vec<u8>> {
+    pub fn read_at(&mut self, place: Span) -> io::Result<Vec<u8>> {
         let mut record = vec![0; place.length];
         self.file.seek(SeekFrom::Start(place.offset))?;
         self.file.read_exact(&mut record)?;

@@ -11,7 +11,7 @@ use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::Plumtree;
-use super::uplink::Lane;
+use super::uplink::Traffic;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -32,9 +32,9 @@ const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
 impl Plumtree {
     /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Lane, Conn, Time)> {
+    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
         let pause =
-            |conn: &Conn| Some((Lane::Messages, *conn, self.links.get(conn)?.owed.paused_until));
+            |conn: &Conn| Some((Traffic::Messages, *conn, self.links.get(conn)?.owed.paused_until));
         self.creditors.iter().filter_map(pause)
     }
 
@@ -73,7 +73,7 @@ impl Plumtree {
     }
 
     pub(super) fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
-        self.uplink.begin_offer(turn, Lane::Messages, conn, offer.bytes as usize);
+        self.uplink.begin_offer(turn, Traffic::Messages, conn, offer.bytes as usize);
         self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
         turn.send(conn, Signal::Offer(offer));
     }

@@ -68,7 +68,7 @@ pub(crate) enum Mode {
 
 /// The two parts that share the uplink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum Traffic {
     #[default]
     Messages,
     Writes,
@@ -288,7 +288,7 @@ impl Payloads {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
     /// Over this link, which has room for this many bytes because of its length.
-    Now(Lane, Conn, usize),
+    Now(Traffic, Conn, usize),
     /// Not before this time. None if only a receipt or an answer can make room.
     Wait(Option<Time>),
 }
@@ -303,7 +303,7 @@ pub(crate) struct Uplink {
     /// During a stop: when a neighbour that was passed over may next show whether it is faster.
     next_trial: Option<Time>,
     /// The lane of the last offer. The two take turns.
-    last_lane: Lane,
+    last_lane: Traffic,
 }
 
 impl Uplink {
@@ -484,7 +484,13 @@ impl Uplink {
     }
 
     /// Records an offer of this many bytes.
-    pub fn begin_offer(&mut self, turn: &mut PeerTurn<'_>, lane: Lane, conn: Conn, bytes: usize) {
+    pub fn begin_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        lane: Traffic,
+        conn: Conn,
+        bytes: usize,
+    ) {
         let now = turn.now;
         self.last_lane = lane;
         if let Some(link) = self.links.get_mut(&conn) {
@@ -541,7 +547,7 @@ impl Uplink {
     pub fn next_offer(
         &self,
         now: Time,
-        candidates: impl Iterator<Item = (Lane, Conn, Time)>,
+        candidates: impl Iterator<Item = (Traffic, Conn, Time)>,
     ) -> NextOffer {
         let (mut ready, mut later) = (Vec::new(), None::<Time>);
         let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
@@ -568,7 +574,7 @@ impl Uplink {
             !Bound::OfferWindow.is_reached(load, WINDOW) || pace.is_slow(*conn)
         });
         let prefers_one = self.next_trial.is_some_and(|at| now < at);
-        let place = |(lane, _, link): &(Lane, Conn, &Outflow)| {
+        let place = |(lane, _, link): &(Traffic, Conn, &Outflow)| {
             (*lane == self.last_lane, link.rank(now, prefers_one))
         };
         match ready.into_iter().min_by_key(place) {

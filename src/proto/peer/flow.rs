@@ -11,7 +11,7 @@ use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::Paths;
-use crate::proto::gossip::uplink::{Lane, NextOffer};
+use crate::proto::gossip::uplink::{NextOffer, Traffic};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::progress::Progress;
@@ -212,8 +212,10 @@ impl PeerMachine {
         loop {
             match gossip.uplink.next_offer(turn.now, gossip.creditors().chain(replica.creditors()))
             {
-                NextOffer::Now(Lane::Messages, conn, pipe) => gossip.make_offer(turn, conn, pipe),
-                NextOffer::Now(Lane::Writes, conn, pipe) => {
+                NextOffer::Now(Traffic::Messages, conn, pipe) => {
+                    gossip.make_offer(turn, conn, pipe)
+                }
+                NextOffer::Now(Traffic::Writes, conn, pipe) => {
                     replica.make_offer(turn, &mut gossip.uplink, conn, pipe)
                 }
                 NextOffer::Wait(at) => return at,

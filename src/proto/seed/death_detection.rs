@@ -202,25 +202,25 @@ impl Present {
 
 /// A seed's index in the list, and the length of that list.
 #[derive(Clone, Copy)]
-struct Place {
+struct SeedRank {
     index: u16,
     seeds: usize,
 }
 
-impl Place {
+impl SeedRank {
     fn of(cx: &SeedContext<'_>) -> Self {
         Self { index: cx.electorate.own_index(), seeds: cx.electorate.count() }
     }
 }
 
 /// The position of a seed among those that probe a member; 0 is the first.
-fn turn_of(peer: &Addr, Place { index, seeds }: Place) -> u32 {
+fn turn_of(peer: &Addr, SeedRank { index, seeds }: SeedRank) -> u32 {
     let turn = (usize::from(peer.port()) + usize::from(index)) % seeds.max(1);
     u32::try_from(turn).unwrap_or(u32::MAX)
 }
 
 impl Absences {
-    fn closed(&mut self, now: Time, peer: Addr, of: Place) {
+    fn closed(&mut self, now: Time, peer: Addr, of: SeedRank) {
         self.cut_off.remove(&peer);
         let turn = turn_of(&peer, of).saturating_add(1);
         self.closed.insert((now + AFTER_CLOSE.saturating_mul(turn), peer));
@@ -240,7 +240,7 @@ impl Absences {
         registry: &Registry,
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
-        of: Place,
+        of: SeedRank,
     ) -> Vec<MemberId> {
         if now.since(self.searched) < SEARCH_INTERVAL {
             return Vec::new();
@@ -513,7 +513,7 @@ impl DeathDetector {
 
     /// Searches for members that have been silent for too long.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
-        let of = Place::of(cx);
+        let of = SeedRank::of(cx);
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
         let silent = self.absences.silent(cx.turn.now, cx.registry, messages, neighbours, of);
         self.probes
@@ -524,7 +524,7 @@ impl DeathDetector {
 
     /// Notes that the connection of a member has ended.
     pub fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
-        let of = Place::of(cx);
+        let of = SeedRank::of(cx);
         self.absences.closed(cx.turn.now, peer, of);
     }
 
@@ -747,7 +747,7 @@ mod tests {
                 &registry,
                 messages,
                 &neighbours,
-                Place { index, seeds: 3 },
+                SeedRank { index, seeds: 3 },
             );
             due.into_iter().map(move |MemberId { peer, .. }| (second, peer.port() - 6_000))
         };
@@ -778,7 +778,7 @@ mod tests {
     fn a_disconnected_member_without_a_present_neighbour_is_probed_soon() {
         let (registry, mut absences) = (registry([3, 6, 9, 12]), Absences::default());
         for number in [3, 4, 6, 9] {
-            absences.closed(NOW, peer(number), Place { index: 0, seeds: 3 });
+            absences.closed(NOW, peer(number), SeedRank { index: 0, seeds: 3 });
         }
         let now = NOW + AFTER_CLOSE;
         assert_eq!(absences.wake_at(), Some(now));

@@ -14,7 +14,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::write::{Version, Write};
-use crate::storage::journal::{Journal, Place, Replay};
+use crate::storage::journal::{Journal, Replay, Span};
 
 /// Approximate bytes of a version in the database, without its value.
 const VERSION_BYTES: usize = 300;
@@ -202,7 +202,7 @@ impl Keys {
 #[derive(Debug)]
 struct Piece {
     /// Its record, and its index among the entries of that.
-    place: (Place, usize),
+    place: (Span, usize),
     /// Approximate bytes in the database.
     bytes: u64,
     /// Number of its snapshot among those of this checkpoint.
@@ -275,7 +275,7 @@ impl Pending {
     }
 
     /// Adds the entries of the record at this place.
-    pub fn add(&mut self, entries: Vec<Entry>, place: Place) {
+    pub fn add(&mut self, entries: Vec<Entry>, place: Span) {
         for (index, entry) in entries.into_iter().enumerate() {
             let head = &mut self.head;
             match entry {

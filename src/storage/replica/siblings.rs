@@ -14,11 +14,11 @@ use crate::proto::base::version_vector::Dot;
 use crate::proto::kv::write::Version;
 
 /// Maps a key and the dot of one of its versions to the text of that version.
-pub(super) const SIBLINGS: TableDefinition<'_, Place, &[u8]> = TableDefinition::new("siblings");
+pub(super) const SIBLINGS: TableDefinition<'_, TextKey, &[u8]> = TableDefinition::new("siblings");
 /// Length in bytes from which the text of a sibling is apart. A shorter one costs no more than its metadata.
 const LONG: usize = 512;
 
-type Place = (&'static str, &'static str, u64);
+type TextKey = (&'static str, &'static str, u64);
 
 fn place<'a>(key: &'a str, dot: &'a Dot) -> (&'a str, &'a str, u64) {
     (key, &dot.replica, dot.count)
@@ -66,7 +66,7 @@ pub(super) fn take_texts(versions: &mut [Version], earlier: &[Version]) {
 
 /// Gives versions without a text the one in the table. Returns false if the table lacks one, and removes that version.
 pub(super) fn load_texts(
-    table: &impl ReadableTable<Place, &'static [u8]>,
+    table: &impl ReadableTable<TextKey, &'static [u8]>,
     key: &str,
     versions: &mut Vec<Version>,
 ) -> Result<bool, redb::StorageError> {
@@ -83,7 +83,7 @@ pub(super) fn load_texts(
 /// Makes the table have the texts of just these versions of a key. Returns the versions without those texts, and the
 /// bytes by which the table has grown.
 pub(super) fn store_texts(
-    table: &mut Table<'_, Place, &'static [u8]>,
+    table: &mut Table<'_, TextKey, &'static [u8]>,
     key: &str,
     versions: &[Version],
 ) -> Result<(Vec<Version>, i64), redb::StorageError> {

@@ -20,7 +20,7 @@ use super::{
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::crossing::STREAM_BYTES;
-use crate::proto::gossip::uplink::{LARGE, Lane, Uplink};
+use crate::proto::gossip::uplink::{LARGE, Traffic, Uplink};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
@@ -252,11 +252,11 @@ impl Replication {
     }
 
     /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Lane, Conn, Time)> {
+    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
         self.feeds.creditors.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
             let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
-            Some((Lane::Writes, *conn, feed.next_offer))
+            Some((Traffic::Writes, *conn, feed.next_offer))
         })
     }
 
@@ -270,7 +270,7 @@ impl Replication {
     ) {
         self.feeds.creditors.remove(&conn);
         self.feeds.links.entry(conn).or_default().offered = Some(FRAME + pipe);
-        uplink.begin_offer(turn, Lane::Writes, conn, FRAME);
+        uplink.begin_offer(turn, Traffic::Writes, conn, FRAME);
         turn.send(conn, Exchange::Offer(self.store.context().clone()));
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::grants::{CaughtUp, Grant, Inherited};
+use super::grants::{CaughtUp, DataWaiter, Inherited};
 use super::{
     CHECK_INTERVAL, DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting,
     is_at_neighbour, wait_limit,
@@ -28,14 +28,14 @@ impl DeliveryOrder {
         let store = from.replica.store();
         won.needed.all |=
             self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty();
-        let grant = Grant::new(cx, store, won, self.caught_up.as_ref());
+        let grant = DataWaiter::new(cx, store, won, self.caught_up.as_ref());
         let may_be_lost = || {
             from.has_member_list
                 && grant.lacks_ended_run(cx, store)
                 && !is_at_neighbour(from, grant.past())
         };
         if !cx.config.store.replicates {
-            self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
+            self.due.push_back(Due::DataWaiter(grant.held.clone(), Box::new(grant.pass_through())));
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
         } else if self.flaw != OrderFlaw::SkipsPoll && (!grant.is_whole() || may_be_lost()) {
@@ -51,44 +51,44 @@ impl DeliveryOrder {
         &mut self,
         cx: &mut Context,
         from: Sources<'_>,
-        grant: Grant,
+        grant: DataWaiter,
         mut stalled: Duration,
     ) {
         if grant.has_waited_in_vain(from.replica.store()) {
             // One more check shows whether they are on their way by now.
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
         }
-        let (id, past) = (LineId::Grant(grant.held.token), grant.past().clone());
+        let (id, past) = (LineId::DataWaiter(grant.held.token), grant.past().clone());
         let waiting = Waiting {
-            item: Item::Grant(Box::new(grant)),
+            item: Item::DataWaiter(Box::new(grant)),
             past,
             since: cx.now().saturating_sub(stalled),
         };
         self.add_waiting(cx, from, (id, 0), waiting);
     }
 
-    pub(super) fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: Grant) {
+    pub(super) fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: DataWaiter) {
         let held = grant.held.clone();
         let mut inherited = grant.end(cx, store, &mut self.caught_up);
         if self.flaw == OrderFlaw::HidesMark {
             inherited = Inherited::default();
         }
-        self.due.push_back(Due::Grant(held, Box::new(inherited)));
+        self.due.push_back(Due::DataWaiter(held, Box::new(inherited)));
     }
 
     /// Ends the wait of a grant that no claim needs any more.
     pub fn remove_grant(&mut self, token: FencingToken) {
         self.poll.retain(|grant| grant.held.token != token);
-        if let Some(line) = self.lines.remove(&LineId::Grant(token)) {
+        if let Some(line) = self.lines.remove(&LineId::DataWaiter(token)) {
             self.bytes -= line.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
         }
     }
 
     /// The writes for which a grant still waits.
     pub fn missing_for(&self, store: &StoreState, token: FencingToken) -> MissingWrites {
-        let line = self.lines.get(&LineId::Grant(token));
+        let line = self.lines.get(&LineId::DataWaiter(token));
         match line.and_then(|line| line.waiting.values().next()) {
-            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(store, Vec::new()),
+            Some(Waiting { item: Item::DataWaiter(grant), .. }) => grant.missing(store, Vec::new()),
             _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
                 .map_or_else(MissingWrites::default, |(grant, silent)| {
                     grant.missing(store, silent)
@@ -100,7 +100,7 @@ impl DeliveryOrder {
         let silence = "a member that may have writes of the last holder does not answer";
         self.count_incomplete(
             cx,
-            Kind::Grant,
+            Kind::DataWaiter,
             Some(if lacks_writes { LACKS_WRITES } else { silence }),
         );
     }

@@ -50,7 +50,7 @@ pub(super) struct CaughtUp {
 
 /// A grant that waits for the members' answers, or for writes.
 #[derive(Debug)]
-pub(crate) struct Grant {
+pub(crate) struct DataWaiter {
     pub held: HeldName,
     needed: NeededWrites,
     patience: Patience,
@@ -60,7 +60,7 @@ pub(crate) struct Grant {
     silent: Vec<Addr>,
 }
 
-impl Grant {
+impl DataWaiter {
     pub(super) fn new(
         cx: &Context,
         store: &StoreState,

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use self::grants::{CaughtUp, Grant, Inherited};
+use self::grants::{CaughtUp, DataWaiter, Inherited};
 use self::new_messages::NewMessages;
 use self::notices::Notices;
 use self::poll::Poll;
@@ -62,7 +62,7 @@ enum Item {
     Message(Arrival, Audience),
     Call(ReceivedCall),
     Tags(TaggedMember),
-    Grant(Box<Grant>),
+    DataWaiter(Box<DataWaiter>),
 }
 
 /// The kinds of deliveries.
@@ -71,7 +71,7 @@ enum Kind {
     Message,
     Request,
     Tags,
-    Grant,
+    DataWaiter,
 }
 
 /// Their names in the log and the metrics.
@@ -84,7 +84,7 @@ impl Item {
             + match self {
                 Self::Message(arrival, _) => arrival.gossip.payload.len(),
                 Self::Call(received) => received.call.payload_size(),
-                Self::Tags(_) | Self::Grant(_) => 0,
+                Self::Tags(_) | Self::DataWaiter(_) => 0,
             }
     }
 }
@@ -96,7 +96,7 @@ pub(super) enum Due {
     /// With whether it is incomplete.
     Call(ReceivedCall, bool),
     Tags(TaggedMember),
-    Grant(HeldName, Box<Inherited>),
+    DataWaiter(HeldName, Box<Inherited>),
 }
 
 /// The deliveries that keep their order among each other.
@@ -104,7 +104,7 @@ pub(super) enum Due {
 enum LineId {
     Publisher(Tag),
     Tags(Addr),
-    Grant(FencingToken),
+    DataWaiter(FencingToken),
     /// A line for one delivery.
     Single(u64),
 }
@@ -117,7 +117,7 @@ struct Waiting {
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct OriginQueue {
     /// By the number of the message or 0, and then in the order of arrival.
     waiting: SortedMap<(u64, u64), Waiting>,
     /// The last sign of progress.
@@ -126,7 +126,7 @@ struct Line {
     missing: Option<u64>,
 }
 
-impl Line {
+impl OriginQueue {
     fn messages(&self) -> impl DoubleEndedIterator<Item = &Arrival> {
         self.waiting.values().filter_map(|waiting| match &waiting.item {
             Item::Message(arrival, _) => Some(arrival),
@@ -191,12 +191,12 @@ pub(super) struct Sources<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct DeliveryOrder {
-    lines: SortedMap<LineId, Line>,
+    lines: SortedMap<LineId, OriginQueue>,
     sequences: Sequences,
     notices: Notices,
     /// When the replica was last checked for slow transfers.
     last_look: Time,
-    poll: Poll<Grant>,
+    poll: Poll<DataWaiter>,
     caught_up: Option<CaughtUp>,
     new: NewMessages,
     /// Bytes that the list has taken since the waiting messages were checked for being dropped soon.
@@ -304,7 +304,7 @@ impl DeliveryOrder {
         self.advance(cx, from, id);
         while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_BYTES.0) {
             let first_since =
-                |line: &Line| line.waiting.values().next().map(|waiting| waiting.since);
+                |line: &OriginQueue| line.waiting.values().next().map(|waiting| waiting.since);
             let Some((&oldest, _)) = self.lines.iter().min_by_key(|(_, line)| first_since(line))
             else {
                 break;
@@ -482,7 +482,7 @@ impl DeliveryOrder {
             Item::Message(arrival, audience) => {
                 return self.release_message(cx, from, (arrival, audience), lacks_writes);
             }
-            Item::Grant(grant) => return self.end_grant(cx, from.replica.store(), *grant),
+            Item::DataWaiter(grant) => return self.end_grant(cx, from.replica.store(), *grant),
             Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
             Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
         };
