@@ -96,6 +96,11 @@ pub struct Answerers {
 }
 
 impl Answerers {
+    /// The programs of a peer. All its routers share them, because only one part can take the peer's queries.
+    pub async fn of(peer: &PeerHandle) -> Result<Self, Stopped> {
+        peer.shared_by_routers().await
+    }
+
     fn lock(&self) -> MutexGuard<'_, Programs> {
         // Poisoning is safe to ignore, because no update under this lock can panic halfway.
         lock(&self.programs)

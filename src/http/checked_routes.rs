@@ -16,12 +16,13 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use super::answer::{ApiError, IMPORT, OverLimit, no_such_path, out_of_memory, wrong_method};
+use super::answer::{ApiError, OverLimit, no_such_path, out_of_memory, wrong_method};
 use super::auth::{Gate, guarded};
 use super::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
 use super::connection_limits::too_many_requests;
 use super::openapi;
 use super::request_body::{MAX_BODY, discard, too_long, with_whole_body};
+use super::route::Route;
 use super::routing::fallback;
 use crate::proto::base::limits::Limit;
 use crate::task;
@@ -66,13 +67,15 @@ impl CheckedRoutes {
             return ApiError::overloaded(Overload::Requests, &too_many_requests()).into_response();
         }
         let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
-        let is_import = uri.path().ends_with(IMPORT);
+        let route = Route::of(request.method(), &uri);
         let mut response = match with_whole_body(&self.over_limit, request).await {
             Ok((request, _charge)) => {
                 let is_long = request.body().size_hint().exact() > Some(MAX_BODY as u64);
                 match self.routes.call(request).await.into_response() {
                     answer
-                        if is_long && answer.status() == StatusCode::BAD_REQUEST && !is_import =>
+                        if is_long
+                            && answer.status() == StatusCode::BAD_REQUEST
+                            && route != Route::Import =>
                     {
                         (self.over_limit)(Limit::Body);
                         too_long().into_response()
@@ -90,7 +93,7 @@ impl CheckedRoutes {
         if length >= LONG_ANSWER
             && of_others >= MAX_CLIENT_BYTES as u64
             && is_repeatable
-            && uri.path() != "/metrics"
+            && route != Route::Metrics
         {
             return out_of_memory().into_response();
         }

@@ -10,8 +10,9 @@ use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 
-use super::answer::{ApiError, LINES, is_import};
+use super::answer::{ApiError, LINES};
 use super::cors::usual_port;
+use super::route::Route;
 
 /// The headers in which a browser reports the origin and the purpose of a request.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -58,34 +59,39 @@ pub fn check_site(request: &Request) -> Result<(), ApiError> {
             "requests from pages of other sites are refused (Origin differs from Host); see --http-allow-origin",
         ));
     }
-    let says = |name: &HeaderName, words: &[&str]| {
-        headers.get(name).is_some_and(|value| words.iter().any(|word| value == word))
-    };
+    let follows_a_link = *request.method() == Method::GET
+        && request.uri().path() == "/"
+        && says(headers, &FETCH_MODE, &["navigate"])
+        // Refuse frames, to prevent clickjacking. Browsers send `Sec-Fetch-Dest: document` only for
+        // top-level pages.
+        && (!headers.contains_key(&FETCH_DEST) || says(headers, &FETCH_DEST, &["document"]));
+    if says(headers, &FETCH_SITE, &["cross-site", "same-site"]) && !follows_a_link {
+        return Err(forbidden(
+            "requests from pages of other sites are refused (Sec-Fetch-Site); see --http-allow-origin",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a request that a browser may have sent without a script, as for a link or an image. The route of a program that answers
+/// queries calls this.
+pub fn refuse_navigation(headers: &HeaderMap) -> Result<(), ApiError> {
     // Over plain HTTP to another machine, a browser does not say for which site it asks.
     let is_unexplained = is_of_a_browser(headers)
         && [FETCH_SITE, header::ORIGIN].iter().all(|name| !headers.contains_key(name))
         && !headers
             .get(header::AUTHORIZATION)
             .is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
-    let takes_a_query =
-        *request.method() == Method::GET && request.uri().path().starts_with("/queries/");
-    if takes_a_query && (is_unexplained || says(&FETCH_MODE, &["navigate"])) {
+    if is_unexplained || says(headers, &FETCH_MODE, &["navigate"]) {
         return Err(forbidden(
             "this is no page: opening it would take the queries from their program",
         ));
     }
-    let follows_a_link = *request.method() == Method::GET
-        && request.uri().path() == "/"
-        && says(&FETCH_MODE, &["navigate"])
-        // Refuse frames, to prevent clickjacking. Browsers send `Sec-Fetch-Dest: document` only for
-        // top-level pages.
-        && (!headers.contains_key(&FETCH_DEST) || says(&FETCH_DEST, &["document"]));
-    if says(&FETCH_SITE, &["cross-site", "same-site"]) && !follows_a_link {
-        return Err(forbidden(
-            "requests from pages of other sites are refused (Sec-Fetch-Site); see --http-allow-origin",
-        ));
-    }
     Ok(())
+}
+
+fn says(headers: &HeaderMap, name: &HeaderName, words: &[&str]) -> bool {
+    headers.get(name).is_some_and(|value| words.iter().any(|word| value == word))
 }
 
 /// Whether `Origin` has the same host and port as `Host`. Both `http` and `https` are accepted,
@@ -115,7 +121,11 @@ fn is_of_a_browser(headers: &HeaderMap) -> bool {
 /// and many libraries label JSON as form data by default.
 pub fn check_kind(request: &Request) -> Result<(), ApiError> {
     let (headers, body) = (request.headers(), request.body());
-    let lines: &[&str] = if is_import(request) { &[LINES, "application/jsonl"] } else { &[] };
+    let lines: &[&str] = if Route::of(request.method(), request.uri()) == Route::Import {
+        &[LINES, "application/jsonl"]
+    } else {
+        &[]
+    };
     let is_json = |kind: &HeaderValue| {
         let kind = kind.to_str().unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default();

@@ -11,10 +11,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Poll;
 
 use axum::body::HttpBody;
-use axum::http::{Method, Request};
+use axum::http::Request;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::route::Route;
 use crate::task;
 
 /// Maximum bytes of the body of a request outside the bulk lane, such as `{}`. A body without a length moves
@@ -44,18 +45,14 @@ impl Lane {
         if request.body().size_hint().lower() > MAX_URGENT_BODY {
             return (Self::Bulk, None);
         }
-        let (method, uri) = (request.method(), request.uri());
-        let is_of_claim = uri.path().starts_with("/claims/");
-        if uri.path() == "/metrics" || is_of_claim && method == Method::GET && uri.query().is_none()
-        {
-            let permit = URGENT_LOOKUPS.try_acquire().ok();
-            (if permit.is_some() { Self::Front } else { Self::Bulk }, permit)
-        } else if is_of_claim && matches!(*method, Method::PUT | Method::DELETE) {
-            (Self::Claims, None)
-        } else if matches!(uri.path(), "/health" | "/ready") {
-            (Self::Front, None)
-        } else {
-            (Self::Bulk, None)
+        match Route::of(request.method(), request.uri()) {
+            Route::Health | Route::Ready => (Self::Front, None),
+            Route::Metrics | Route::Holder => {
+                let permit = URGENT_LOOKUPS.try_acquire().ok();
+                (if permit.is_some() { Self::Front } else { Self::Bulk }, permit)
+            }
+            Route::Claim => (Self::Claims, None),
+            Route::Watch | Route::Answerer | Route::Import | Route::Other => (Self::Bulk, None),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::Response;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
@@ -20,6 +20,7 @@ use tokio_stream::{Stream, StreamExt};
 
 use super::answer::is_overloaded;
 use super::client_socket::{ClientSocket, VANISHED_AFTER};
+use super::route::Route;
 use super::sse::{EVENTS, Form, HEADERS, STILL_HERE, STILL_HERE_LINE};
 use super::stages::CurrentRoutes;
 use crate::task;
@@ -38,9 +39,12 @@ type Chunk = Result<Bytes, axum::Error>;
 /// Answers a request with the present routes. `room` has a permit for each stream that may wait.
 pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let again = (body.is_end_stream() && accepts_only_events(&parts)).then(|| parts.clone());
+    let kind = Route::of(&parts.method, &parts.uri);
+    let may_wait = matches!(kind, Route::Watch | Route::Answerer)
+        && Form::of(&parts.headers) == Form::Positions;
+    let again = (may_wait && body.is_end_stream()).then(|| parts.clone());
     // The other streams watch their clients themselves, and only one task can do that.
-    let is_watched = parts.method != Method::GET || parts.uri.path().starts_with("/queries/");
+    let is_watched = matches!(kind, Route::Claim | Route::Answerer);
     let socket = parts.extensions.get::<ClientSocket>().cloned();
     let mut response = route(&api, Request::from_parts(parts, body)).await;
     if let Some(request) = again
@@ -68,15 +72,7 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
 }
 
 async fn route(api: &CurrentRoutes, request: Request) -> Response {
-    api.clone().for_path(request.uri().path()).await.answer(request).await
-}
-
-fn accepts_only_events(Parts { method, uri, headers, .. }: &Parts) -> bool {
-    let is_watch =
-        uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
-    *method == Method::GET
-        && (is_watch || uri.path() == "/events" || uri.path().starts_with("/queries/"))
-        && Form::of(headers) == Form::Positions
+    api.clone().for_route(Route::of(request.method(), request.uri())).await.answer(request).await
 }
 
 /// A wait for room would take the connections that the limit protects.

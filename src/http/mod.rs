@@ -72,6 +72,7 @@ mod openapi;
 mod peer;
 mod queries;
 mod request_body;
+mod route;
 mod routing;
 mod seed;
 mod sent_body;

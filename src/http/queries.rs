@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
@@ -16,6 +16,7 @@ use super::answer::{ApiError, Served, bad, ok, ordered_as_asked, parameters_of, 
 use super::answerers::{Answer, Answerers, Query, not_served};
 use super::budget::BUDGET;
 use super::client_socket::ClientSocket;
+use super::cross_site::refuse_navigation;
 use super::long_requests::LongRequests;
 use super::members::{Selection, require_members, reserve_list};
 use super::request_body::{as_documented, body_of};
@@ -43,10 +44,8 @@ const MAX_ANSWERS_BYTES: usize = 64 << 20;
 type Name = Result<Path<String>, PathRejection>;
 
 pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
-    let answerers = Answerers::default();
-    let answer = {
-        let answerers = answerers.clone();
-        async move |id: Name, body: Bytes| answerers.answer(&path_of(id)?, &body).await
+    let answer = async |State(peer): State<PeerHandle>, id: Name, body: Bytes| {
+        Answerers::of(&peer).await?.answer(&path_of(id)?, &body).await
     };
     let ask = {
         let long_requests = long_requests.clone();
@@ -56,9 +55,11 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     };
     let serve = async move |State(peer): State<PeerHandle>,
                             name: Name,
+                            headers: HeaderMap,
                             reader: Option<Extension<ClientSocket>>| {
         let socket = reader.map(|Extension(socket)| socket);
-        answerers.serve(&peer, &long_requests, name_of(name)?, socket).await
+        refuse_navigation(&headers)?;
+        Answerers::of(&peer).await?.serve(&peer, &long_requests, name_of(name)?, socket).await
     };
     Router::new()
         .route("/queries/{query}", get(serve).merge(post(ask)))

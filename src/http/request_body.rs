@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use serde::de::IgnoredAny;
@@ -18,12 +18,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt;
 
 use super::answer::{
-    ApiError, BodyCharge, IMPORT, OverLimit, bad, is_import, out_of_memory, parameters_of,
-    prefix_of, reserve,
+    ApiError, BodyCharge, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of,
+    reserve,
 };
 use super::budget::{BUDGET, Charge};
 use super::lanes::{Lane, MAX_URGENT_BODY, WantedLane};
 use super::openapi;
+use super::route::Route;
 use crate::json::{self, NotExactly, Structure, Taken};
 use crate::proto::base::limits::Limit;
 
@@ -58,8 +59,7 @@ pub async fn with_whole_body(
     request: Request,
 ) -> Result<(Request, BodyCharge), ApiError> {
     let mut charge = BodyCharge::default();
-    // The routes may be nested below any path. If this is a key after all, its route applies the limits.
-    if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
+    if Route::of(request.method(), request.uri()) == Route::Import {
         return Ok((request, charge));
     }
     let split = read_body(request, &mut charge).await;

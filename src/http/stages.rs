@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::answer::{ApiError, OverLimit, health, readiness};
 use super::auth::Gate;
 use super::checked_routes::{CheckedRoutes, within_changing};
+use super::route::Route;
 use super::routing::{fallback, get};
 use crate::proto::peer::Readiness;
 
@@ -45,10 +46,10 @@ impl CurrentRoutes {
         Arc::clone(&self.0.borrow().routes)
     }
 
-    /// The routes for a request with this path.
-    pub(super) async fn for_path(mut self, path: &str) -> Arc<CheckedRoutes> {
-        if self.0.borrow().holds && path != "/health" {
-            let limit = if path == "/ready" { HOLD_READY } else { HOLD };
+    /// The routes for a request of this kind.
+    pub(super) async fn for_route(mut self, route: Route) -> Arc<CheckedRoutes> {
+        if self.0.borrow().holds && route != Route::Health {
+            let limit = if route == Route::Ready { HOLD_READY } else { HOLD };
             let _ = timeout(limit, self.0.wait_for(|stage| !stage.holds)).await;
         }
         self.now()

@@ -287,6 +287,20 @@ impl PeerHandle {
         self.take_requests(CallKind::Query).await
     }
 
+    /// The one value that the HTTP API keeps for this peer, however many routers it has.
+    #[cfg(feature = "http")]
+    pub(crate) async fn shared_by_routers<T: Clone + Default + Send + 'static>(
+        &self,
+    ) -> Result<T, Stopped> {
+        self.with_waiters(|waiting| {
+            let shared =
+                waiting.of_routers.get_or_insert_with(|| Box::new(T::default())).downcast_ref();
+            debug_assert!(shared.is_some(), "the routers share values of two types");
+            shared.cloned().unwrap_or_default()
+        })
+        .await
+    }
+
     async fn take_requests(&self, kind: CallKind) -> Result<Requests, Stopped> {
         let inbox = self.inbox.clone();
         let refuse = move |to, why| {

@@ -95,6 +95,8 @@ pub struct PeerWaiters {
     calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
     queries: Option<RequestQueue>,
+    #[cfg(feature = "http")]
+    pub of_routers: Option<Box<dyn std::any::Any + Send>>,
     /// Wakes the streams that read messages from the peer's list.
     #[cfg(feature = "http")]
     pub message_streams: Wakers,

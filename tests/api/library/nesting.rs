@@ -38,3 +38,37 @@ async fn nested_routes_take_bodies_and_the_dashboard_stays_below_its_path() {
             .contains(r#"src="./cluster/dashboard/main.js""#)
     );
 }
+
+#[tokio::test]
+async fn nested_routers_refuse_a_navigation_and_share_the_programs_that_answer() {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    let peer = rumormill::Setup::at("127.0.0.1:0").peer().await.unwrap();
+    peer.ready().await.unwrap();
+    let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+    let (at, routes) =
+        (listener.local_addr().unwrap(), || peer_routes(peer.handle(), Default::default()));
+    let routes = axum::Router::new().nest("/one", routes()).nest("/two", routes());
+    let (gate, over_limit) = (Gate::new(None, at.ip()), over_limits_of(&peer.handle()));
+    tokio::spawn(serve(Source::Own(listener), routes, gate, over_limit, std::future::pending()));
+    let open = async |request: &str, header: &str| {
+        let mut stream = tokio::net::TcpStream::connect(at).await.unwrap();
+        stream
+            .write_all(format!("{request} HTTP/1.0\r\nHost: localhost\r\n{header}\r\n").as_bytes())
+            .await
+            .unwrap();
+        BufReader::new(stream).lines()
+    };
+    let mut navigation = open("GET /one/queries/load", "Sec-Fetch-Mode: navigate\r\n").await;
+    assert!(navigation.next_line().await.unwrap().unwrap().contains(" 403 "));
+    let mut programs = Vec::new();
+    for request in ["GET /one/queries/load", "GET /two/queries/uptime"] {
+        let mut program = open(request, "").await;
+        while program.next_line().await.unwrap().unwrap() != "event: serving" {}
+        programs.push(program);
+    }
+    let _asker = open("POST /two/queries/load?timeout=1h", "").await;
+    let gets_query =
+        async { while !programs[0].next_line().await.unwrap().unwrap().contains("left_ms") {} };
+    timeout(TIMEOUT, gets_query).await.unwrap();
+}
