@@ -25,8 +25,9 @@ use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::task::{self, Task, Tasks};
 
-/// Maximum number of threads that serve HTTP clients. More would only wait for the one that runs the machine.
-const MAX_BULK_THREADS: usize = 2;
+/// Number of threads that serve HTTP clients. A read costs them five times what it costs the node, so one would limit
+/// the reads. More would only wait for the one that runs the machine.
+const BULK_THREADS: usize = 2;
 
 /// The facts about a node that follow from its arguments.
 pub(super) struct Starting {
@@ -178,12 +179,10 @@ pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>, [Threads; 3])>);
 impl Api {
     fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
         let Some(source) = source else { return Ok(Self(None)) };
-        // One processor is left to the node.
-        let spare = std::thread::available_parallelism().map_or(1, |all| all.get() - 1);
         let threads = [
             Threads::start("http-front", 1)?,
             Threads::start("http-claims", 1)?,
-            Threads::start("http", spare.clamp(1, MAX_BULK_THREADS))?,
+            Threads::start("http", BULK_THREADS)?,
         ];
         let lanes = Lanes(threads.each_ref().map(|lane| lane.handle().clone()));
         let (stop, stopped) = oneshot::channel::<()>();
