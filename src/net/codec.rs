@@ -35,10 +35,6 @@ pub use crate::proto::base::protocol_version::{
     HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
     VERSION_14,
 };
-use crate::proto::message::call::Call;
-use crate::proto::message::order::Ordered;
-use crate::proto::message::progress::Progress;
-use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
 /// Minimum size in bytes at which send queues share part of a frame instead of copying it. Below

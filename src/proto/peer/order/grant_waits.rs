@@ -35,7 +35,7 @@ impl DeliveryOrder {
                 && !is_at_neighbour(from, grant.past())
         };
         if !cx.config.store.replicates {
-            self.due.push_back(Due::DataWaiter(grant.held.clone(), Box::new(grant.pass_through())));
+            self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
         } else if self.flaw != OrderFlaw::SkipsPoll && (!grant.is_whole() || may_be_lost()) {
@@ -58,9 +58,9 @@ impl DeliveryOrder {
             // One more check shows whether they are on their way by now.
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
         }
-        let (id, past) = (LineId::DataWaiter(grant.held.token), grant.past().clone());
+        let (id, past) = (LineId::Grant(grant.held.token), grant.past().clone());
         let waiting = Waiting {
-            item: Item::DataWaiter(Box::new(grant)),
+            item: Item::Grant(Box::new(grant)),
             past,
             since: cx.now().saturating_sub(stalled),
         };
@@ -73,22 +73,22 @@ impl DeliveryOrder {
         if self.flaw == OrderFlaw::HidesMark {
             inherited = Inherited::default();
         }
-        self.due.push_back(Due::DataWaiter(held, Box::new(inherited)));
+        self.due.push_back(Due::Grant(held, Box::new(inherited)));
     }
 
     /// Ends the wait of a grant that no claim needs any more.
     pub fn remove_grant(&mut self, token: FencingToken) {
         self.poll.retain(|grant| grant.held.token != token);
-        if let Some(line) = self.lines.remove(&LineId::DataWaiter(token)) {
+        if let Some(line) = self.lines.remove(&LineId::Grant(token)) {
             self.bytes -= line.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
         }
     }
 
     /// The writes for which a grant still waits.
     pub fn missing_for(&self, store: &StoreState, token: FencingToken) -> MissingWrites {
-        let line = self.lines.get(&LineId::DataWaiter(token));
+        let line = self.lines.get(&LineId::Grant(token));
         match line.and_then(|line| line.waiting.values().next()) {
-            Some(Waiting { item: Item::DataWaiter(grant), .. }) => grant.missing(store, Vec::new()),
+            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(store, Vec::new()),
             _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
                 .map_or_else(MissingWrites::default, |(grant, silent)| {
                     grant.missing(store, silent)
@@ -100,7 +100,7 @@ impl DeliveryOrder {
         let silence = "a member that may have writes of the last holder does not answer";
         self.count_incomplete(
             cx,
-            Kind::DataWaiter,
+            Kind::Grant,
             Some(if lacks_writes { LACKS_WRITES } else { silence }),
         );
     }

@@ -62,7 +62,7 @@ enum Item {
     Message(Arrival, Audience),
     Call(ReceivedCall),
     Tags(TaggedMember),
-    DataWaiter(Box<DataWaiter>),
+    Grant(Box<DataWaiter>),
 }
 
 /// The kinds of deliveries.
@@ -71,7 +71,7 @@ enum Kind {
     Message,
     Request,
     Tags,
-    DataWaiter,
+    Grant,
 }
 
 /// Their names in the log and the metrics.
@@ -84,7 +84,7 @@ impl Item {
             + match self {
                 Self::Message(arrival, _) => arrival.gossip.payload.len(),
                 Self::Call(received) => received.call.payload_size(),
-                Self::Tags(_) | Self::DataWaiter(_) => 0,
+                Self::Tags(_) | Self::Grant(_) => 0,
             }
     }
 }
@@ -96,7 +96,7 @@ pub(super) enum Due {
     /// With whether it is incomplete.
     Call(ReceivedCall, bool),
     Tags(TaggedMember),
-    DataWaiter(HeldName, Box<Inherited>),
+    Grant(HeldName, Box<Inherited>),
 }
 
 /// The deliveries that keep their order among each other.
@@ -104,7 +104,7 @@ pub(super) enum Due {
 enum LineId {
     Publisher(Tag),
     Tags(Addr),
-    DataWaiter(FencingToken),
+    Grant(FencingToken),
     /// A line for one delivery.
     Single(u64),
 }
@@ -482,7 +482,7 @@ impl DeliveryOrder {
             Item::Message(arrival, audience) => {
                 return self.release_message(cx, from, (arrival, audience), lacks_writes);
             }
-            Item::DataWaiter(grant) => return self.end_grant(cx, from.replica.store(), *grant),
+            Item::Grant(grant) => return self.end_grant(cx, from.replica.store(), *grant),
             Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
             Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
         };
