@@ -481,7 +481,9 @@ impl MessageList {
         self.bytes -= length;
         if let Some(origin) = self.origins.get_mut(origin.into()) {
             let order = order_by_number(&self.log, &self.index, number, self.index.id(id));
-            if let Ok(at) = origin.held.binary_search_by(order) {
+            // Under load each new message drops the lowest one.
+            let is_lowest = origin.held.front() == Some(&MessageLog::short_position(position));
+            if let Ok(at) = if is_lowest { Ok(0) } else { origin.held.binary_search_by(order) } {
                 origin.held.remove(at);
                 origin.in_order.start = origin.in_order.start.max(number + 1);
                 let below = if at == 0 { number + 1 } else { 0 };
@@ -625,6 +627,9 @@ impl MessageList {
         if number >= origin.in_order.start {
             let later = usize::try_from(origin.in_order.end.saturating_sub(number));
             return origin.held.len().saturating_sub(later.unwrap_or(usize::MAX));
+        }
+        if number == 0 {
+            return 0;
         }
         origin.held.partition_point(|held| {
             self.log
