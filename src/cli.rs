@@ -3,7 +3,7 @@
 //!
 //! Every failure is one line on stderr that says what is wrong and what to do. The exit code is 1
 //! for a failure while running, and 2 for a mistake in the arguments, CONFIG, the key file or the
-//! HTTP token file (docs/CONTRACT.md).
+//! HTTP token file (docs/reference/programs.md).
 
 use std::ffi::OsString;
 use std::future::Future;

@@ -1,5 +1,5 @@
 //! Program configuration: arguments, the seed list file (CONFIG), and the key and token files
-//! (docs/CONTRACT.md).
+//! (docs/reference/programs.md).
 //!
 //! Every mistake that can be found before a node starts is found here. It is reported in one line
 //! that says what is wrong and what to do, and the program ends with exit code 2.

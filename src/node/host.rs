@@ -1,5 +1,4 @@
-//! Runs one machine on tokio: passes inputs to it, and performs its effects. It contains no
-//! protocol logic.
+//! Runs one machine on tokio: passes inputs to it, and performs its effects.
 //!
 //! One task owns the machine and the queues of all its connections. It takes all waiting inputs,
 //! and lets the machine handle them. Only then does it write the queue of each connection. Under

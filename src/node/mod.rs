@@ -1,4 +1,4 @@
-//! The tokio hosts that run a machine. They contain no protocol logic.
+//! The tokio hosts that run a machine, and the library's handles for them.
 //!
 //! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
 //! ones. Programs use a [`Peer`] or a [`Seed`].

@@ -1,4 +1,5 @@
-//! The payloads that this peer has under way, and the neighbour that gets the next offer.
+//! This peer's outgoing links: the payloads under way on each, its rate and round trip, and the neighbour that gets the
+//! next offer.
 //!
 //! A socket accepts megabytes before its link has carried them. So payloads are followed by a
 //! `Signal::Mark`, and count as under way until its receipt arrives. Gossip and the store make an offer

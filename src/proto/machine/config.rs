@@ -189,7 +189,7 @@ pub struct SeedConfig {
 }
 
 impl SeedConfig {
-    /// Defaults of docs/CONTRACT.md.
+    /// Defaults of docs/reference/options.md.
     pub fn new(me: Addr, network: Network) -> Self {
         Self {
             me,
@@ -400,7 +400,7 @@ macro_rules! setters {
 }
 
 impl PeerConfig {
-    /// Defaults of docs/CONTRACT.md.
+    /// Defaults of docs/reference/options.md.
     pub fn new(me: Addr, network: Network) -> Self {
         Self {
             me,

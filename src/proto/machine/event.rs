@@ -29,7 +29,7 @@ pub enum Severity {
 
 /// One line of the log, without its time, its level and the name of the process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // the names are the keys that docs/CONTRACT.md explains
+#[allow(missing_docs)] // the names are the keys that docs/reference/log.md explains
 pub enum Event {
     /// A seed has started. There are `of` seeds, and a decision needs `quorum` votes.
     SeedListening { quorum: usize, of: usize },

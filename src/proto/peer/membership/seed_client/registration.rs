@@ -25,7 +25,7 @@ const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
 /// Initial and maximum backoff between registration attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Time that a leaving peer waits for a near seed to grant its leave. With nothing to hand over, a stop may
-/// take 2 s (docs/CONTRACT.md).
+/// take 2 s (docs/reference/programs.md).
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
 /// Meanwhile it reports to every caller that it is leaving.
