@@ -16,7 +16,7 @@ use rumormill::proto::machine::RequestId;
 use rumormill::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
 };
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::config::PeerConfig;
 use rumormill::proto::machine::delivery::Incomplete;
 
