@@ -23,8 +23,9 @@ use crate::task;
 /// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on while
 /// nodes exchange messages.
 const DEFAULT_DELAY: Duration = Duration::from_millis(1);
-/// Greatest time in milliseconds that a route with a drawn delay takes, and by which each write to it may be later.
+/// Greatest usual delay in milliseconds of a route in a strict network. Routes that differ let one message overtake another.
 const MAX_DRAWN_DELAY: u64 = 20;
+/// Greatest time in milliseconds that a single write adds to that, so that the same race can end in both ways.
 const MAX_JITTER: u64 = 5;
 /// Maximum bytes in one direction of a connection that are sent and not read yet.
 const WINDOW: usize = 256 << 10;

@@ -13,7 +13,7 @@ from rumormill import Change
 class StoreTest(NetworkCase):
     def test_any_key_and_value_comes_back(self) -> None:
         client = self.peer.client()
-        values = {key: [key, 0, False] for key in ["a/b", "sync", "export", "import", "ü ?#%+&", "../x"]}
+        values = {key: [key, 0, False] for key in ["a/b", "export", "import", "ü ?#%+&", "../x"]}
         for key, value in values.items():
             self.assertIsNone(client.get(key))
             self.assertTrue(client.put(key, value))
@@ -25,6 +25,9 @@ class StoreTest(NetworkCase):
         until("it expires", lambda: client.get("brief", "gone") == "gone")
         with self.assertRaisesRegex(rumormill.Refused, "Key is too long.*--max-key-bytes"):
             client.put("k" * 500, 1)
+        self.assertIsNone(client.get("sync"))
+        with self.assertRaisesRegex(rumormill.Refused, "Key is reserved"):
+            client.put("sync", 1)
 
     def test_concurrent_writes_are_siblings_until_a_reader_writes(self) -> None:
         one, two = self.peer.client(), self.peer.client()
