@@ -380,7 +380,10 @@ impl SeedParts {
                 cx.events.extend(cx.writes.persisted(batch).into_iter().map(SeedEvent::Persisted));
             }
             Input::Command(ToSeedMachine::Base(command)) => match command {
-                SeedCommand::Stop => cx.turn.stopped(),
+                SeedCommand::Stop => {
+                    self.claims.write_delayed(cx);
+                    cx.turn.stopped();
+                }
                 SeedCommand::Configure(read) => self.lists.configure(cx, read, None),
             },
             Input::Command(ToSeedMachine::Seeds(AboutSeeds::Config { read, identities })) => {

@@ -40,9 +40,12 @@ use crate::proto::message::claims::{
 };
 use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 
-/// Time for which a release is not written. It shares the write of the next vote for any name, so a grant costs one write.
-/// The holder repeats its release until it is on disk.
+/// Time for which a release is not written while peers wait for its name. It shares the write of the next vote, so a
+/// change of holder costs one write. The holder repeats its release until it is on disk.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
+/// The same time without waiters, at a seed that has written votes this recently. Any other seed writes a release at once:
+/// the holder's program has gone on already, and a crash of its peer and the seeds would lose the release.
+const BUSY_WRITE_DELAY: Duration = Duration::from_millis(2);
 /// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
 const STALLED: Duration = Duration::from_millis(500);
 /// Time for which no waiter gets its turn after this seed has started, or could not vote. All waiters
@@ -82,6 +85,8 @@ pub(super) struct ClaimVotes {
     delayed: SortedMap<Arc<str>, (Time, Answers)>,
     /// The start of each write that is not on disk yet, oldest first.
     writing: VecDeque<Time>,
+    /// Time up to which this seed expects a further vote, because it has just written one.
+    busy_until: Time,
     timers: Timers<Arc<str>>,
     pub flaw: ClaimFlaw,
 }
@@ -312,7 +317,10 @@ impl ClaimVotes {
                 }
                 cx.turn.send(conn, answer(vote));
             }
-            Decision::Write => self.write_vote(cx, &name, (conn, answer(ClaimVote::Granted))),
+            Decision::Write => {
+                self.write(cx, &name, Some((conn, answer(ClaimVote::Granted))));
+                self.write_delayed(cx);
+            }
         }
     }
 
@@ -350,8 +358,15 @@ impl ClaimVotes {
         if !self.names.contains_key(&name) {
             return cx.turn.send(conn, answer);
         }
+        let delay = if self.lines.has_waiters(&name) {
+            WRITE_DELAY
+        } else if !self.writing.is_empty() || cx.turn.now < self.busy_until {
+            BUSY_WRITE_DELAY
+        } else {
+            Duration::ZERO
+        };
         let delayed = self.delayed.entry(Arc::clone(&name));
-        delayed.or_insert((cx.turn.now + WRITE_DELAY, Vec::new())).1.push((conn, answer));
+        delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
         self.change(cx, &name, |votes| votes.release(peer, token.0, release));
     }
 
@@ -520,14 +535,8 @@ impl ClaimVotes {
         self.persist(cx, before, claim, answer.into_iter().chain(delayed).collect());
     }
 
-    /// Writes a vote, and all that was delayed.
-    fn write_vote(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        name: &Arc<str>,
-        answer: (Conn, ToClaimant),
-    ) {
-        self.write(cx, name, Some(answer));
+    /// Writes all that was delayed, together with a vote or before a stop.
+    pub fn write_delayed(&mut self, cx: &mut SeedContext<'_>) {
         for name in self.delayed.keys().cloned().collect::<Vec<_>>() {
             self.write(cx, &name, None);
         }
@@ -559,6 +568,7 @@ impl ClaimVotes {
     /// Notes that the votes of a name are on disk.
     pub fn written(&mut self, cx: &mut SeedContext<'_>, claim: &StoredClaim) {
         self.writing.pop_front();
+        self.busy_until = cx.turn.now + BUSY_WRITE_DELAY;
         if self.names.contains_key(&claim.name) {
             self.change(cx, &claim.name, |votes| votes.written(claim));
         }

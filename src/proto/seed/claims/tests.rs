@@ -146,6 +146,23 @@ fn the_vote_of_another_seed_binds_only_after_a_change_of_the_seed_list() {
 }
 
 #[test]
+fn only_a_busy_seed_delays_the_write_of_a_release() {
+    let long_ago = Time::from_millis(NOW.millis() - 3);
+    for (vote_written, is_delayed) in [(long_ago, false), (NOW, true)] {
+        let mut stage = Stage::new();
+        stage.request(1, "leader", 7);
+        let vote = stage.disk["leader"].clone();
+        stage.votes.written(&mut stage.fixture.context(vote_written), &vote);
+        stage.release(1, "leader", 7, true);
+        stage.sent();
+        assert_eq!(stage.disk["leader"] == vote, is_delayed);
+        stage.votes.wake(&mut stage.fixture.context(NOW + BUSY_WRITE_DELAY));
+        stage.restart();
+        assert_eq!(stage.votes.counts().0, 0, "the release is on disk");
+    }
+}
+
+#[test]
 fn a_released_vote_does_not_come_back_from_a_slower_seed_after_a_restart() {
     let mut stage = Stage::new();
     stage.request(1, "leader", 7);
