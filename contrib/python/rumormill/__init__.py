@@ -42,6 +42,8 @@ _log = logging.getLogger(__name__)
 
 # Time for an answer. It exceeds the time for which a peer waits for missing writes.
 _TIMEOUT = 15.0
+# Time for the answer to a release, or to the delete of a registration. Both end with their ttl anyway.
+_FAREWELL = 2.0
 # Age at which an idle connection is dropped. The peer closes it after a minute, perhaps while a request is on its way.
 _IDLE = 30.0
 # First and longest pause between two attempts.
@@ -150,7 +152,16 @@ def _now() -> float:
 
 
 def _duration(seconds: float) -> str:
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"{seconds!r} is no time; give a number of seconds")
     return f"{round(1000 * seconds)}ms"
+
+
+def _ttl(seconds: float) -> str:
+    text = _duration(seconds)
+    if seconds < 0.001:
+        raise ValueError(f"the ttl {seconds} is too short; give a number of seconds above 0")
+    return text
 
 
 def _pauses() -> Iterator[float]:
@@ -161,6 +172,8 @@ def _pauses() -> Iterator[float]:
 
 
 def _key_path(key: str) -> str:
+    if not key:
+        raise ValueError("a key cannot be empty")
     # The plain path /kvs/sync is the whole store.
     return "/kvs/" + ("%73ync" if key == "sync" else quote(key, safe=""))
 
@@ -180,6 +193,8 @@ def _is_open(connection: http.client.HTTPConnection) -> bool:
 def _error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool) -> Error:
     status = answer.status
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
+    if text.startswith("no such path") or text.endswith("ask a peer"):
+        text = "this address is that of a seed or of another program; use the --http of a peer"
     kind: type[Error] = Refused
     if status == 503 and answer.getheader("Retry-After"):
         kind = Unavailable
@@ -199,7 +214,7 @@ class _Peer:
 
     def __init__(self, address: str, token: str | None) -> None:
         self.address = address.removeprefix("http://").rstrip("/")
-        if "/" in self.address:
+        if "/" in self.address or not self.address.rpartition(":")[2].isdigit():
             raise ValueError(f"{address!r} is no HOST:PORT; write the value of the peer's --http")
         self._headers = {"Accept": "application/json, text/event-stream", "Content-Type": "application/json"}
         if token is not None:
@@ -252,7 +267,8 @@ class _Peer:
             connection.close()
             if not isinstance(error, OSError | http.client.HTTPException | json.JSONDecodeError):
                 raise
-            raise (Uncertain if is_write else Unavailable)(f"{self.address} has not answered: {error}") from error
+            text = f"{self.address} has not answered: {error}; check that a peer runs with this address as its --http"
+            raise (Uncertain if is_write else Unavailable)(text) from error
 
     def ask(
         self, method: str, path: str, query: _Query, body: Any = None, *, retry_for: float, timeout: float = _TIMEOUT
@@ -295,7 +311,7 @@ class _Peer:
 
 
 class Store:
-    """The keys of the network. A write replaces the values that this object has read or written before.
+    """The keys of the network. A write replaces the values that this object has seen, and a first request sees all.
 
     Its requests run one at a time, because each needs the metadata of the last answer.
     """
@@ -350,9 +366,11 @@ class Store:
     def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int = 1) -> bool:
         """Writes a value, which is deleted after `ttl`. Waits until `copies` peers have it on disk, for up to 5 s.
 
-        Returns False if the key also keeps values that this object has not read.
+        Returns False if the value was written, but the key also keeps values that this object has not seen.
         """
-        body = {"value": value} if ttl is None else {"value": value, "ttl": _duration(ttl)}
+        if value is None:
+            raise ValueError("None is no value; use delete to remove a key")
+        body = {"value": value} if ttl is None else {"value": value, "ttl": _ttl(ttl)}
         return "siblings" not in self._ask("PUT", _key_path(key), {"copies": copies}, body)
 
     def delete(self, key: str, *, copies: int = 1) -> bool:
@@ -372,12 +390,14 @@ class _FencedStore(Store):
         query = {**query, "claim": held.name, "token": held.token}
         while not held.lost:
             try:
-                return self._peer.ask(method, path, query, body or None, retry_for=0)
+                timeout = min(held._ttl, _TIMEOUT) if method == "GET" else _TIMEOUT
+                return self._peer.ask(method, path, query, body or None, retry_for=0, timeout=timeout)
             except LockLost:
                 held._lose()
-            except Unavailable:
+            except Unavailable as error:
                 if _now() > end:
                     raise
+                _log.info("the store of the lock %r waits: %s", held.name, error)
                 held.wait(next(pauses))
         raise held._error()
 
@@ -423,7 +443,7 @@ class Held:
         return LockLost(f"the lock {self.name!r} is lost")
 
     def _renew(self, timeout: float) -> None:
-        sent, query = _now(), {"ttl": _duration(self._ttl), "token": self.token}
+        sent, query = _now(), {"ttl": _ttl(self._ttl), "token": self.token}
         self._peer.ask("PUT", self._path, query, retry_for=0, timeout=timeout)
         self._valid_until = sent + _SAFE_SHARE * self._ttl
 
@@ -442,7 +462,7 @@ class Held:
     def _release(self, **outcome: bool) -> None:
         try:
             query = {"token": self.token, **outcome}
-            self._peer.ask("DELETE", self._path, query, retry_for=0, timeout=min(self._ttl, _TIMEOUT))
+            self._peer.ask("DELETE", self._path, query, retry_for=0, timeout=_FAREWELL)
         except Error as error:
             _log.info("the lock %r ends with its ttl: %s", self.name, error)
 
@@ -492,7 +512,8 @@ class _Stream(Generic[_Item]):
                 self._events = None
                 if isinstance(error, Refused) or _now() > end:
                     raise
-                _log.info("%s is followed again: %s", self._path, error)
+                name = self._query.get("prefix", self._query.get("topic"))
+                _log.info("the stream of %r has broken, and connects again: %s", name, error)
                 self._closed.wait(next(pauses))
                 continue
             self._last_id = event.get("id", self._last_id)
@@ -604,6 +625,8 @@ class Client(Store):
 
     def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
         """The present peers that have all these tags."""
+        if isinstance(tags, str):
+            raise TypeError(f'{tags!r} is no dict; write the tags as {{"role": "web"}}')
         query = {"former": False, "tag": [f"{name}={value}" for name, value in (tags or {}).items()]}
         members = self._peer.ask("GET", "/members", query, retry_for=self._retry_for)["members"]
         return [Member(member["address"], member["status"], member.get("tags", {})) for member in members]
@@ -623,7 +646,7 @@ class Client(Store):
 
         A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
         """
-        path, body, ended = _key_path(key), {"value": value, "ttl": _duration(ttl)}, threading.Event()
+        path, body, ended = _key_path(key), {"value": value, "ttl": _ttl(ttl)}, threading.Event()
 
         def keep() -> None:
             pause = ttl / 3
@@ -643,9 +666,11 @@ class Client(Store):
             yield
         finally:
             ended.set()
-            keeper.join()
-            with contextlib.suppress(Error):
-                self._peer.ask("DELETE", path, {}, retry_for=0)
+            keeper.join(_FAREWELL)
+            # A renewal that is still under way could follow the delete.
+            if not keeper.is_alive():
+                with contextlib.suppress(Error):
+                    self._peer.ask("DELETE", path, {}, retry_for=0, timeout=_FAREWELL)
 
     @contextlib.contextmanager
     def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Iterator[Held]:
@@ -667,11 +692,11 @@ class Client(Store):
             held._release(finished=is_finished)
 
     def _take(self, name: str, ttl: float, end: float) -> Held:
-        pauses = _pauses()
+        pauses, level = _pauses(), logging.WARNING
         while True:
             sent = _now()
             wait = min(max(end - sent, 0), _LONGEST_WAIT)
-            path, query = "/claims/" + quote(name, safe=""), {"ttl": _duration(ttl), "wait": _duration(wait)}
+            path, query = "/claims/" + quote(name, safe=""), {"ttl": _ttl(ttl), "wait": _duration(wait)}
             try:
                 grant = self._peer.ask("PUT", path, query, retry_for=0, timeout=wait + _LATE_GRANT)
                 held = Held(self._peer, name, grant, ttl)
@@ -688,5 +713,7 @@ class Client(Store):
                 if _now() >= end:
                     text = f"the lock {name!r} was not granted: {error}"
                     raise Unavailable(text, error.status, error.body) from error
-                _log.info("the lock %r is requested again: %s", name, error)
+                # Without a warning, a wrong address would look like a wait in line.
+                _log.log(level, "the lock %r is requested again: %s", name, error)
+                level = logging.INFO
                 time.sleep(next(pauses))

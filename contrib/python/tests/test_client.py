@@ -3,6 +3,7 @@
 import signal
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import rumormill
@@ -40,6 +41,25 @@ class StoreTest(NetworkCase):
         elsewhere.metadata = two.metadata
         self.assertEqual(elsewhere.read("colour"), rumormill.Entry("colour", "green", ["green", "red"]))
         self.assertTrue(elsewhere.put("colour", "yellow"))
+
+    def test_a_first_request_has_seen_all_values(self) -> None:
+        self.peer.client().put("colour", "red")
+        self.assertTrue(self.peer.client().put("colour", "blue"))
+        self.assertEqual(self.peer.client().read("colour"), rumormill.Entry("colour", "blue", []))
+
+    def test_a_mistake_names_its_fix(self) -> None:
+        client = self.peer.client()
+        mistakes: dict[str, Callable[[], object]] = {
+            "HOST:PORT": lambda: rumormill.Client("127.0.0.1:abc"),
+            "cannot be empty": lambda: client.put("", 1),
+            "use delete": lambda: client.put("key", None),
+            "seconds above 0": lambda: client.put("key", 1, ttl=0),
+            "that of a seed": lambda: self.seed.client().get("key"),
+            "--http of a peer": lambda: self.seed.client().members(),
+        }
+        for fix, mistake in mistakes.items():
+            with self.assertRaisesRegex((ValueError, rumormill.Refused), fix):
+                mistake()
 
     def test_an_error_says_whether_a_write_may_have_taken_effect(self) -> None:
         client = self.peer.client(retry_for=0)
@@ -160,6 +180,13 @@ class FleetTest(NetworkCase):
         with self.peer.client().register("web/2", 1, ttl=3600):
             self.assertEqual(self.peer.client().get("web/2"), 1)
         self.assertIsNone(self.peer.client().get("web/2"))
+
+    def test_a_block_ends_without_a_frozen_peer(self) -> None:
+        client = self.peer.client()
+        with self.assertLogs("rumormill", "INFO") as log:
+            with client.register("here", 1, ttl=60), client.lock("job", ttl=600):
+                self.peer.freeze()
+        self.assertRegex(log.output[0], "the lock 'job' ends with its ttl")
 
     def test_members_are_selected_by_their_tags(self) -> None:
         client, web = self.other.client(), rumormill.Member(self.peer.address, "alive", {"role": "web"})
