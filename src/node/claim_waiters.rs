@@ -39,7 +39,6 @@ impl Validity {
 pub struct Inherited {
     pub last_holder: LastHolder,
     pub is_incomplete: bool,
-    #[cfg_attr(not(feature = "http"), expect(dead_code))]
     pub past: VersionVector,
 }
 
