@@ -23,8 +23,9 @@ pub const VANISHED_AFTER: Duration = Duration::from_secs(10);
 const RENEW_LIMIT: Duration = Duration::from_secs(2);
 /// Bytes of an answer from which the system takes no more. The rest waits in this process, where it is shared.
 const MAX_UNSENT: u32 = 32 << 10;
-/// Bytes that the system holds for a client that does not read. It completes a packet of up to 64 KiB beyond `MAX_UNSENT`.
-const BLOCKED_BYTES: usize = 80 << 10;
+/// Bytes that the system usually holds for a client that does not read: `MAX_UNSENT`, with the system's own records.
+/// A large packet can add up to 64 KiB. To ask for the exact figure would slow each long answer down.
+const BLOCKED_BYTES: usize = 40 << 10;
 
 /// A client's connection. Handlers share it with hyper, which lets them run on after the client has closed its side.
 #[derive(Clone, Debug)]
