@@ -21,7 +21,7 @@ pub(super) async fn import(
     file: Option<&Path>,
     style: Style,
 ) -> Result<(), Failure> {
-    let answer = match file.filter(|path| *path != "-") {
+    let answer = match file.filter(|path| *path != Path::new("-")) {
         None => client.import(io::stdin()).await,
         Some(path) => {
             let file = File::open(path).and_then(|file| match file.metadata()?.is_dir() {
