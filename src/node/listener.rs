@@ -43,6 +43,9 @@ use crate::task;
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
 /// costs an attacker nothing. An honest caller sends its hello within a round trip.
 const MAX_HALF_OPEN: usize = 512;
+/// Number of connections after which the listener lets their tasks run. In a burst they would otherwise fill
+/// `MAX_HALF_OPEN` unread, and callers that have spoken would be closed as silent.
+const ACCEPTED_AT_ONCE: u64 = 16;
 /// Maximum number of open connections from one address, excluding probes. A test may run a thousand
 /// peers on one machine, and they have to fit.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 4_096;
@@ -300,7 +303,10 @@ pub(super) async fn run<M: Hosted>(
         notes: RefusalLog::new(NodeLog::new(log, M::ROLE, me)),
     });
     let mut failures = AcceptFailures::default();
-    for number in 0.. {
+    for number in 1.. {
+        if number % ACCEPTED_AT_ONCE == 0 {
+            tokio::task::yield_now().await;
+        }
         let stream = match platform.transport.accept(&mut listener).await {
             Ok(accepted) => accepted,
             Err(error) => {

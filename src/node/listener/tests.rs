@@ -85,6 +85,26 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
     }
 }
 
+/// The programs run their node on one thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_burst_of_callers_that_have_spoken_is_not_taken_for_silent() {
+    const CALLERS: usize = 1_000;
+    crate::os::allow_files();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let me = socket.local_addr().unwrap();
+    let (port, mut others) = Port::shared(socket.listen(1_024).unwrap());
+    for _ in 0..CALLERS {
+        let mut caller = std::net::TcpStream::connect_timeout(&me, TIMEOUT).unwrap();
+        std::io::Write::write_all(&mut caller, b"GET").unwrap();
+    }
+    let _seed = Seed::start(port, SeedConfig::new(me.into(), Network::new("test", [me.into()])));
+    for served in 0..CALLERS {
+        let next = tokio::time::timeout(TIMEOUT, others.recv()).await;
+        assert!(matches!(next, Ok(Some(_))), "{served} were served");
+    }
+}
+
 #[cfg(feature = "encryption")]
 #[tokio::test]
 async fn connections_per_identity_are_bounded_across_addresses() {
