@@ -66,7 +66,7 @@ const LINES_A_SECOND: u32 = 500;
 
 /// Maximum number of non-link connections queued on a shared port. It matches the HTTP server's
 /// connection limit.
-const MAX_OTHERS: usize = 1_024;
+const MAX_OTHERS: usize = 8_192;
 
 /// The maximum numbers of connections that a node accepts. A probe is always accepted. It only
 /// checks whether this process runs, and ends with the answer.
