@@ -514,7 +514,7 @@ impl Client {
     }
 
     async fn send(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        let fence = self.fence.as_ref().filter(|_| asked.path.starts_with("/kvs"));
+        let fence = if asked.path.starts_with("/kvs") { self.fence.as_ref() } else { None };
         let sign = if asked.path.contains('?') { '&' } else { '?' };
         let fenced = fence.map(|fence| format!("{}{sign}{fence}", asked.path));
         let answer = self

@@ -44,8 +44,8 @@ pub async fn answer(routes: &StoreRoutes, query: WatchQuery, headers: &HeaderMap
     let (last, form) = (last_of(headers), Form::of(headers));
     let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
     let lists = initial && last.is_none_or(|id| id == UNSYNCED);
-    let (follower, wakeup) =
-        peer.store().changes_of(prefix.as_str().into(), last.filter(|_| !lists)).await?;
+    let resumes_after = if lists { None } else { last };
+    let (follower, wakeup) = peer.store().changes_of(prefix.as_str().into(), resumes_after).await?;
     let mut filter = Filter { prefix, listed: None, known: changed.then(KnownValues::default) };
     let open = match lists || changed && last.is_none() {
         true => Some(views.open(peer, None).await?),
@@ -62,7 +62,7 @@ pub async fn answer(routes: &StoreRoutes, query: WatchQuery, headers: &HeaderMap
             filter.known = Some(task::spawn_blocking(learn).await.map_err(|_| out_of_memory())?);
         }
     }
-    let Some(open) = open.filter(|_| lists) else {
+    let Some(open) = (if lists { open } else { None }) else {
         return long_requests.stream(form, |client| async move {
             client.send_all(opening(&follower, &client)).await?;
             pass_on(follower, Some(wakeup), filter, client).await
@@ -134,7 +134,9 @@ impl KnownValues {
     /// Notes the values of a key. Returns false if the client has exactly those already.
     fn replace(&mut self, key: &str, versions: &[Version]) -> bool {
         let (key, mut values) = (self.hasher.hash_one(key), self.hasher.build_hasher());
-        versions.iter().for_each(|version| values.write(&version.value.cid().0));
+        for version in versions {
+            values.write(&version.value.cid().0);
+        }
         let before = self.values.remove(&key);
         if self.values.len() == self.charges.len() * CHARGED_KEYS {
             self.charges.extend(BUDGET.try_charge(CHARGED_KEYS * KNOWN_BYTES));

@@ -32,8 +32,8 @@ pub enum Route {
 impl Route {
     pub fn of(method: &Method, uri: &Uri) -> Self {
         let mut segments = uri.path().split('/');
-        let tree =
-            segments.find(|segment| TREES.contains(segment)).filter(|_| segments.next().is_some());
+        let root = segments.find(|segment| TREES.contains(segment));
+        let tree = if segments.next().is_some() { root } else { None };
         let last = uri.path().rsplit('/').next().unwrap_or_default();
         let is_watch =
             uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));

@@ -10,12 +10,12 @@ use crate::proto::machine::{Batch, DiskRoom};
 #[cfg(feature = "durable")]
 pub(crate) use durable::{Disk, DiskReports};
 
-/// What a writer has done at its end.
+/// The result of a writer's stop.
 #[derive(Debug, Default)]
 pub(crate) struct Finished {
     /// Whether all batches are on disk.
     pub is_written: bool,
-    /// What else it could not do, and why.
+    /// A further step of the stop that has failed, with its cause, as text for the log.
     pub left_undone: Option<&'static str>,
 }
 

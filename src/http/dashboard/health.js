@@ -2,7 +2,7 @@
 
 import { Snapshot, byId, count, el, me, setNames } from './parts.js';
 
-const RECENT = 600_000; // a death counts as trouble for so long
+const RECENT = 600_000; // milliseconds for which a death counts as trouble
 const facts = { seeds: [], members: [], ready: [] };
 
 const fact = (trouble, words) => el('li', { class: trouble || undefined }, trouble ? `▲ ${words}` : words);

@@ -9,7 +9,7 @@ const FEW_GONE = 20;
 const ROWS = 100;
 const TABLES = 1000; // so often at most is what stands beside the picture made anew
 const OTHERS = 'others'; // the symbol for the members to which this peer has no link
-const FEW_TROUBLED = 12; // so many of those get a symbol of their own, if they are not alive
+const FEW_TROUBLED = 12; // greatest number of unlinked members that get their own symbol because they are not alive
 const graph = new Graph(byId('graph'), (id) => { if (id !== OTHERS) location.hash = `overlay/${id}`; });
 const gone = new Map(); // since when
 let members = [];

@@ -19,7 +19,7 @@ pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
 pub const HIGHEST: ProtocolVersion = VERSION_14;
 
-/// What the process at the other end of a connection does, from some protocol version on. The machines ask for these, and
+/// A feature that the other end of a connection has from some protocol version on. The machines check abilities, and
 /// compare no versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ability {

@@ -52,7 +52,7 @@ impl Etcd {
         Self { members, servers }
     }
 
-    /// The requests a second of so many clients of the leader.
+    /// The rate of requests a second that `clients` clients reach at the leader.
     pub async fn run(&self, kind: Kind, clients: usize, time: Duration) -> f64 {
         let mut workers = Vec::new();
         for number in 0..clients {

@@ -532,7 +532,8 @@ impl NameClaims {
             None => (self.waiting.front(), Stance::Aside),
         };
         let alone_until = self.attempt.as_ref().and_then(|attempt| attempt.alone_until(now));
-        let next_ticket = next.and_then(|next| next.ticket).filter(|_| alone_until.is_none());
+        let next_ticket =
+            if alone_until.is_some() { None } else { next.and_then(|next| next.ticket) };
         let ticket = self.ticket.update(cx, &self.name, next_ticket, stance, common.flaw);
         let deadlines = self.waiting.iter().flat_map(|waiter| {
             [waiter.wait_until, waiter.answer_by].into_iter().chain(waiter.data_until)
