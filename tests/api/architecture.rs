@@ -62,12 +62,11 @@ fn expand(tree: &str, found: &mut Vec<String>) {
     }
 }
 
-/// All paths into this crate that the code uses without importing them.
+/// All paths that the code uses without importing them.
 fn inline_paths(code: &str) -> Vec<String> {
     let is_path = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
     let words = code.split(|letter| !is_path(letter));
-    let starts = ["crate::", "super::", "rumormill::"];
-    let named = words.filter(|word| starts.iter().any(|start| word.starts_with(start)));
+    let named = words.filter(|word| word.contains("::"));
     named.map(|word| word.trim_end_matches(':').to_owned()).collect()
 }
 
@@ -85,6 +84,7 @@ fn imports_of(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<
         let mut base: Vec<&str> = match parts[0] {
             "crate" | "rumormill" => Vec::new(),
             "super" | "self" => here.clone(),
+            child if modules.contains(&format!("{module}::{child}")) => here.clone(),
             _ => continue,
         };
         while let Some(first) = parts.first().copied() {
@@ -179,12 +179,26 @@ fn reachable<'a>(imports: &'a Imports, from: &'a str) -> BTreeSet<&'a str> {
     reached
 }
 
+fn is_below(module: &str, folder: &str) -> bool {
+    module.strip_prefix(folder).is_some_and(|rest| rest.starts_with("::"))
+}
+
+/// A module and its children may import each other, because children add methods to its types. So each direction is left out
+/// once, and any other cycle is found.
 #[test]
 fn imports_have_no_cycles() {
-    let imports = imports();
-    for module in imports.keys() {
-        let itself = reachable(&imports, module).contains(module.as_str());
-        assert!(!itself, "{module} imports itself over {:?}", imports[module]);
+    for keeps_children in [true, false] {
+        let mut imports = imports();
+        for (module, others) in &mut imports {
+            others.retain(|other| match keeps_children {
+                true => !is_below(module, other),
+                false => !is_below(other, module),
+            });
+        }
+        for module in imports.keys() {
+            let itself = reachable(&imports, module).contains(module.as_str());
+            assert!(!itself, "{module} imports itself over {:?}", imports[module]);
+        }
     }
 }
 

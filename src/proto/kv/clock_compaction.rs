@@ -1,16 +1,12 @@
 //! Clock compaction keeps version vectors short. Every incarnation of a replica that writes adds an
 //! entry. This module finds ended incarnations and replaces their entries with one seal
 //! ([`super::seal`]). A seal is a keyless write that stands for all writes of those incarnations.
-//!
-//! Normally the oldest member makes the seal. The others wait longer, as a fallback.
+//! `replica::upkeep` decides when it is made.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::heads::ANCHOR_MAKERS;
-use super::replica::{ReplicaTimer, Replication};
 use super::seal;
 use super::store::StoreState;
 use super::write::{MAX_ENDED, Write};
@@ -20,7 +16,6 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
-use crate::proto::machine::turn::PeerTurn;
 
 impl StoreState {
     /// This replica's context, including its own entries even if clock compaction has removed them.
@@ -93,45 +88,6 @@ impl StoreState {
             self.deletes.add(&write.dot);
             self.seals.compact(&mut self.deletes);
         }
-    }
-}
-
-/// Time between two checks for ended incarnations at the oldest member. An incarnation is sealed only if two
-/// consecutive checks find it ended.
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
-
-impl Replication {
-    /// Schedules the next check for ended incarnations, if the context has `seal_from` entries or
-    /// more. A younger member waits longer, so the seal of an older one arrives first.
-    pub(super) fn schedule_compaction(&mut self, turn: &mut PeerTurn<'_>) {
-        if self.store.context().len() >= self.config.seal_from
-            && !self.timers.is_set(&ReplicaTimer::CompactClocks)
-        {
-            let spread =
-                if self.rank < ANCHOR_MAKERS { 0.0 } else { 8.0 * spread_of(self.store.name()) };
-            let after = COMPACTION_INTERVAL.mul_f64(1.0 + 1.5 * self.rank as f64 + spread);
-            self.timers.set(ReplicaTimer::CompactClocks, turn.now + after);
-        }
-    }
-
-    /// Seals the incarnations that looked ended in two consecutive checks, if there are enough.
-    pub(super) fn compact_clocks(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        is_member: &impl Fn(SocketAddr) -> bool,
-    ) {
-        let over = self.store.ended_lives(is_member);
-        let before = std::mem::replace(&mut self.ended_lives, over);
-        let last = self.ended_lives.iter().filter(|(name, count)| before.get(name) == *count);
-        let last: VersionVector = last.map(|(name, count)| (name.clone(), count)).collect();
-        if last.len() >= self.config.seal_from
-            && self.may_write_unasked()
-            && let Some(write) = self.store.seal(turn.now, &last)
-        {
-            self.counters.seals += 1;
-            self.push_keyless(turn, write);
-        }
-        self.schedule_compaction(turn);
     }
 }
 

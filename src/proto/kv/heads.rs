@@ -3,13 +3,11 @@
 //! A replica applies a write only after the writes that it depends on. So to have a write is to have its whole
 //! past. The *heads* of a replica are its writes on which no other one depends, and they stand for its context.
 //! A *barrier* is a write without an effect that depends on all heads, and so takes their place. Anchors are barriers
-//! too, and the oldest members make them now and then. Other replicas make a barrier only when a client needs one.
+//! too, and the oldest members make them now and then (`replica::upkeep`). Other replicas make a barrier only when a client needs one.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::metadata::Bounds;
-use super::replica::{ReplicaTimer, Replication};
 use super::store::{RESERVED_KEY, StoreState};
 use super::write::Write;
 use crate::proto::base::bound::Bound;
@@ -17,12 +15,6 @@ use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
-use crate::proto::machine::turn::PeerTurn;
-
-/// Time for which the oldest member needs an anchor before it makes one. The next oldest ones wait longer.
-const ANCHOR_DELAY: Duration = Duration::from_millis(100);
-/// Number of the oldest members that make anchors.
-pub(crate) const ANCHOR_MAKERS: usize = 3;
 
 impl StoreState {
     /// Whether the context has more writers than a write or a client lists.
@@ -117,35 +109,5 @@ impl StoreState {
         let barrier = needs_barrier.then(|| self.barrier(now));
         seen.floor = self.heads.clone();
         barrier
-    }
-}
-
-impl Replication {
-    /// Sets the number of older members, up to [`ANCHOR_MAKERS`]. This replica no longer waits for those that have gone.
-    pub(crate) fn set_rank(&mut self, turn: &mut PeerTurn<'_>, rank: usize) {
-        if rank < std::mem::replace(&mut self.rank, rank) {
-            self.timers.cancel(&ReplicaTimer::CompactClocks);
-            self.schedule_compaction(turn);
-            self.schedule_anchor(turn.now);
-        }
-    }
-
-    pub(super) fn schedule_anchor(&mut self, now: Time) {
-        if self.rank >= ANCHOR_MAKERS || !self.store.needs_anchor() {
-            self.timers.cancel(&ReplicaTimer::Anchor);
-        } else {
-            self.timers.set_if_unset(
-                ReplicaTimer::Anchor,
-                now + ANCHOR_DELAY * (1 + 4 * self.rank as u32),
-            );
-        }
-    }
-
-    pub(super) fn make_anchor(&mut self, turn: &mut PeerTurn<'_>) {
-        if self.may_write_unasked()
-            && let Some(anchor) = self.store.anchor(turn.wall())
-        {
-            self.push_keyless(turn, anchor);
-        }
     }
 }

@@ -27,7 +27,7 @@ mod clock_compaction;
 pub mod condition;
 mod durability;
 mod edits;
-pub(crate) mod heads;
+mod heads;
 mod merge;
 pub mod message;
 #[doc(hidden)]

@@ -58,6 +58,7 @@ mod feeds;
 mod progress;
 mod shortage;
 mod steps;
+pub(crate) mod upkeep;
 
 /// Delay between a write and its announcement to all neighbours. The announcement lets a
 /// neighbour request a write whose push was lost in a tree change.
@@ -76,7 +77,7 @@ const MAX_KEY_SHOWN: usize = 50;
 const MAX_BLOCKED: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ReplicaTimer {
+enum ReplicaTimer {
     /// A blocked request has timed out.
     RequestTimeout(u64),
     /// The snapshot being fetched makes no progress.
@@ -112,15 +113,15 @@ struct BlockedRequest {
 /// The local replica, and the state for synchronising it with its neighbours.
 #[derive(Debug)]
 pub struct Replication {
-    pub(super) store: StoreState,
-    pub(super) config: StoreConfig,
-    pub(super) durability: DurableQueue,
+    store: StoreState,
+    config: StoreConfig,
+    durability: DurableQueue,
     blocked: SortedMap<u64, BlockedRequest>,
     neighbours: NeighbourLimits,
     /// Incarnations that had ended at the last check, with their last writes.
-    pub(super) ended_lives: VersionVector,
-    pub(super) transfers: SnapshotTransfers,
-    pub(super) counters: StoreCounters,
+    ended_lives: VersionVector,
+    transfers: SnapshotTransfers,
+    counters: StoreCounters,
     expiries: expiry::Expiries,
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
@@ -139,12 +140,12 @@ pub struct Replication {
     is_on_hold: bool,
     is_stopping: bool,
     /// Number of older members, as far as it matters for anchors and seals.
-    pub(super) rank: usize,
+    rank: usize,
     /// Time at which a snapshot last made progress: a part arrived, or was merged.
     last_part: Time,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
-    pub(super) timers: Timers<ReplicaTimer>,
+    timers: Timers<ReplicaTimer>,
 }
 
 /// The result of receiving the writes of one message.
