@@ -72,8 +72,18 @@ pub mod message_seed {
 }
 
 pub mod gossip {
+    use crate::proto::machine::Conn;
     pub use crate::proto::message::id::{MessageId, message_id, published, statement, tag};
     pub use crate::proto::message::{gossip as message, topic};
+
+    /// The links over which data can be sent at the moment.
+    #[derive(Clone, Debug, Default)]
+    pub struct Paths {
+        /// Links over which gossip is pushed.
+        pub eager: Vec<Conn>,
+        /// Links to all neighbours.
+        pub all: Vec<Conn>,
+    }
 
     pub mod rumors {
         pub use crate::proto::gossip::plumtree::{Flow, Plumtree as Rumors};
@@ -105,6 +115,7 @@ pub mod kv {
 }
 
 pub mod kv_replica {
+    pub use super::gossip::Paths;
     pub use crate::proto::kv::request::{Done, KeyError, MAX_EDITS, Reply, check_key, seen_of};
     pub use crate::proto::kv::write::Edited;
 }

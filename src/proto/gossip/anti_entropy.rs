@@ -74,7 +74,7 @@ impl Plumtree {
     /// Sends another digest, because one round may not have sent all missing messages.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let is_busy = link.backpressure.congested || self.creditors.contains(&conn);
+        let is_busy = self.uplink.is_congested(conn) || self.creditors.contains(&conn);
         if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
             link.comparison.confirmations += 1;
             if link.comparison.awaits_answer_to_digest() {

@@ -60,7 +60,6 @@ pub(super) struct Link {
 /// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
 #[derive(Debug)]
 pub(super) struct Backpressure {
-    pub congested: bool,
     /// Payload bytes of own messages that may still be pushed while the link is congested.
     pub own_push_budget: usize,
     /// Log positions of the messages that were only announced because the link was congested.
@@ -90,14 +89,14 @@ impl Link {
         self.comparison.record_sent(position);
     }
 
-    /// Whether a message has to be announced and not pushed, because the other side reads slowly.
+    /// Whether a message has to be announced and not pushed while the link is congested.
     /// Own messages are pushed until their budget is used.
     pub fn must_withhold(&mut self, is_own: bool, bytes: usize) -> bool {
-        if self.backpressure.congested && is_own && bytes <= self.backpressure.own_push_budget {
+        let is_pushed = is_own && bytes <= self.backpressure.own_push_budget;
+        if is_pushed {
             self.backpressure.own_push_budget -= bytes;
-            return false;
         }
-        self.backpressure.congested
+        !is_pushed
     }
 
     /// Whether the other side lacks an owed message.

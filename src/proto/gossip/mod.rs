@@ -63,11 +63,13 @@ pub const AGE_ERROR: Duration = Duration::from_secs(300);
 
 /// The links over which data can be sent at the moment. The store uses them too.
 #[derive(Clone, Debug, Default)]
-pub struct Paths {
+pub(crate) struct OpenPaths {
     /// Links over which gossip is pushed.
     pub eager: Vec<Conn>,
     /// Links to all neighbours.
     pub all: Vec<Conn>,
+    /// Links whose queues are full.
+    pub congested: Vec<Conn>,
 }
 
 /// Counters of gossip since the start of this process.

@@ -41,7 +41,7 @@ use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
 use super::uplink::{LARGE, Mode, Payloads, Uplink};
-use super::{Counters, Paths};
+use super::{Counters, OpenPaths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
@@ -277,7 +277,7 @@ impl Plumtree {
             since: link.since,
             pushes: link.edge.eager,
             parent: self.tree.parent == Some(conn),
-            congested: link.backpressure.congested,
+            congested: self.uplink.is_congested(conn),
             round_trip: link.round_trip,
         })
     }
@@ -319,7 +319,6 @@ impl Plumtree {
                 gathered: Vec::new(),
                 announce: Vec::new(),
                 backpressure: Backpressure {
-                    congested: false,
                     own_push_budget: 0,
                     withheld: BitWindow::starting(start),
                     synced_before: start,
@@ -444,25 +443,25 @@ impl Plumtree {
 
     /// Records that the queue of a link has filled up or emptied.
     pub(crate) fn set_congested(&mut self, conn: Conn, congested: bool) {
-        self.uplink.set_congested(conn, congested);
         if let Some(link) = self.links.get_mut(&conn) {
-            link.backpressure.congested = congested;
+            self.uplink.set_congested(conn, congested);
             link.backpressure.own_push_budget = OWN_PUSH_BUDGET;
         }
     }
 
     /// The links over which messages are pushed, and all links. Connections opened only for
     /// anti-entropy are left out.
-    pub(crate) fn paths(&self, now: Time) -> Paths {
+    pub(crate) fn paths(&self, now: Time) -> OpenPaths {
         let links = self.links.iter().filter(|(_, link)| !link.guest);
         let eager = |(conn, link): &(&Conn, &Link)| {
             (link.edge.eager || self.tree.parent == Some(**conn))
-                && !link.backpressure.congested
+                && !self.uplink.is_congested(**conn)
                 && self.uplink.mode(now, **conn) != Mode::BackedUp
         };
-        Paths {
+        OpenPaths {
             eager: links.clone().filter(eager).map(|(conn, _)| *conn).collect(),
             all: links.map(|(conn, _)| *conn).collect(),
+            congested: self.uplink.congested().to_vec(),
         }
     }
 
@@ -595,8 +594,10 @@ impl Plumtree {
             let is_too_fast = eager && link.is_too_fast(now, origin, mode != Mode::Unpaced);
             let is_offered =
                 is_backed_up || (bytes >= LARGE || is_too_fast) && mode != Mode::Unpaced;
-            let withheld =
-                eager && !is_offered && (is_too_fast || link.must_withhold(is_own, bytes));
+            let withheld = eager
+                && !is_offered
+                && (is_too_fast
+                    || self.uplink.is_congested(*conn) && link.must_withhold(is_own, bytes));
             if withheld {
                 link.backpressure.withheld.set(position);
             }

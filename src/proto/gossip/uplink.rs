@@ -6,7 +6,7 @@
 //! only while little is under way. A large payload thus goes to one neighbour after another at the full
 //! rate, and each passes it on meanwhile (docs/design/slow-links.md).
 //!
-//! Only links whose other side has sent a signal are known here.
+//! That needs a neighbour which understands signals. Of other links, only their congestion is known here.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -116,7 +116,6 @@ struct Outflow {
     is_stream: bool,
     /// The last report of the neighbour, and its time.
     intake: (Intake, Time),
-    is_congested: bool,
 }
 
 impl Outflow {
@@ -149,9 +148,9 @@ impl Outflow {
         since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
     }
 
-    fn mode(&self, now: Time) -> Mode {
+    fn mode(&self, now: Time, is_congested: bool) -> Mode {
         let is_full =
-            self.is_congested || Bound::PushWindow.is_exceeded(self.beyond_pipe(), PUSH_WINDOW);
+            is_congested || Bound::PushWindow.is_exceeded(self.beyond_pipe(), PUSH_WINDOW);
         match is_full || self.is_late(now) || self.intake.0.is_backlogged {
             true => Mode::BackedUp,
             false => Mode::Open,
@@ -159,7 +158,7 @@ impl Outflow {
     }
 
     fn has_room(&self) -> bool {
-        !self.is_congested && !Bound::OfferWindow.is_reached(self.beyond_pipe(), WINDOW)
+        !Bound::OfferWindow.is_reached(self.beyond_pipe(), WINDOW)
     }
 
     /// Bytes under way beyond those that the length of the link holds.
@@ -297,6 +296,8 @@ pub(crate) enum NextOffer {
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
     links: SortedMap<Conn, Outflow>,
+    /// The links whose queues in the host are full, also those without signals.
+    congested: Vec<Conn>,
     /// Links that need a mark at the end of this turn.
     unmarked: Vec<Conn>,
     /// Bytes a second at which this peer has lately fetched messages.
@@ -320,6 +321,7 @@ impl Uplink {
 
     pub fn remove(&mut self, conn: Conn) {
         self.links.remove(&conn);
+        self.set_congested(conn, false);
     }
 
     /// Whether the other side of a link understands signals.
@@ -328,7 +330,7 @@ impl Uplink {
     }
 
     pub fn mode(&self, now: Time, conn: Conn) -> Mode {
-        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now))
+        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now, self.is_congested(conn)))
     }
 
     pub fn set_round_trip(&mut self, conn: Conn, least: Duration) {
@@ -348,9 +350,18 @@ impl Uplink {
     }
 
     pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.is_congested = is_congested;
+        self.congested.retain(|other| *other != conn);
+        if is_congested {
+            self.congested.push(conn);
         }
+    }
+
+    pub fn congested(&self) -> &[Conn] {
+        &self.congested
+    }
+
+    pub fn is_congested(&self, conn: Conn) -> bool {
+        self.congested.contains(&conn)
     }
 
     /// Sets the links that lead to other regions.
@@ -378,13 +389,13 @@ impl Uplink {
 
     /// Whether a link has room for the next part of a stream.
     pub fn can_stream(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(Outflow::has_room)
+        !self.is_congested(conn) && self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
     /// Whether the window of a link has room for this many further bytes.
     pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
         let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.pipe();
-        self.links.get(&conn).is_some_and(|link| !link.is_congested && fits(link))
+        !self.is_congested(conn) && self.links.get(&conn).is_some_and(fits)
     }
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
@@ -552,7 +563,8 @@ impl Uplink {
     ) -> NextOffer {
         let (mut ready, mut later) = (Vec::new(), None::<Time>);
         let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
-        for (lane, conn, not_before) in candidates {
+        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| !self.is_congested(*conn))
+        {
             let Some(link) = self.links.get(&conn) else { continue };
             match link.ready_at().map(|at| at.max(not_before)) {
                 Some(at) if at <= now => ready.push((lane, conn, link)),

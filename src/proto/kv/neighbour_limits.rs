@@ -44,7 +44,6 @@ struct NeighbourState {
     context_sent: Option<Time>,
     /// Rate limit for seals that arrive outside a snapshot.
     seals: RateLimit,
-    is_congested: bool,
 }
 
 /// Limits that apply to all neighbours together.
@@ -70,14 +69,6 @@ impl NeighbourLimits {
     /// Whether this neighbour is within `MAX_SEALS_PER_MINUTE`. If so, counts the received seal.
     pub fn allows_seal(&mut self, now: Time, conn: Conn) -> bool {
         self.of(conn).seals.allows(now, MAX_SEALS_PER_MINUTE)
-    }
-
-    pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {
-        self.0.entry(conn).and_modify(|neighbour| neighbour.is_congested = is_congested);
-    }
-
-    pub fn is_congested(&self, conn: Conn) -> bool {
-        self.0.get(&conn).is_some_and(|neighbour| neighbour.is_congested)
     }
 
     pub fn was_ever_asked(&self, conn: Conn) -> bool {

@@ -40,7 +40,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
-pub use crate::proto::gossip::Paths;
+use crate::proto::gossip::OpenPaths;
 use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
@@ -335,7 +335,7 @@ impl Replication {
     }
 
     /// Records that all batches up to this one are on disk.
-    pub(crate) fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &Paths) {
+    pub(crate) fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &OpenPaths) {
         while let Some(writes) = self.durability.persisted(turn, batch) {
             self.push(turn, None, writes, paths);
         }
@@ -348,7 +348,7 @@ impl Replication {
         token: u64,
         request: Request,
         seen: Option<Seen>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) {
         if let Err(error) = request.check(self.config.max_key) {
             let refused = DeferredAction::Answer(token, Err(error));
@@ -548,11 +548,6 @@ impl Replication {
         self.send_context(turn, conn, false);
     }
 
-    /// Records that the queue of a link has filled up or emptied.
-    pub(crate) fn set_congested(&mut self, conn: Conn, is_congested: bool) {
-        self.neighbours.set_congested(conn, is_congested);
-    }
-
     pub(crate) fn link_down(&mut self, conn: Conn) {
         if self.feeds.link_down(conn) {
             self.invite_offers(self.now);
@@ -578,7 +573,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         message: ReplicaMessage,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.now = turn.now;
         let result = match self.put_off(turn, conn, message)? {
@@ -594,7 +589,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         message: ReplicaMessage,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         let message = match message {
             ReplicaMessage::Sync(message) => message,
@@ -612,7 +607,7 @@ impl Replication {
                 if !context.is_sane() {
                     return Err(Breach);
                 }
-                self.on_context(turn, conn, &context, answer);
+                self.on_context(turn, conn, &context, answer, paths);
                 Ok(())
             }
             StoreSync::SnapshotOffer => {
@@ -644,7 +639,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         writes: Vec<Arc<Write>>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.note_deletes(turn.now, &writes);
         if self.durability.is_far_behind() {
@@ -755,7 +750,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         applied: Vec<Arc<Write>>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) {
         self.counters.received += applied.len() as u64;
         let keys = self.persist_applied(turn, &applied);
@@ -792,13 +787,19 @@ impl Replication {
     /// Sends a neighbour the writes that it lacks, but not more often than the limits allow.
     /// Otherwise a few bytes from the neighbour could fill this process's memory with queued
     /// messages.
-    fn repair(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
+    fn repair(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        theirs: &VersionVector,
+        paths: &OpenPaths,
+    ) {
         if self.feeds.owe(conn) {
             return self.send_ended_counts(turn, conn, theirs);
         }
         match self.neighbours.defer_repair(turn.now, conn, theirs, self.store.context()) {
             Some(at) => self.timers.set(ReplicaTimer::Repair(conn), at),
-            None => self.repair_now(turn, conn, theirs, None),
+            None => self.repair_now(turn, conn, theirs, None, paths),
         }
     }
 
@@ -810,8 +811,9 @@ impl Replication {
         conn: Conn,
         theirs: &VersionVector,
         had: Option<&VersionVector>,
+        paths: &OpenPaths,
     ) {
-        if self.durability.has_writes_for(conn) || self.neighbours.is_congested(conn) {
+        if self.durability.has_writes_for(conn) || paths.congested.contains(&conn) {
             // The last repair is not even sent. The announcement makes the neighbour ask again.
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
@@ -870,11 +872,12 @@ impl Replication {
         conn: Conn,
         theirs: &VersionVector,
         answer: bool,
+        paths: &OpenPaths,
     ) {
         self.rename_if_behind(turn, theirs);
         self.transfers.end_needless(&self.store, conn, theirs);
         if !self.store.is_covered_by(theirs) {
-            self.repair(turn, conn, theirs);
+            self.repair(turn, conn, theirs, paths);
         }
         let asked_just_now = self.neighbours.was_just_asked(turn.now, conn);
         if !self.store.covers(theirs) && (answer || !asked_just_now) {
@@ -887,7 +890,7 @@ impl Replication {
     pub(crate) fn tick(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        paths: &Paths,
+        paths: &OpenPaths,
         is_member: impl Fn(SocketAddr) -> bool,
     ) {
         while let Some((_, timer)) = self.timers.due(turn.now) {
@@ -912,7 +915,7 @@ impl Replication {
                     if let Some((theirs, had)) = self.neighbours.take_deferred_repair(conn)
                         && !self.store.is_as_far(&theirs, &had)
                     {
-                        self.repair_now(turn, conn, &theirs, Some(&had));
+                        self.repair_now(turn, conn, &theirs, Some(&had), paths);
                     }
                 }
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
@@ -990,7 +993,7 @@ impl Replication {
         number: u64,
         mut part: Snapshot,
         more: bool,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
         for Version { value, .. } in versions {

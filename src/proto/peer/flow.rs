@@ -10,7 +10,7 @@ use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::gossip::Paths;
+use crate::proto::gossip::OpenPaths;
 use crate::proto::gossip::uplink::{NextOffer, Traffic};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
@@ -20,7 +20,7 @@ use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, StoreSync};
 
 impl PeerMachine {
     /// The links over which writes can be pushed now, and all links.
-    pub(super) fn paths(&self) -> Paths {
+    pub(super) fn paths(&self) -> OpenPaths {
         self.gossip.paths(self.cx.now())
     }
 

@@ -54,13 +54,9 @@ impl PeerMachine {
             Input::Relieved { conn } if self.cx.connections.carries_calls(conn) => {
                 self.calls.relieved(&mut self.cx, conn)
             }
-            Input::Congested { conn } => {
-                self.gossip.set_congested(conn, true);
-                self.replica.set_congested(conn, true);
-            }
+            Input::Congested { conn } => self.gossip.set_congested(conn, true),
             Input::Relieved { conn } => {
                 self.gossip.set_congested(conn, false);
-                self.replica.set_congested(conn, false);
                 self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
                 // Only links carry messages of the store.
                 if self.cx.connections.is_link(conn) {

@@ -21,7 +21,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::gossip::Paths;
+use crate::proto::gossip::OpenPaths;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::membership::registry::{Registry, Status};
@@ -249,7 +249,7 @@ impl TagTable {
         cx: &mut Context,
         conn: Conn,
         message: Tags,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         if let Tags::Sum(sum) = message
             && self.fetch.sum_received(conn, sum)
@@ -296,7 +296,7 @@ impl TagTable {
         cx: &mut Context,
         conn: Conn,
         tagged: Vec<(TaggedMember, TagOrder)>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         if tagged.iter().any(|(tagged, _)| size_of(&tagged.tags) > MAX_TAGS) {
             return Err(Breach);

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Breach, Conn, Limit, Paths, PeerTurn, Replication, StoreSync, Time, Write};
+use super::{Breach, Conn, Limit, OpenPaths, PeerTurn, Replication, StoreSync, Time, Write};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::message::ReplicaMessage;
@@ -112,14 +112,14 @@ impl Replication {
     }
 
     /// Receives the writes again that wait for their causal past, which a snapshot may have brought.
-    pub(super) fn retry_waiting(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn retry_waiting(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let waiting = self.store.take_waiting();
         // They were checked when they arrived.
         let _ = self.on_writes(turn, NO_LINK, waiting, paths);
     }
 
     /// Handles the first messages of the backlog.
-    pub(super) fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let mut handled = 0;
         while handled < MAX_HANDLED
             && self.backlog.allowance(turn.now) > 0

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, FRAME, Paths, PeerTurn, ReplicaTimer, Replication,
+    ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, FRAME, OpenPaths, PeerTurn, ReplicaTimer, Replication,
     StoreSync, Time, VersionVector, Write, expiry,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -189,7 +189,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         from: Option<Conn>,
         writes: Vec<Arc<Write>>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) {
         let Feeds { links, creditors, streams, sources, last_push } = &mut self.feeds;
         match from.and_then(|conn| sources.get_mut(&conn)) {

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, Paths, PeerTurn, ReplicaTimer, Replication, Time, VersionVector, Write,
+    ANNOUNCE_DELAY, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Time, VersionVector,
+    Write,
 };
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::progress::Progress;
@@ -48,7 +49,7 @@ impl Replication {
         self.timers.set_if_unset(ReplicaTimer::Progress, now + ANNOUNCE_DELAY);
     }
 
-    pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let raised = std::mem::take(&mut self.announcements.raised);
         for conn in paths.all.iter().copied() {
             if self.announcements.missing.contains_key(&conn) {

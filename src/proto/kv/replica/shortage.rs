@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{
-    Conn, Limit, Paths, PeerTurn, Progress, ReplicaTimer, Replication, Time, VersionVector,
+    Conn, Limit, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication, Time, VersionVector,
 };
 
 /// Interval at which the room is checked, and the neighbours are asked for their sizes.
@@ -97,7 +97,7 @@ impl Replication {
         }
     }
 
-    pub(super) fn check_room(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn check_room(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let now = turn.now;
         let is_over = |shortage: &mut Shortage| {
             self.store.covers(&shortage.wanted) || now.since(shortage.retry_at) > FORGET_AFTER

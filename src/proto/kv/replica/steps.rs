@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::clients::MAX_CHANGES;
 use super::{
-    Breach, Conn, DeferredAction, FRAME, Inspection, Limit, Paths, PeerTurn, ReplicaTimer,
+    Breach, Conn, DeferredAction, FRAME, Inspection, Limit, OpenPaths, PeerTurn, ReplicaTimer,
     Replication, STEP_PAUSE, Severity, Snapshot, Time, VersionVector, Write, WriteError,
 };
 use crate::proto::base::cow_map::Cursor;
@@ -61,7 +61,7 @@ impl Replication {
     }
 
     /// Does one step of each job.
-    pub(super) fn step(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn step(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         for (conn, part) in self.transfers.step(&self.store, turn.now) {
             self.durability.send_when_durable(turn, conn, part);
         }
@@ -116,7 +116,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         snapshot: Snapshot,
         mut entries: VecDeque<SharedEntry>,
-        paths: &Paths,
+        paths: &OpenPaths,
     ) -> Result<(), Breach> {
         let context = snapshot.context.clone();
         let bytes = entries.iter().map(|(key, versions)| size_of(key, versions)).sum();
@@ -132,7 +132,7 @@ impl Replication {
         self.continue_merge(turn, paths)
     }
 
-    fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) -> Result<(), Breach> {
+    fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) -> Result<(), Breach> {
         let is_due = |merging: &mut Merging| self.durability.is_durable(merging.piece.unwrap_or(0));
         let Some(mut merging) = self.jobs.merging.take_if(is_due) else { return Ok(()) };
         self.last_part = turn.now;
@@ -180,7 +180,7 @@ impl Replication {
         merging.merge.abandon(&mut self.transfers.garbage);
     }
 
-    fn finish_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging, paths: &Paths) {
+    fn finish_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging, paths: &OpenPaths) {
         let Merging { merge, changes: versions, changed, missed, .. } = merging;
         let seals = merge.finish(&mut self.store, &mut self.transfers.garbage);
         self.counters.snapshots += 1;

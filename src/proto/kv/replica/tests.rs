@@ -38,8 +38,8 @@ impl TestReplica {
         Self { replica, now: NOW, effects: Vec::new() }
     }
 
-    fn paths() -> Paths {
-        Paths { eager: vec![LINK], all: vec![LINK] }
+    fn paths() -> OpenPaths {
+        OpenPaths { eager: vec![LINK], all: vec![LINK], ..OpenPaths::default() }
     }
 
     /// Receives a message. Returns true if it was valid.

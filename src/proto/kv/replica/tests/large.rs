@@ -36,12 +36,20 @@ impl Mesh {
         mesh
     }
 
-    fn turn(&mut self, at: usize, work: impl FnOnce(&mut Replication, &mut PeerTurn<'_>, &Paths)) {
+    fn turn(
+        &mut self,
+        at: usize,
+        work: impl FnOnce(&mut Replication, &mut PeerTurn<'_>, &OpenPaths),
+    ) {
         let all: Vec<Conn> =
             (0..self.replicas.len() as Conn).filter(|it| *it != at as Conn).collect();
         let (mut effects, mut changed) = (Vec::new(), 0);
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut effects };
-        work(&mut self.replicas[at], turn, &Paths { eager: all.clone(), all });
+        work(
+            &mut self.replicas[at],
+            turn,
+            &OpenPaths { eager: all.clone(), all, ..OpenPaths::default() },
+        );
         for effect in effects {
             let (conns, message) = match effect {
                 Effect::Send { conn, message } => (vec![conn], message),
