@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::context::Authority;
+use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -12,7 +12,6 @@ use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::commands::{
     AboutSeeds, PeerCommand, PeerReply, PublishError, ToPeerMachine,
 };
-use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
@@ -37,24 +36,16 @@ impl PeerMachine {
         self.needs.start(cx, self.gossip.checks_signatures());
         self.detector.mark_awake(now);
         self.contact.reset(now);
-        self.reachability.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
         self.order.start(now);
         self.tags.change(cx, cx.config.tags.clone(), Some(self.replica.own_past()));
         self.pings.start(cx);
         self.sync_rounds.start(cx);
-        match cx.config.membership.clone() {
-            _ if cx.config.network.has_seeds() => self.seeds.start(cx),
-            Membership::Open(contacts) => self.seedless.start(cx, contacts),
-            Membership::Fixed(members) => {
-                // A fixed member may never start, so its tags are not waited for.
-                self.tags.skip_fetch();
-                self.lifecycle.join_fixed(cx, members);
-            }
-            // Without seeds, a vote on membership is impossible. Such settings are refused before
-            // the start.
-            Membership::Voted => self.lifecycle.join_fixed(cx, Vec::new()),
+        if let Authority::Nobody = self.authority {
+            // A fixed member may never start, so its tags are not waited for.
+            self.tags.skip_fetch();
         }
+        self.authority.start(cx, &mut self.lifecycle);
     }
 
     pub(super) fn command(&mut self, command: ToPeerMachine) {
@@ -85,14 +76,11 @@ impl PeerMachine {
                     within,
                 );
             }
-            ToPeerMachine::Seeds(AboutSeeds::Config { read, identities }) => {
-                self.seeds.configure(&mut self.cx, read.seeds, identities);
-            }
-            ToPeerMachine::Seeds(AboutSeeds::Reached { seed, at }) => {
-                self.seeds.lists.reached(&mut self.cx, seed, at);
-            }
+            ToPeerMachine::Seeds(news) => self.seeds_changed(news),
             ToPeerMachine::Resolved { name, addresses } => {
-                self.seedless.resolved(&mut self.cx, name, addresses);
+                if let Authority::Peers(seedless) = &mut self.authority {
+                    seedless.resolved(&mut self.cx, name, addresses);
+                }
             }
             ToPeerMachine::PublishUnordered { token, payload } => {
                 self.publish(token, payload, None)
@@ -124,7 +112,9 @@ impl PeerMachine {
                 self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
             }
             PeerCommand::Operate { token, order } => self.operate(token, order),
-            PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds, None),
+            PeerCommand::Configure(read) => {
+                self.seeds_changed(AboutSeeds::Config { read, identities: None })
+            }
             // These have successors.
             PeerCommand::Claim { .. }
             | PeerCommand::Release { .. }
@@ -134,6 +124,16 @@ impl PeerMachine {
             | PeerCommand::TakeCalls
             | PeerCommand::Leave
             | PeerCommand::Reply { .. } => self.command(command.into()),
+        }
+    }
+
+    fn seeds_changed(&mut self, news: AboutSeeds) {
+        let Authority::Seeds(seeds) = &mut self.authority else { return };
+        match news {
+            AboutSeeds::Config { read, identities } => {
+                seeds.configure(&mut self.cx, read.seeds, identities)
+            }
+            AboutSeeds::Reached { seed, at } => seeds.lists.reached(&mut self.cx, seed, at),
         }
     }
 
@@ -176,7 +176,6 @@ impl PeerMachine {
 
     /// Executes an operator's command.
     fn operate(&mut self, token: u64, order: OperatorCommand) {
-        let has_peers_decide = self.cx.authority() == Authority::Peers;
         let outcome = match order {
             OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
                 if matches!(topic, Topic::Key(_) | Topic::Keys) {
@@ -198,13 +197,16 @@ impl PeerMachine {
                 OperatorReply::Asked(Err("too many questions are under way".to_owned()))
             }
             OperatorCommand::Sync => OperatorReply::Synced(self.start_sync_round()),
-            OperatorCommand::Admit(_) | OperatorCommand::Remove(_) if !has_peers_decide => {
-                OperatorReply::NotOurs
-            }
-            OperatorCommand::Admit(peer) => self.seedless.admit(&mut self.cx, peer),
-            OperatorCommand::Remove(peer) => match self.seedless.remove(&mut self.cx, peer) {
-                _ if self.data.dismiss(&peer) => OperatorReply::Removed,
-                outcome => outcome,
+            OperatorCommand::Admit(peer) => match &mut self.authority {
+                Authority::Peers(seedless) => seedless.admit(&mut self.cx, peer),
+                _ => OperatorReply::NotOurs,
+            },
+            OperatorCommand::Remove(peer) => match &mut self.authority {
+                Authority::Peers(seedless) => {
+                    let outcome = seedless.remove(&mut self.cx, peer);
+                    if self.data.dismiss(&peer) { OperatorReply::Removed } else { outcome }
+                }
+                _ => OperatorReply::NotOurs,
             },
         };
         self.cx.turn().operated(token, outcome);

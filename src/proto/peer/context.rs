@@ -46,17 +46,6 @@ const MEMBER_DRAWS: usize = 8;
 /// fewer.
 const UNKNOWN_PEER_LINES_A_MINUTE: u32 = 600;
 
-/// How membership is decided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Authority {
-    /// The seeds, by vote.
-    Seeds,
-    /// The peers, by exchanging records.
-    Peers,
-    /// Nothing: the list of members is fixed.
-    Nobody,
-}
-
 /// The data with which every part works.
 #[derive(Debug)]
 pub(super) struct Context {
@@ -179,12 +168,14 @@ impl Context {
         self.config.me
     }
 
-    pub fn authority(&self) -> Authority {
-        match self.config.membership {
-            Membership::Voted => Authority::Seeds,
-            Membership::Open(_) => Authority::Peers,
-            Membership::Fixed(_) => Authority::Nobody,
-        }
+    /// Whether seeds decide about membership.
+    pub fn seeds_decide(&self) -> bool {
+        matches!(self.config.membership, Membership::Voted)
+    }
+
+    /// Whether the peers decide about membership. With a fixed list of members, neither do.
+    pub fn peers_decide(&self) -> bool {
+        matches!(self.config.membership, Membership::Open(_))
     }
 
     /// Whether links are chosen at random, as they are by default. The other overlays are for
@@ -262,7 +253,7 @@ impl Context {
     fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Greeting {
         let base =
             self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
-        let is_open = self.authority() == Authority::Peers;
+        let is_open = self.peers_decide();
         Greeting { base, introduction: is_open.then(|| self.lineage.introduction(to, joins)) }
     }
 

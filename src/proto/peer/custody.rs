@@ -2,10 +2,8 @@
 //! `data_state` (docs/design/turnover.md).
 
 use super::PeerMachine;
-use super::context::{Authority, Context};
-use super::data_state::Surroundings;
+use super::context::Context;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
-use super::membership::seedless::Seedless;
 use super::order::DeliveryOrder;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name;
@@ -14,8 +12,8 @@ use crate::proto::machine::commands::ToHost;
 #[cfg(feature = "http")]
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::Breach;
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
-use crate::proto::message::{Breach, Parting};
 
 impl PeerMachine {
     /// Number of writes at this peer's address that no other replica is known to have on disk.
@@ -55,12 +53,7 @@ impl PeerMachine {
         if !self.cx.own.has_started() {
             return;
         }
-        let knows_others = match self.cx.authority() {
-            _ if self.data.is_synced() => true,
-            Authority::Peers => self.seedless.are_names_tried(self.cx.now()),
-            Authority::Seeds | Authority::Nobody => self.has_member_list(),
-        };
-        let around = Surroundings { knows_others, has_contacts: self.seedless.has_contacts() };
+        let around = self.authority.surroundings(&self.cx, &self.data);
         self.data.check(&mut self.cx, &self.replica, around);
     }
 
@@ -242,12 +235,7 @@ impl PeerMachine {
         self.copies.stop(cx, self.replica.store());
         cx.turn().reply(ToHost::Left(report));
         self.lifecycle.begin_leave(cx);
-        let links = cx.links();
-        if cx.authority() == Authority::Peers {
-            Seedless::announce_leave(cx, links.clone());
-        }
-        cx.turn().send_many(links, Parting::Leaving);
-        self.seeds.leave(cx, is_cut_off);
+        self.authority.leave(cx, is_cut_off);
     }
 
     /// Closes all connections, and ends the machine.

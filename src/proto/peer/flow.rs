@@ -234,10 +234,7 @@ impl PeerMachine {
                 self.replica.arriving(now, conn);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
-            Some(Session::Seed(seed)) => {
-                self.seeds.connections_mut().mark_answering(&seed);
-                self.contact.seed_answered(now);
-            }
+            Some(Session::Seed(seed)) => self.seed_heard(seed),
             _ => {}
         }
     }

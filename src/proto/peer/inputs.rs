@@ -1,8 +1,8 @@
 //! Passes each input of a peer to its part: connections that open and close, and their messages.
 
 use super::connections::{Dial, Handshake, Session};
-use super::context::Authority;
 use super::failure_detector::inquiries;
+use super::membership::authority::Authority;
 use super::membership::reachability::Reachability;
 use super::membership::seed_client::list_lookup;
 use super::membership::strangers;
@@ -21,12 +21,13 @@ use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::lineage::Founding;
 use crate::proto::message::order::Ordered;
 use crate::proto::message::seed_lists::{ListLookup, ListNews};
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{
-    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
-    Parting, Purpose, Refused, Response, Role, Welcome,
+    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Members,
+    Message, Parting, Purpose, Refused, Response, Role, Welcome,
 };
 
 impl PeerMachine {
@@ -77,14 +78,15 @@ impl PeerMachine {
     }
 
     fn incoming(&mut self, conn: Conn, hello: &Greeting) {
-        if self.cx.authority() == Authority::Peers && self.network().objection(hello).is_none() {
+        if let Authority::Peers(seedless) = &mut self.authority
+            && self.cx.config.network.objection(hello).is_none()
+        {
             let is_stranger = strangers::is_stranger(&self.cx, hello);
             if is_stranger && hello.from != self.cx.me() {
                 self.data.mark_probed();
             }
             if is_stranger
-                && let Some(origin) =
-                    self.seedless.origin(&self.cx, self.replica.store(), &self.data)
+                && let Some(origin) = seedless.origin(&self.cx, self.replica.store(), &self.data)
             {
                 strangers::log_refusal(&mut self.cx, hello.from, &origin);
                 return self.cx.turn().respond(conn, Response::Stranger(origin));
@@ -93,8 +95,7 @@ impl PeerMachine {
             if hello.from != me
                 && hello.introduction.as_ref().is_none_or(|caller| caller.is_sent_to(me))
             {
-                self.reachability.reset(self.cx.now());
-                self.seedless.address_reached(&mut self.cx);
+                seedless.address_reached(&mut self.cx);
             }
         }
         let refused = self.objection(hello);
@@ -220,17 +221,19 @@ impl PeerMachine {
             {
                 let (mut turn, clocks) = self.cx.turn_with_clocks();
                 clocks.observe(&mut turn, to, welcome.clock);
-                self.seedless.reached(&mut self.cx, &welcome);
+                if let Authority::Peers(seedless) = &mut self.authority {
+                    seedless.reached(&mut self.cx, &welcome);
+                }
                 Ok((welcome, version))
             }
             Ok(_) => {
                 self.cx.turn().close(conn);
                 Err(OpenError::Garbage)
             }
-            Err(failure) if self.cx.authority() == Authority::Peers => {
-                Err(self.seedless.dial_failed(&mut self.cx, dial, failure))
-            }
-            Err(failure) => Err(failure.into_error()),
+            Err(failure) => Err(match &mut self.authority {
+                Authority::Peers(seedless) => seedless.dial_failed(&mut self.cx, dial, failure),
+                _ => failure.into_error(),
+            }),
         };
         if let (Dial::Lists(to), Ok((_, version))) = (dial, &opened) {
             list_lookup::request(&mut self.cx, Remote { conn, addr: to }, *version);
@@ -261,8 +264,9 @@ impl PeerMachine {
         let cx = &mut self.cx;
         match dial {
             Dial::Seed(seed) => {
-                self.seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
-                if self.seeds.connections().is_connected(&seed) {
+                let Authority::Seeds(seeds) = &mut self.authority else { return };
+                seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
+                if seeds.connections().is_connected(&seed) {
                     self.claims.seed_connected(cx, seed);
                 }
             }
@@ -283,10 +287,14 @@ impl PeerMachine {
             }
             Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
-            Dial::Name(name) => self.seedless.name_answered(cx, name, result),
+            Dial::Name(name) => {
+                if let Authority::Peers(seedless) = &mut self.authority {
+                    seedless.name_answered(cx, name, result);
+                }
+            }
             Dial::Search(_) => {
-                if let Ok(welcome) = &result {
-                    self.seedless.found(cx, welcome);
+                if let (Authority::Peers(seedless), Ok(welcome)) = (&self.authority, &result) {
+                    seedless.found(cx, welcome);
                 }
             }
             Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
@@ -297,11 +305,10 @@ impl PeerMachine {
     /// Handles a message. If it does not belong on its connection, only that connection is closed.
     fn received(&mut self, conn: Conn, message: Envelope) {
         let Some(session) = self.cx.connections.get(conn) else { return };
-        let cx = &mut self.cx;
         if let Session::Seed(seed) = session {
-            self.seeds.connections_mut().mark_answering(&seed);
-            self.contact.seed_answered(cx.now());
+            self.seed_heard(seed);
         }
+        let cx = &mut self.cx;
         let result = match (session, message) {
             (Session::Neighbour(_) | Session::Seed(_), Envelope::EarlierRun { ended }) => {
                 self.gossip.expect_since(cx.now(), ended);
@@ -310,33 +317,8 @@ impl PeerMachine {
             (Session::Neighbour(peer), message) => {
                 self.link_received(Remote { conn, addr: peer }, message)
             }
-            (Session::Seed(seed), Base(Message::ToPeer(message))) => {
-                self.seeds.received(cx, seed, message)
-            }
-            (Session::Seed(_), Envelope::ListNews(ListNews::Addresses(addresses))) => {
-                self.seeds.addresses_received(cx, &addresses);
-                Ok(())
-            }
-            (Session::Seed(seed), Envelope::ToClaimant(message)) => {
-                self.claims.received(cx, seed, message);
-                Ok(())
-            }
-            (Session::Seed(_), Envelope::Inquiry(Inquiry::Question { peer, within })) => {
-                inquiries::asked(cx, conn, peer, within);
-                Ok(())
-            }
-            (Session::Seed(seed), Base(Message::Ping(number))) => {
-                let (mut turn, clocks) = cx.turn_with_clocks();
-                clocks.observe_ping(&mut turn, seed, number);
-                self.seeds.connections_mut().send(cx, seed, Message::Pong(number));
-                Ok(())
-            }
-            // The ping followed a correction of this peer's clock, or a silence of the seed.
-            (Session::Seed(seed), Base(Message::Pong(number))) => {
-                if let Some(sample) = self.pings.round_trip(cx, number) {
-                    cx.limits.add_round_trip(cx.now(), seed, sample);
-                }
-                Ok(())
+            (Session::Seed(seed), message) => {
+                self.seed_received(Remote { conn, addr: seed }, message)
             }
             (
                 Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },
@@ -373,11 +355,15 @@ impl PeerMachine {
                 Session::QuestionReceived { .. },
                 Envelope::ListLookup(ListLookup::Request { known }),
             ) => {
-                list_lookup::answer(cx, self.seeds.connections(), conn, known);
+                let connected_seeds = self.seeds_reachable();
+                list_lookup::answer(&mut self.cx, connected_seeds, conn, known);
                 Ok(())
             }
             (Session::ListsRequested { .. }, Envelope::ListLookup(ListLookup::Lists(lists))) => {
-                self.seeds.member_lists_received(cx, conn, &lists)
+                match &mut self.authority {
+                    Authority::Seeds(seeds) => seeds.member_lists_received(cx, conn, &lists),
+                    _ => Err(Breach),
+                }
             }
             (_, Envelope::Call(call)) => {
                 self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
@@ -403,11 +389,64 @@ impl PeerMachine {
         }
     }
 
+    /// Notes any bytes of a seed.
+    pub(super) fn seed_heard(&mut self, seed: Addr) {
+        if let Authority::Seeds(seeds) = &mut self.authority {
+            seeds.connections_mut().mark_answering(&seed);
+        }
+        self.contact.seed_answered(self.cx.now());
+    }
+
+    /// Handles a message of a seed.
+    fn seed_received(
+        &mut self,
+        Remote { conn, addr: seed }: Remote,
+        message: Envelope,
+    ) -> Result<(), Breach> {
+        let (cx, Authority::Seeds(seeds)) = (&mut self.cx, &mut self.authority) else {
+            return Err(Breach);
+        };
+        match message {
+            Base(Message::ToPeer(message)) => return seeds.received(cx, seed, message),
+            Envelope::ListNews(ListNews::Addresses(addresses)) => {
+                seeds.addresses_received(cx, &addresses)
+            }
+            Envelope::ToClaimant(message) => self.claims.received(cx, seed, message),
+            Envelope::Inquiry(Inquiry::Question { peer, within }) => {
+                inquiries::asked(cx, conn, peer, within)
+            }
+            Base(Message::Ping(number)) => {
+                let (mut turn, clocks) = cx.turn_with_clocks();
+                clocks.observe_ping(&mut turn, seed, number);
+                seeds.connections_mut().send(cx, seed, Message::Pong(number));
+            }
+            // The ping followed a correction of this peer's clock, or a silence of the seed.
+            Base(Message::Pong(number)) => {
+                if let Some(sample) = self.pings.round_trip(cx, number) {
+                    cx.limits.add_round_trip(cx.now(), seed, sample);
+                }
+            }
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Handles a neighbour's message about members. Only a network without seeds has those.
+    fn members_received(
+        &mut self,
+        link: Remote,
+        message: Members,
+        foundings: Vec<Founding>,
+    ) -> Result<(), Breach> {
+        let Authority::Peers(seedless) = &mut self.authority else { return Err(Breach) };
+        seedless.received(&mut self.cx, &self.detector, link, message, foundings);
+        Ok(())
+    }
+
     /// Handles a message that arrived over a link.
     fn link_received(&mut self, link: Remote, message: Envelope) -> Result<(), Breach> {
         self.neighbour_heard(link.conn);
         let (cx, Remote { conn, addr: peer }) = (&mut self.cx, link);
-        let is_open = cx.authority() == Authority::Peers;
         self.overlay.mark_heard(cx, &peer);
         self.contact.reset(cx.now());
         match message {
@@ -423,7 +462,10 @@ impl PeerMachine {
                 return self.ordered_received(conn, Session::Neighbour(peer), *message);
             }
             Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
-            Envelope::MemberSum(sum) => return self.seedless.sum_received(cx, conn, sum),
+            Envelope::MemberSum(sum) => match &mut self.authority {
+                Authority::Peers(seedless) => seedless.sum_received(cx, conn, sum),
+                _ => return Err(Breach),
+            },
             Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
             Envelope::Exchange(step) => return self.store_received(link, step.into()),
             Envelope::Progress(message) => {
@@ -436,28 +478,33 @@ impl PeerMachine {
             }
             Envelope::Custody(message) => return self.custody_received(link, message),
             Base(Message::Members(message)) => {
-                return self.seedless.received(cx, &self.detector, link, message, Vec::new());
+                return self.members_received(link, message, Vec::new());
             }
             Envelope::Members { message, foundings } => {
-                return self.seedless.received(cx, &self.detector, link, message, foundings);
+                return self.members_received(link, message, foundings);
             }
             Envelope::ProbeMe { address, .. } => {
-                if is_open && address == peer {
-                    self.reachability.probe(cx, peer);
+                if let Authority::Peers(seedless) = &mut self.authority
+                    && address == peer
+                {
+                    seedless.reachability.probe(cx, peer);
                 }
             }
             Envelope::NotReached { address, .. } => {
-                if is_open && address == cx.me() {
-                    self.reachability.failed(cx, peer);
+                if let Authority::Peers(seedless) = &mut self.authority
+                    && address == cx.me()
+                {
+                    seedless.reachability.failed(cx, peer);
                 }
             }
             // That is the same report before protocol version 12.
-            Base(Message::Detection(Detection::Witness { peer: probed, .. }))
-                if is_open
+            Base(Message::Detection(Detection::Witness { peer: probed, incarnation }))
+                if cx.peers_decide()
                     && probed == cx.me()
                     && !cx.connections.has(conn, Ability::ReportsNotReached) =>
             {
-                self.reachability.failed(cx, peer);
+                let report = Envelope::NotReached { address: probed, incarnation };
+                return self.link_received(link, report);
             }
             Base(Message::Detection(message)) => self.detector.received(cx, link, message),
             Base(Message::Parting(message)) => {
@@ -532,7 +579,9 @@ impl PeerMachine {
                 self.overlay.link_down(cx, Remote { conn, addr: peer }, unexpected)
             }
             Some(Session::Seed(seed)) => {
-                self.seeds.connection_lost(cx, Remote { conn, addr: seed })
+                if let Authority::Seeds(seeds) = &mut self.authority {
+                    seeds.connection_lost(cx, Remote { conn, addr: seed });
+                }
             }
             Some(Session::Sync { .. }) => self.gossip.link_down(conn),
             Some(Session::QuestionSent { command, .. }) => {

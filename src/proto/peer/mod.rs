@@ -69,7 +69,7 @@ use rand::rngs::SmallRng;
 use self::calls::DirectCalls;
 use self::claims::PeerClaims;
 use self::connections::Session;
-use self::context::{Authority, Context};
+use self::context::Context;
 use self::copies::Copies;
 use self::data_state::DataState;
 use self::failure_detector::FailureDetector;
@@ -77,12 +77,11 @@ use self::hand_over::HandOver;
 use self::inspect::Inspector;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
+use self::membership::authority::Authority;
 use self::membership::contact::Contact;
 use self::membership::identity_conflicts::IdentityConflicts;
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
-use self::membership::reachability::Reachability;
-use self::membership::seed_client::SeedClient;
 use self::membership::seedless::{Absence, Seedless};
 use self::order::DeliveryOrder;
 use self::overlay::Overlay;
@@ -132,10 +131,8 @@ const STALE_LINKS: Duration = Duration::from_secs(600);
 pub struct PeerMachine {
     cx: Context,
     lifecycle: Lifecycle,
-    seeds: SeedClient,
+    authority: Authority,
     contact: Contact,
-    seedless: Seedless,
-    reachability: Reachability,
     identity_conflicts: IdentityConflicts,
     overlay: Overlay,
     pings: Pings,
@@ -185,17 +182,8 @@ impl PeerMachine {
         self.tags.is_fetched()
     }
 
-    /// Whether the seeds, or a neighbour that has caught up, have sent the list of members.
     fn has_member_list(&self) -> bool {
-        let cx = &self.cx;
-        match cx.authority() {
-            Authority::Seeds => {
-                cx.own.is_registered()
-                    && (self.seeds.has_whole_list(cx) || !cx.config.network.has_seeds())
-            }
-            Authority::Peers => self.data.has_list(),
-            Authority::Nobody => true,
-        }
+        self.authority.has_member_list(&self.cx, &self.data)
     }
 
     /// Whether this peer was told to stop.
@@ -211,7 +199,7 @@ impl PeerMachine {
     /// Number of addresses that this peer names, and at which a peer of another network runs.
     #[doc(hidden)]
     pub fn contacts_apart(&self) -> usize {
-        self.seedless.contacts_apart(&self.cx)
+        self.authority.seedless().map_or(0, |seedless| seedless.contacts_apart(&self.cx))
     }
 
     /// The process at the other end of an open connection.
@@ -255,10 +243,8 @@ impl PeerMachine {
     pub fn new(config: PeerConfig, rng_seed: u64) -> Self {
         Self {
             lifecycle: Lifecycle::default(),
-            seeds: SeedClient::new(&config.network),
+            authority: Authority::new(&config),
             contact: Contact::default(),
-            seedless: Seedless::default(),
-            reachability: Reachability::default(),
             identity_conflicts: IdentityConflicts::default(),
             overlay: Overlay::default(),
             pings: Pings::default(),
@@ -290,7 +276,9 @@ impl PeerMachine {
     /// Makes the peer sign its messages, and accept only messages that their origins have signed.
     #[must_use]
     pub fn signing(mut self, signer: Arc<dyn Signer>) -> Self {
-        self.seeds.lists.sign_with(Arc::clone(&signer));
+        if let Authority::Seeds(seeds) = &mut self.authority {
+            seeds.lists.sign_with(Arc::clone(&signer));
+        }
         self.gossip.sign_with(Some(signer));
         self
     }
@@ -303,7 +291,9 @@ impl PeerMachine {
         notes: Option<SeedNotes>,
         pins: impl IntoIterator<Item = (Addr, Identity)>,
     ) -> Self {
-        self.seeds.recall(&mut self.cx, notes, pins);
+        if let Authority::Seeds(seeds) = &mut self.authority {
+            seeds.recall(&mut self.cx, notes, pins);
+        }
         self
     }
 
@@ -311,7 +301,9 @@ impl PeerMachine {
     /// a simulation of many peers.
     #[must_use]
     pub fn sharing(mut self, with: &SharedMembers) -> Self {
-        self.seeds.share(with.clone());
+        if let Authority::Seeds(seeds) = &mut self.authority {
+            seeds.share(with.clone());
+        }
         self
     }
 
@@ -327,7 +319,9 @@ impl PeerMachine {
     /// in addition to the peers in its settings.
     #[must_use]
     pub fn linked_before(mut self, neighbours: Vec<Addr>) -> Self {
-        self.seedless.set_earlier_neighbours(neighbours);
+        if let Authority::Peers(seedless) = &mut self.authority {
+            seedless.set_earlier_neighbours(neighbours);
+        }
         self
     }
 
@@ -367,7 +361,7 @@ impl PeerMachine {
 
     /// Number of connected seeds.
     pub fn seeds_reachable(&self) -> usize {
-        self.seeds.connections().connected()
+        self.authority.seeds().map_or(0, |seeds| seeds.connections().connected())
     }
 
     /// How long a store request may wait for this replica to catch up with the client's metadata.
@@ -383,9 +377,9 @@ impl PeerMachine {
     /// Number of the seed list that `seed` last reported, or else of this peer's list.
     /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {
-        let ours = self.cx.config.network.told_number();
-        let last = || self.seeds.lists.last_list_of(seed).unwrap_or(ours);
-        self.seeds.connections().is_connected(seed).then(last)
+        let (seeds, ours) = (self.authority.seeds()?, self.cx.config.network.told_number());
+        let last = || seeds.lists.last_list_of(seed).unwrap_or(ours);
+        seeds.connections().is_connected(seed).then(last)
     }
 
     /// Whether seeds decide about membership.
@@ -448,14 +442,14 @@ impl PeerMachine {
 
     /// Whether an operator has removed this peer from a network without seeds.
     pub fn is_removed(&self) -> bool {
-        self.seedless.absence() == Some(Absence::Removed)
+        self.authority.seedless().and_then(Seedless::absence) == Some(Absence::Removed)
     }
 }
 
 /// The parts that have timers. Timers due at the same time fire in this order.
 #[derive(Clone, Copy, Debug)]
 enum Part {
-    Seeds,
+    Authority,
     Tree,
     Overlay,
     OwnMessages,
@@ -467,7 +461,6 @@ enum Part {
     Order,
     Calls,
     Claims,
-    Seedless,
     Connections,
     Data,
     Needs,
@@ -548,6 +541,11 @@ impl PeerMachine {
     fn assert_invariants(&self) {
         let cx = &self.cx;
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
+        debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());
+        debug_assert!(
+            self.gossip.uplink.congested().iter().all(|conn| self.gossip.flow(*conn).is_some()),
+            "a link that has ended counts as congested"
+        );
         debug_assert!(!cx.neighbours.contains_key(&cx.me()), "a peer is its own neighbour");
         debug_assert!(
             self.hand_over.is_none() || cx.own.is_stopping(),
@@ -583,7 +581,7 @@ impl PeerMachine {
     /// The time of the next timer, and its part.
     fn next_timer(&self) -> Option<(Time, Part)> {
         let timers = [
-            (self.seeds.wake_at(), Part::Seeds),
+            (self.authority.wake_at(), Part::Authority),
             (self.tree.wake_at(), Part::Tree),
             (self.overlay.wake_at(), Part::Overlay),
             (self.own_messages.wake_at(), Part::OwnMessages),
@@ -595,7 +593,6 @@ impl PeerMachine {
             (self.order.wake_at(), Part::Order),
             (self.calls.wake_at(), Part::Calls),
             (self.claims.wake_at(), Part::Claims),
-            (self.seedless.wake_at(), Part::Seedless),
             (self.cx.connections.wake_at(), Part::Connections),
             (self.data.wake_at(), Part::Data),
             (self.needs.wake_at(), Part::Needs),
@@ -613,12 +610,12 @@ impl PeerMachine {
     fn wake(&mut self, part: Part) {
         let cx = &mut self.cx;
         match part {
-            Part::Seeds => self.seeds.wake(cx),
+            Part::Authority => self.authority.wake(cx),
             Part::Tree => self.tree.wake(cx, &mut self.gossip),
             Part::Overlay => self.overlay.wake(cx, &self.detector),
             Part::OwnMessages => self.own_messages.wake(cx, &mut self.gossip),
             Part::Pings => self.ping_round(),
-            Part::Contact => self.contact.wake(cx, &self.seeds),
+            Part::Contact => self.contact.wake(cx, &self.authority),
             Part::Detector => self.detector.wake(cx),
             Part::SyncRounds => {
                 self.start_sync_round();
@@ -627,7 +624,6 @@ impl PeerMachine {
             Part::Order => self.with_order(DeliveryOrder::wake),
             Part::Calls => self.calls.wake(cx),
             Part::Claims => self.claims.wake(cx),
-            Part::Seedless => self.seedless.wake(cx),
             Part::Connections => {
                 for conn in cx.connections.wake(cx.now()) {
                     self.cx.turn().timed_out("end of a session");
@@ -657,26 +653,18 @@ impl PeerMachine {
         let cx = &mut self.cx;
         self.detector.watch_silent_neighbours(cx);
         self.gossip.uplink.repeat_marks(&mut cx.turn());
-        self.seeds.check_quorum(cx);
-        self.contact.check(cx, &self.seeds);
+        self.contact.check(cx, &self.authority);
         self.overlay.unlink_unregistered(cx);
-        if self.cx.authority() == Authority::Peers
-            && !self.is_removed()
-            && !self.cx.own.is_leaving()
-        {
-            self.reachability.check(&mut self.cx);
-            self.detector.forget_started(&self.cx.members);
-            self.seedless.call_lost(&mut self.cx);
-        }
-        let cx = &mut self.cx;
+        self.authority.ping_round(cx, &mut self.detector);
         self.pings.wake(cx, self.gossip.is_busy(cx.now()));
         if cx.is_scale_free() {
-            self.seeds.polling.refresh_with_pings(cx);
             self.sync_rounds.run_with_pings(cx);
             self.detector.probe_random_member(cx);
         }
         self.detector.probe_random_suspect(cx);
-        self.detector.probe_forgotten(cx, self.seeds.forgotten());
+        if let Some(seeds) = self.authority.seeds() {
+            self.detector.probe_forgotten(cx, seeds.forgotten());
+        }
     }
 
     /// Starts a round of anti-entropy for messages, store, tags and members. Returns the number of
@@ -686,7 +674,7 @@ impl PeerMachine {
         let (partners, count) = self.sync_rounds.start_round(cx, &self.detector, &mut self.gossip);
         partners.iter().for_each(|conn| self.replica.begin_sync(&mut cx.turn(), *conn));
         self.tags.compare(cx, partners.clone());
-        if cx.authority() == Authority::Peers {
+        if cx.peers_decide() {
             Seedless::compare(cx, partners);
         }
         count
@@ -726,7 +714,6 @@ impl PeerMachine {
         self.detector.mark_awake(now);
         self.order.mark_awake(now);
         self.contact.reset(now);
-        self.reachability.reset(now);
         self.overlay.mark_all_heard(cx);
         if late > STALE_LINKS {
             // Each new link begins with a comparison, which fetches missing messages.
@@ -734,7 +721,7 @@ impl PeerMachine {
         }
         ping(cx, cx.links());
         self.pings.start(cx);
-        self.seeds.polling.refresh_now(cx);
+        self.authority.wake_up(cx);
     }
 
     /// Handles a correction of the wall clock. The seeds may have refused this peer because its clock
@@ -749,8 +736,8 @@ impl PeerMachine {
         cx.turn().note(Severity::Info, "clock set", vec![("by", offset_words(by / 1_000))]);
         let is_lasting = |session| matches!(session, Session::Neighbour(_) | Session::Seed(_));
         ping(cx, cx.connections.matching(is_lasting));
-        if cx.config.network.has_seeds() {
-            self.seeds.register(cx);
+        if let Authority::Seeds(seeds) = &mut self.authority {
+            seeds.register(cx);
         }
     }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::PeerMachine;
-use super::context::{Authority, older};
+use super::context::older;
 use super::event::{AwaitedReply, PeerEvent};
 use super::failure_detector::FailureDetector;
-use super::membership::seed_reports::{Changes, MemberChange, Probed};
+use super::membership::authority::Authority;
+use super::membership::seed_reports::{Changes, MemberChange};
 use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
@@ -20,7 +21,6 @@ use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::message::Envelope;
 use crate::proto::message::needs::Need;
 use crate::proto::message::signal::Signal;
 
@@ -31,13 +31,23 @@ const FEW_CHANGES: usize = 64;
 impl PeerMachine {
     pub(super) fn react(&mut self, event: PeerEvent) {
         let cx = &mut self.cx;
+        self.authority.react(cx, &event);
         match event {
+            // These concern only the authority.
+            PeerEvent::NeighboursSilent
+            | PeerEvent::NotFound(_)
+            | PeerEvent::DeathWitnessed { .. }
+            | PeerEvent::FirstAccusation
+            | PeerEvent::AddressLost { .. }
+            | PeerEvent::SeedReported { .. }
+            | PeerEvent::PollAnswered(_)
+            | PeerEvent::ClaimMessageQueued { .. } => {}
+
             // Links.
             PeerEvent::LinkUp { link, opened_here } => self.link_up(link, opened_here),
             PeerEvent::LinkReplaced(link) => self.forget_link(link),
             PeerEvent::LinkDown { link, incarnation, since, unexpected } => {
                 self.forget_link(link);
-                self.seeds.polling.report_links_soon(&self.cx);
                 self.choose_parent();
                 let (cx, member) = (&mut self.cx, MemberId { peer: link.addr, incarnation });
                 if unexpected
@@ -63,18 +73,12 @@ impl PeerMachine {
                 self.choose_parent();
                 self.fill_links();
             }
-            PeerEvent::NeighboursSilent => self.seeds.ping_all(cx),
 
             // Failure detection.
             PeerEvent::Answered(member) => {
                 self.overlay.mark_reachable(&member.peer);
-                if cx.authority() == Authority::Peers {
-                    self.seedless.answered(cx, member);
-                }
-                self.seeds.probed(cx, member.peer, Probed::Answered(member.incarnation));
                 self.fill_links();
             }
-            PeerEvent::NotFound(peer) => self.seeds.probed(cx, peer, Probed::NotFound),
             PeerEvent::SyncPartnerAnswered(member) => {
                 self.detector.refuted(cx, member, member.peer);
                 self.fill_links();
@@ -89,13 +93,12 @@ impl PeerMachine {
                 }
             }
             PeerEvent::Unreachable(peer) => self.overlay.unlink(cx, peer),
-            PeerEvent::DeathWitnessed { member, text } => {
-                self.seeds.report_death(cx, member, &text)
-            }
             PeerEvent::DeathAgreed { member, witnesses } => {
                 // The suspicion may have ended in the meantime.
-                if self.detector.is_suspected_in(member) {
-                    self.seedless.death_agreed(cx, member, witnesses);
+                if let Authority::Peers(seedless) = &mut self.authority
+                    && self.detector.is_suspected_in(member)
+                {
+                    seedless.death_agreed(cx, member, witnesses);
                 }
             }
             PeerEvent::DeathReported { by, member } => self.detector.check_report(cx, by, member),
@@ -112,23 +115,21 @@ impl PeerMachine {
             PeerEvent::Defended { conn, has_raised } => {
                 FailureDetector::refute(cx, conn, has_raised);
             }
-            PeerEvent::FirstAccusation => self.seeds.polling.refresh_now(cx),
             PeerEvent::TakenForDead { by } => self.taken_for_dead(by),
             PeerEvent::OwnRecord(record) => {
-                if cx.authority() != Authority::Peers || self.seedless.own_record(cx, &record) {
+                let is_checked = match &mut self.authority {
+                    Authority::Peers(seedless) => seedless.own_record(cx, &record),
+                    _ => true,
+                };
+                if is_checked {
                     self.lifecycle.own_record(cx, &record);
                 }
             }
             PeerEvent::IncarnationRaised => {
                 self.tags.renew(cx);
                 self.needs.update(cx);
-                match cx.authority() {
-                    Authority::Seeds => self.seeds.register_anew(cx),
-                    Authority::Peers => self.seedless.announce_self(cx),
-                    Authority::Nobody => {}
-                }
+                self.authority.announce_incarnation(cx);
             }
-            PeerEvent::AddressLost { witnesses } => self.seedless.address_lost(cx, &witnesses),
             PeerEvent::Withdrawn => {
                 self.detector.forget_all();
                 self.overlay.unlink_all(cx);
@@ -159,12 +160,11 @@ impl PeerMachine {
                 self.choose_parent();
                 self.members_changed();
                 if self.contact.silent().is_some() {
-                    self.contact.check(&mut self.cx, &self.seeds);
+                    self.contact.check(&mut self.cx, &self.authority);
                 }
             }
 
             // Seeds.
-            PeerEvent::SeedReported { seed, report } => self.seeds.apply_report(cx, seed, &report),
             PeerEvent::ChangesAccepted { seed, changes } => self.changes_accepted(seed, changes),
             PeerEvent::ChangesDelivered(changes) => {
                 if !changes.members.is_empty() {
@@ -176,21 +176,12 @@ impl PeerMachine {
                 }
                 self.members_changed();
             }
-            PeerEvent::PollAnswered(seed) => self.seeds.poll_answered(cx, seed),
             PeerEvent::ListReceived => {
-                self.seeds.list_evaluated(cx);
                 if cx.own.is_registered() {
                     self.fill_links();
                 }
             }
-            PeerEvent::SeedsReplaced => {
-                self.seeds.seeds_replaced(cx);
-                self.claims.ask_anew(cx);
-            }
-            PeerEvent::ClaimMessageQueued { seed, message } => {
-                let list = cx.config.network.told_number();
-                self.seeds.send_urgent(cx, seed, Envelope::ToVoter { list, message });
-            }
+            PeerEvent::SeedsReplaced => self.claims.ask_anew(cx),
             PeerEvent::Registered => {
                 self.claims.note_known(cx.now());
                 self.claims.ask_anew(cx);
@@ -202,7 +193,9 @@ impl PeerMachine {
             // Without seeds.
             PeerEvent::RecordsLearned { link, reply } => {
                 let store = self.replica.store();
-                self.seedless.reply(cx, store, &self.data, link, &reply);
+                if let Authority::Peers(seedless) = &mut self.authority {
+                    seedless.reply(cx, store, &self.data, link, &reply);
+                }
                 if let AwaitedReply::Fetch { context, caught_up } = reply
                     && context.is_sane()
                     && cx.connections.is_link(link.conn)
@@ -227,7 +220,7 @@ impl PeerMachine {
             PeerEvent::Synced => {
                 self.order.mark_synced(self.replica.store());
                 self.replica.keep_name(&mut cx.turn());
-                if cx.authority() == Authority::Peers {
+                if cx.peers_decide() {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
             }
@@ -272,11 +265,10 @@ impl PeerMachine {
             self.replica.report_progress_to(&mut cx.turn(), conn);
         }
         self.gossip.send_evicted(&mut cx.turn(), conn);
-        self.seeds.polling.report_links_soon(cx);
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);
-        let is_behind = cx.authority() == Authority::Peers && !self.data.is_synced();
-        if cx.authority() == Authority::Peers && (opened_here || is_behind) {
+        let is_behind = cx.peers_decide() && !self.data.is_synced();
+        if cx.peers_decide() && (opened_here || is_behind) {
             // The neighbour answers with its list, and with the writes that its replica has.
             Seedless::send_list(cx, conn);
         }
@@ -307,7 +299,6 @@ impl PeerMachine {
         self.tree.link_down(conn);
         self.pings.link_down(conn);
         self.detector.link_down(peer);
-        self.seedless.link_down(conn);
     }
 
     fn choose_parent(&mut self) {
@@ -398,7 +389,7 @@ impl PeerMachine {
 
     fn taken_for_dead(&mut self, by: Addr) {
         let cx = &mut self.cx;
-        if cx.authority() != Authority::Peers {
+        if !cx.peers_decide() {
             self.lifecycle.defend(cx, by);
         } else if cx.own.is_registered() && !self.overlay.is_avoided(cx.now(), &by) {
             // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if

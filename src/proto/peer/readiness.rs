@@ -1,7 +1,6 @@
 //! The conditions under which a peer is ready.
 
 use super::PeerMachine;
-use super::context::Authority;
 use super::data_state::Lack;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 
@@ -15,19 +14,19 @@ impl PeerMachine {
     /// Whether the peer is ready for use, and why.
     pub fn readiness(&self) -> Readiness {
         let (reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
-        let state = match self.cx.authority() {
-            Authority::Peers => "caught up with the other replicas",
-            _ if reachable < self.cx.quorum() && of > 0 => {
-                "registered; a quorum of seeds cannot be reached at the moment"
-            }
-            _ => "registered with a quorum of seeds",
+        let state = if self.cx.peers_decide() {
+            "caught up with the other replicas"
+        } else if reachable < self.cx.quorum() && of > 0 {
+            "registered; a quorum of seeds cannot be reached at the moment"
+        } else {
+            "registered with a quorum of seeds"
         };
         Readiness::new(self.obstacle(), state, reachable, of)
     }
 
     /// The first condition that this peer does not meet.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        let (cx, is_open) = (&self.cx, self.cx.authority() == Authority::Peers);
+        let (cx, is_open) = (&self.cx, self.cx.peers_decide());
         let fetching = match is_open {
             true => "not caught up with an existing replica yet",
             false => "registered; fetching what the other replicas hold",
@@ -36,26 +35,12 @@ impl PeerMachine {
             Obstacle::new(ObstacleKind::Stopping, "leaving the network")
         } else if self.replica.is_disk_stalled() {
             Obstacle::stalled_disk()
-        } else if let Some(absence) = self.seedless.absence() {
-            Obstacle::new(ObstacleKind::Membership, absence.words())
+        } else if let Some(obstacle) = self.authority.obstacle(cx) {
+            obstacle
         } else if let Some((contact, reason)) = self.data.refusal() {
             Obstacle::new(
                 ObstacleKind::Refused,
                 format!("refused by {contact}: {}", reason.words()),
-            )
-        } else if let Some(rejection) = self.seeds.rejection(cx)
-            && !is_open
-        {
-            Obstacle::new(
-                ObstacleKind::Refused,
-                format!("refused by a quorum of seeds: {rejection}"),
-            )
-        } else if !is_open && !self.seeds.registration.is_member(cx) {
-            let (accepted, of) =
-                (self.seeds.registration.accepted(), cx.config.network.seeds().len());
-            Obstacle::new(
-                ObstacleKind::Membership,
-                format!("not registered with a quorum of seeds ({accepted} of {of})"),
             )
         } else if let Some(silent) = self.contact.silent() {
             Obstacle::new(ObstacleKind::CutOff, silent.words())

@@ -31,7 +31,7 @@ use std::time::Duration;
 use self::lookups::Lookups;
 use self::name_claims::{Common, NameClaims};
 use self::to_program::reply;
-use super::context::{Authority, Context};
+use super::context::Context;
 use super::order::grants::Inherited;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
@@ -205,7 +205,7 @@ impl PeerClaims {
     ) {
         if name.as_deref().is_some_and(|name| !is_name(name)) {
             cx.turn().reply(ClaimReply::Found { request, claims: Err(ClaimError::Name) });
-        } else if cx.authority() != Authority::Seeds {
+        } else if !cx.seeds_decide() {
             cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()) });
         } else {
             self.lookups.begin(cx, self.common.next_request(), request, name, watches);
@@ -352,7 +352,7 @@ fn is_lease(time: Duration) -> bool {
 fn objection(cx: &Context, request: &ClaimRequest, term: ClaimTerm) -> Option<ClaimError> {
     if cx.own.is_stopping() {
         Some(ClaimError::Leaving)
-    } else if cx.authority() != Authority::Seeds {
+    } else if !cx.seeds_decide() {
         Some(ClaimError::NoSeeds)
     } else if !is_name(&request.name) {
         Some(ClaimError::Name)

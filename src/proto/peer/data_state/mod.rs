@@ -18,7 +18,7 @@ use std::time::Duration;
 use self::contacts::{Contacts, Doubt};
 use self::reports::{Report, ReportKind, Reports, STALL};
 use super::connections::Dial;
-use super::context::{Authority, Context, older, seniority};
+use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
@@ -29,6 +29,7 @@ use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::StoreState;
+use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{OpenResult, Remote};
 use crate::proto::membership::registry::{Record, Status};
@@ -263,7 +264,7 @@ impl DataState {
     /// Handles the result of any dial.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let Some(starting) = &mut self.starting else { return };
-        if cx.authority() == Authority::Peers {
+        if cx.peers_decide() {
             starting.contacts.dial_ended(cx, dial, result);
         }
         if let (Dial::Question { to, .. }, Err(error)) = (dial, result)
@@ -307,8 +308,7 @@ impl DataState {
         }
         if let Some((writes, version)) = answer {
             // Before version 12 a member reports no state. Without seeds it says that with its list.
-            let is_synced =
-                !version.has(Ability::ReportsState) && cx.authority() == Authority::Seeds;
+            let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
             self.add(
                 cx,
                 store,
@@ -508,7 +508,7 @@ impl DataState {
             starting.abandoned.merge(&report.writes);
             // A member that the list shows running is asked again. A peer that has no list yet knows no such member.
             let is_listed = status == Some(Status::Alive) && cx.has_seen(&peer);
-            if !is_listed && cx.authority() == Authority::Peers {
+            if !is_listed && cx.peers_decide() {
                 starting.contacts.await_lost(peer);
             }
         }
@@ -523,13 +523,13 @@ impl DataState {
     ) -> bool {
         let now = cx.now();
         let is_of_no_replica = !cx.config.store.replicates;
-        match cx.authority() {
+        match cx.config.membership {
             // A fixed member may never start, and is never declared dead.
-            Authority::Nobody => return true,
-            Authority::Seeds if is_of_no_replica => return true,
-            Authority::Peers if is_of_no_replica && starting.has_list => return true,
-            Authority::Seeds if !around.knows_others => return false,
-            Authority::Seeds | Authority::Peers => {}
+            Membership::Fixed(_) => return true,
+            Membership::Voted if is_of_no_replica => return true,
+            Membership::Open(_) if is_of_no_replica && starting.has_list => return true,
+            Membership::Voted if !around.knows_others => return false,
+            Membership::Voted | Membership::Open(_) => {}
         }
         if self.awaits_founding(cx) || self.awaits_first_links(cx, starting) {
             return false;
@@ -564,7 +564,7 @@ impl DataState {
     /// Whether a synced neighbour has not named its network yet, as it does with its list. No time limit ends this
     /// wait, because this peer would found a second network.
     fn awaits_founding(&self, cx: &Context) -> bool {
-        cx.authority() == Authority::Peers
+        cx.peers_decide()
             && cx.lineage.foundings().next().is_none()
             && cx.neighbours.iter().any(|(peer, link)| {
                 cx.connections.has(link.conn, Ability::ReportsState)
@@ -579,13 +579,11 @@ impl DataState {
     fn awaits_first_links(&mut self, cx: &Context, starting: &Starting) -> bool {
         let is_due = cx.connections.dialled_links() > 0
             || cx.neighbours.iter().any(|(peer, link)| {
-                let reports = cx.authority() == Authority::Peers
-                    || cx.connections.has(link.conn, Ability::ReportsState);
+                let reports =
+                    cx.peers_decide() || cx.connections.has(link.conn, Ability::ReportsState);
                 reports && self.reports.get(peer).is_none()
             })
-            || cx.authority() == Authority::Peers
-                && !starting.has_list
-                && self.synced_writes().next().is_some();
+            || cx.peers_decide() && !starting.has_list && self.synced_writes().next().is_some();
         is_due && self.waits_until(cx.now(), answers_due(cx, starting))
     }
 
@@ -683,16 +681,14 @@ impl DataState {
             (false, _) if starting.was_probed => LOOK_TIME * 2,
             _ => LOOK_TIME,
         };
-        cx.authority() == Authority::Peers
-            && !self.had_writes
-            && self.waits_until(cx.now(), starting.started + time)
+        cx.peers_decide() && !self.had_writes && self.waits_until(cx.now(), starting.started + time)
     }
 
     /// Whether the clients of a replica that is not synced still have to wait.
     fn holds_clients(&mut self, cx: &Context, starting: &Starting, around: Surroundings) -> bool {
         let now = cx.now();
         let progress = self.reports.lacking().map(|(_, report)| report.progress).max();
-        if cx.authority() == Authority::Peers && !self.had_writes {
+        if cx.peers_decide() && !self.had_writes {
             // No time limit lets an empty replica serve while a peer that runs may have the data.
             let has_fetched = progress.is_none()
                 && self.reports.iter().any(|(_, report)| report.kind > ReportKind::Unanswered);
@@ -707,8 +703,7 @@ impl DataState {
                 return true;
             }
         }
-        let is_list_due =
-            cx.authority() == Authority::Seeds && cx.own.is_registered() && !around.knows_others;
+        let is_list_due = cx.seeds_decide() && cx.own.is_registered() && !around.knows_others;
         let end = match progress {
             Some(progress) => progress + STALL,
             None if is_list_due => starting.since + STALL,

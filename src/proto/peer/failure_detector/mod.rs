@@ -27,7 +27,7 @@ use rand::RngExt;
 
 use self::probes::{Finding, Outcome, Probe, Probes, Reason};
 use super::connections::{Dial, Session};
-use super::context::{Authority, Context, sample};
+use super::context::{Context, sample};
 use super::event::PeerEvent;
 use super::membership::own_state::SeedQuorum;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
@@ -252,7 +252,7 @@ impl FailureDetector {
     /// Probes one random member that is not a neighbour. This finds a peer that died before it had
     /// links, or together with all its neighbours.
     pub fn probe_random_member(&mut self, cx: &mut Context) {
-        let seeds_probe = cx.authority() == Authority::Seeds && cx.is_large();
+        let seeds_probe = cx.seeds_decide() && cx.is_large();
         let skips = seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
         if cx.own.is_leaving() || skips {
             return;
@@ -486,7 +486,7 @@ impl FailureDetector {
     /// Sends suspect notices to neighbours, to the suspect, and to a few random members.
     fn send_notices(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
-        let is_decided = suspicion.reported.is_some() && cx.authority() == Authority::Peers;
+        let is_decided = suspicion.reported.is_some() && cx.peers_decide();
         if !cx.is_scale_free() || is_decided {
             return;
         }
@@ -632,16 +632,11 @@ impl FailureDetector {
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
             suspicion.reported = Some(text.clone());
         }
-        match cx.authority() {
-            Authority::Seeds => cx
-                .report(PeerEvent::DeathWitnessed { member: MemberId { peer, incarnation }, text }),
-            Authority::Peers => {
-                cx.report(PeerEvent::DeathAgreed {
-                    member: MemberId { peer, incarnation },
-                    witnesses: votes,
-                });
-            }
-            Authority::Nobody => {}
+        let member = MemberId { peer, incarnation };
+        if cx.seeds_decide() {
+            cx.report(PeerEvent::DeathWitnessed { member, text });
+        } else if cx.peers_decide() {
+            cx.report(PeerEvent::DeathAgreed { member, witnesses: votes });
         }
     }
 
@@ -683,7 +678,7 @@ impl FailureDetector {
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
         self.probes.start(cx, MemberId { peer, incarnation }, Reason::Suspected);
         match reported {
-            Some(text) if cx.authority() == Authority::Seeds => {
+            Some(text) if cx.seeds_decide() => {
                 cx.report(PeerEvent::DeathWitnessed {
                     member: MemberId { peer, incarnation },
                     text,
@@ -764,7 +759,7 @@ impl FailureDetector {
         let known = cx.members.get(&peer);
         let is_dead =
             |record: &Record| record.status == Status::Dead && record.incarnation >= incarnation;
-        if cx.authority() == Authority::Peers && known.is_some_and(is_dead) {
+        if cx.peers_decide() && known.is_some_and(is_dead) {
             // This peer has probed the suspect before, and the death has since been recorded.
             cx.turn().send(conn, Detection::Witness { peer, incarnation });
             return;
@@ -884,7 +879,7 @@ impl FailureDetector {
             pause = backoff((cx.config.detection.suspect_timeout * 2, MAX_REST), *count);
             (*count, *until) = (count.saturating_add(1), cx.now() + pause);
         }
-        if cx.authority() != Authority::Peers {
+        if !cx.peers_decide() {
             // A quorum of seeds has the member in a later incarnation than the suspected one.
             self.refuted(cx, MemberId { peer, incarnation }, peer);
             return;
@@ -923,16 +918,14 @@ impl FailureDetector {
 /// Whether other peers pursue this suspicion, because this peer was only asked to be a witness.
 /// In a small network, and without seeds, every peer pursues each suspicion.
 fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
-    suspicion.asked && cx.is_large() && cx.authority() != Authority::Peers
+    suspicion.asked && cx.is_large() && !cx.peers_decide()
 }
 
 /// Whether this peer's own finding is enough when it has lost everybody. Seeds would check it. Without
 /// them silence is no evidence, because it is what a peer observes that is cut off. An open link is silent
 /// too. A named peer that has never been seen is in nobody's list as a running member.
 fn may_be_sole_witness(cx: &Context, peer: &Addr, suspicion: &Suspicion) -> bool {
-    cx.authority() != Authority::Peers
-        || suspicion.has_ended && cx.neighbours.is_empty()
-        || !cx.has_seen(peer)
+    !cx.peers_decide() || suspicion.has_ended && cx.neighbours.is_empty() || !cx.has_seen(peer)
 }
 
 /// Whether a leave that was announced at this time may still wait for a quorum of seeds.

@@ -20,7 +20,7 @@ use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::message::{Purpose, Welcome};
 use crate::proto::peer::connections::Dial;
-use crate::proto::peer::context::{Authority, Context};
+use crate::proto::peer::context::Context;
 
 /// Maximum number of probes in flight. At the limit, suspect notices start no new probes.
 const MAX_PROBES: usize = 256;
@@ -324,7 +324,7 @@ impl Probes {
 
     /// Probes a peer whose link was lost: at once, or after a random delay in a large network.
     pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
-        if cx.authority() == Authority::Peers || !cx.is_large() {
+        if cx.peers_decide() || !cx.is_large() {
             self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
             return;
         }

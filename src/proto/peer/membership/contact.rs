@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use super::authority::Authority;
 use super::own_state::SeedQuorum;
-use super::seed_client::SeedClient;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::peer::context::{Authority, Context};
+use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
 /// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
@@ -60,9 +60,9 @@ impl Contact {
         self.next_check.next()
     }
 
-    pub fn wake(&mut self, cx: &mut Context, seeds: &SeedClient) {
+    pub fn wake(&mut self, cx: &mut Context, authority: &Authority) {
         self.next_check.cancel();
-        self.check(cx, seeds);
+        self.check(cx, authority);
     }
 
     pub fn silent(&self) -> Option<Silent> {
@@ -81,14 +81,14 @@ impl Contact {
     }
 
     /// Checks the silences, and reports if no neighbour sends anything.
-    pub fn check(&mut self, cx: &mut Context, seeds: &SeedClient) {
+    pub fn check(&mut self, cx: &mut Context, authority: &Authority) {
         let (now, detection) = (cx.now(), &cx.config.detection);
         let has_others =
             || cx.members.members().any(|(peer, _)| *peer != cx.me() && cx.has_seen(peer));
-        let everything = match cx.authority() {
+        let everything = match authority {
             _ if cx.own.is_leaving() => return self.reset(now),
-            Authority::Seeds if seeds.registration.is_member(cx) => Silent::Everything,
-            Authority::Peers if cx.own.is_registered() && has_others() => Silent::Alone,
+            Authority::Seeds(seeds) if seeds.registration.is_member(cx) => Silent::Everything,
+            Authority::Peers(_) if cx.own.is_registered() && has_others() => Silent::Alone,
             _ => return self.reset(now),
         };
         let (quiet, timeout) =

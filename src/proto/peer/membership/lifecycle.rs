@@ -7,7 +7,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::peer::context::{Authority, Context, may_exceed};
+use crate::proto::peer::context::{Context, may_exceed};
 use crate::proto::peer::event::PeerEvent;
 
 /// The reaction of this peer when a member suspects it.
@@ -108,7 +108,7 @@ impl Lifecycle {
         } else {
             Defence::Answer
         };
-        if defence == Defence::Refute && cx.authority() == Authority::Seeds {
+        if defence == Defence::Refute && cx.seeds_decide() {
             let before = self.last_accuser.filter(|(_, at)| cx.now().since(*at) < window);
             let is_repeated = before.is_some_and(|(other, _)| other == by);
             if !is_repeated {

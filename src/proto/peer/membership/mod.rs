@@ -3,6 +3,7 @@
 //!
 //! | file | job |
 //! | --- | --- |
+//! | `authority` | the variant that this network has: `seed_client`, `seedless`, or a fixed list |
 //! | `lifecycle` | this peer's start, its incarnation and its leave |
 //! | `seed_client` | registers with the seeds, polls for membership changes, requests the leave |
 //! | `quorum_view`, `seed_reports`, `shared_members` | the records on which a quorum of seeds agrees |
@@ -13,6 +14,7 @@
 //! | `identity_conflicts` | whether a new identity at the address of a member needs an operator |
 //! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 
+pub(super) mod authority;
 pub(super) mod contact;
 mod host_names;
 pub(super) mod identity_conflicts;

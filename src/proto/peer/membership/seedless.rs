@@ -16,6 +16,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::host_names::HostNames;
+use super::reachability::Reachability;
 use super::search;
 use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
@@ -33,9 +34,9 @@ use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
 use crate::proto::message::lineage::{Founding, Origin};
-use crate::proto::message::{Breach, Envelope, Members, Purpose, Refused, Welcome};
+use crate::proto::message::{Envelope, Members, Purpose, Refused, Welcome};
 use crate::proto::peer::connections::Dial;
-use crate::proto::peer::context::{Authority, Context, is_believable, may_exceed};
+use crate::proto::peer::context::{Context, is_believable, may_exceed};
 use crate::proto::peer::data_state::DataState;
 use crate::proto::peer::event::{AwaitedReply, PeerEvent};
 use crate::proto::peer::failure_detector::FailureDetector;
@@ -92,6 +93,7 @@ pub struct Seedless {
     contacts: SortedSet<Addr>,
     names: HostNames,
     strangers: Strangers,
+    pub reachability: Reachability,
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
     gone: SortedMap<Addr, Time>,
@@ -153,6 +155,7 @@ impl Seedless {
     /// Starts with the peers in the settings, and with those that this peer knew before a restart.
     pub fn start(&mut self, cx: &mut Context, contacts: Vec<Addr>) {
         cx.own.gain_registration();
+        self.reachability.reset(cx.now());
         let me = cx.me();
         let record = record_now(cx, cx.own.incarnation(), Status::Alive);
         cx.members.edit().merge(me, record);
@@ -203,7 +206,7 @@ impl Seedless {
         cx.turn().send_many(links, message);
     }
 
-    /// Handles a neighbour's message about members. With seeds it is a breach.
+    /// Handles a neighbour's message about members.
     pub fn received(
         &mut self,
         cx: &mut Context,
@@ -211,10 +214,7 @@ impl Seedless {
         Remote { conn, addr: from }: Remote,
         message: Members,
         foundings: Vec<Founding>,
-    ) -> Result<(), Breach> {
-        if cx.authority() != Authority::Peers {
-            return Err(Breach);
-        }
+    ) {
         let (records, reply) = match message {
             Members::Handshake(records) => (records, AwaitedReply::SendList),
             Members::Peers { records, context, caught_up } => {
@@ -231,7 +231,6 @@ impl Seedless {
         self.strangers.learn(cx, conn, foundings);
         self.learn(cx, detector, Remote { conn, addr: from }, records);
         cx.report(PeerEvent::RecordsLearned { link: Remote { conn, addr: from }, reply });
-        Ok(())
     }
 
     /// Begins a comparison over these links. Each peer drops past members at its own time, so from protocol
@@ -247,13 +246,10 @@ impl Seedless {
         }
     }
 
-    pub fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) -> Result<(), Breach> {
-        if cx.authority() != Authority::Peers {
-            return Err(Breach);
-        } else if sum != sum_of_present(&cx.members) {
+    pub fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
+        if sum != sum_of_present(&cx.members) {
             self.exchange_lists(cx, conn);
         }
-        Ok(())
     }
 
     fn exchange_lists(&mut self, cx: &mut Context, conn: Conn) {
@@ -478,6 +474,7 @@ impl Seedless {
 
     /// Handles a connection that a peer of this network has opened to this peer's address.
     pub fn address_reached(&mut self, cx: &mut Context) {
+        self.reachability.reset(cx.now());
         if self.absence == Some(Absence::Unreachable) && !cx.own.is_leaving() {
             cx.turn().note(Severity::Info, "address reachable again", Vec::new());
             self.come_back(cx);

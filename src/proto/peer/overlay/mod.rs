@@ -19,7 +19,7 @@ use rand_distr::{Distribution, Zipf};
 use self::near::NearSearch;
 use self::neighbours::Neighbour;
 use super::connections::{Dial, Session};
-use super::context::{Authority, Context, older, sample, seniority};
+use super::context::{Context, older, sample, seniority};
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
@@ -118,7 +118,7 @@ impl Overlay {
         });
         // Without seeds, accept the link even from a past member. The caller then receives its own
         // dead record over the link, and raises its incarnation.
-        if is_gone && cx.authority() != Authority::Peers {
+        if is_gone && !cx.peers_decide() {
             return plain(Refused::NotMember);
         }
         if self.is_brief(cx.now(), &hello.from, hello.incarnation) {
@@ -664,7 +664,7 @@ impl Overlay {
         full: Addr,
         mut others: Vec<Addr>,
     ) {
-        let is_open = cx.authority() == Authority::Peers;
+        let is_open = cx.peers_decide();
         others.truncate(MAX_ALTERNATIVES);
         others.retain(|other| match cx.members.alive(other) {
             Some(_) => self.may_link(cx, detector, other),

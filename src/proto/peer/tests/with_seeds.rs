@@ -266,9 +266,12 @@ fn one_seed_cannot_answer_a_request_to_another() {
     }
     let request = asked(&voted.stage, seed_conns[1]).unwrap();
     voted.stage.hear(seed_conns[0], Message::ToPeer(ToPeer::Unchanged { request }));
-    assert!(voted.stage.peer.seeds.is_open(&seed(1), request), "the other one still has to answer");
+    assert!(
+        voted.stage.peer.authority.seeds().unwrap().is_open(&seed(1), request),
+        "the other one still has to answer"
+    );
     voted.stage.hear(seed_conns[1], Message::ToPeer(ToPeer::Unchanged { request }));
-    assert!(!voted.stage.peer.seeds.is_open(&seed(1), request));
+    assert!(!voted.stage.peer.authority.seeds().unwrap().is_open(&seed(1), request));
 }
 
 #[test]

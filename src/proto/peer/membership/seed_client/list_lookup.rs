@@ -47,9 +47,9 @@ pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote, version: Pro
 
 /// Answers a request. A list whose seeds this peer does not reach is not passed on, because an operator may have
 /// given that list up.
-pub fn answer(cx: &mut Context, connections: &SeedConnections, conn: Conn, known: u64) {
+pub fn answer(cx: &mut Context, connected_seeds: usize, conn: Conn, known: u64) {
     let network = &cx.config.network;
-    let is_useful = network.told_number() > known && connections.connected() >= cx.quorum();
+    let is_useful = network.told_number() > known && connected_seeds >= cx.quorum();
     let lists = if is_useful { network.latest_lists() } else { Vec::new() };
     cx.turn().send(conn, ListLookup::Lists(lists));
     end(cx, conn);

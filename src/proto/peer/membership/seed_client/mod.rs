@@ -544,11 +544,9 @@ impl SeedClient {
         seeds: Vec<Addr>,
         identities: Option<Vec<(Addr, Identity)>>,
     ) {
-        if cx.config.network.has_seeds() {
-            self.lists.configure(cx, seeds, identities);
-            self.lists.reconsider(cx, &self.requests.connections);
-            self.follow_pins(cx);
-        }
+        self.lists.configure(cx, seeds, identities);
+        self.lists.reconsider(cx, &self.requests.connections);
+        self.follow_pins(cx);
     }
 
     /// Replaces the connections with seeds whose pins have changed, and dials those that were refused.

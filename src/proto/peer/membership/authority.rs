@@ -1,0 +1,221 @@
+//! The part that learns who belongs to the network. It has one variant for each kind of network.
+//!
+//! A peer has only the variant of its settings. So no timer of the seeds runs in a network without seeds, and a message for
+//! another variant is a breach.
+
+use super::lifecycle::Lifecycle;
+use super::seed_client::SeedClient;
+use super::seed_reports::Probed;
+use super::seedless::{Absence, Seedless};
+use crate::proto::base::time::Time;
+use crate::proto::machine::config::{Membership, PeerConfig};
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind};
+use crate::proto::message::{Envelope, Parting};
+use crate::proto::peer::context::Context;
+use crate::proto::peer::data_state::{DataState, Surroundings};
+use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::failure_detector::FailureDetector;
+
+#[derive(Debug)]
+pub enum Authority {
+    /// The seeds decide, by vote.
+    Seeds(Box<SeedClient>),
+    /// The peers decide, by exchanging records.
+    Peers(Box<Seedless>),
+    /// The list of members is fixed.
+    Nobody,
+}
+
+impl Authority {
+    pub fn new(config: &PeerConfig) -> Self {
+        match config.membership {
+            _ if config.network.has_seeds() => {
+                Self::Seeds(Box::new(SeedClient::new(&config.network)))
+            }
+            Membership::Open(_) => Self::Peers(Box::default()),
+            // A vote without seeds is impossible. Hosts refuse such settings before the start.
+            Membership::Fixed(_) | Membership::Voted => Self::Nobody,
+        }
+    }
+
+    pub fn seeds(&self) -> Option<&SeedClient> {
+        match self {
+            Self::Seeds(seeds) => Some(seeds),
+            Self::Peers(_) | Self::Nobody => None,
+        }
+    }
+
+    pub fn seedless(&self) -> Option<&Seedless> {
+        match self {
+            Self::Peers(seedless) => Some(seedless),
+            Self::Seeds(_) | Self::Nobody => None,
+        }
+    }
+
+    pub fn start(&mut self, cx: &mut Context, lifecycle: &mut Lifecycle) {
+        let named = match &cx.config.membership {
+            Membership::Open(peers) | Membership::Fixed(peers) => peers.clone(),
+            Membership::Voted => Vec::new(),
+        };
+        match self {
+            Self::Seeds(seeds) => seeds.start(cx),
+            Self::Peers(seedless) => seedless.start(cx, named),
+            Self::Nobody => lifecycle.join_fixed(cx, named),
+        }
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        match self {
+            Self::Seeds(seeds) => seeds.wake_at(),
+            Self::Peers(seedless) => seedless.wake_at(),
+            Self::Nobody => None,
+        }
+    }
+
+    pub fn wake(&mut self, cx: &mut Context) {
+        match self {
+            Self::Seeds(seeds) => seeds.wake(cx),
+            Self::Peers(seedless) => seedless.wake(cx),
+            Self::Nobody => {}
+        }
+    }
+
+    /// Handles the end of a suspension of this process.
+    pub fn wake_up(&mut self, cx: &mut Context) {
+        match self {
+            Self::Seeds(seeds) => seeds.polling.refresh_now(cx),
+            Self::Peers(seedless) => seedless.reachability.reset(cx.now()),
+            Self::Nobody => {}
+        }
+    }
+
+    /// Runs the work that is due once in a ping interval.
+    pub fn ping_round(&mut self, cx: &mut Context, detector: &mut FailureDetector) {
+        match self {
+            Self::Seeds(seeds) => {
+                seeds.check_quorum(cx);
+                if cx.is_scale_free() {
+                    seeds.polling.refresh_with_pings(cx);
+                }
+            }
+            Self::Peers(seedless) => {
+                if seedless.absence() != Some(Absence::Removed) && !cx.own.is_leaving() {
+                    seedless.reachability.check(cx);
+                    detector.forget_started(&cx.members);
+                    seedless.call_lost(cx);
+                }
+            }
+            Self::Nobody => {}
+        }
+    }
+
+    /// Acts on an event before the other parts do.
+    pub fn react(&mut self, cx: &mut Context, event: &PeerEvent) {
+        match self {
+            Self::Seeds(seeds) => react_with_seeds(seeds, cx, event),
+            Self::Peers(seedless) => react_without_seeds(seedless, cx, event),
+            Self::Nobody => {}
+        }
+    }
+
+    /// Makes this peer's new incarnation known.
+    pub fn announce_incarnation(&mut self, cx: &mut Context) {
+        match self {
+            Self::Seeds(seeds) => seeds.register_anew(cx),
+            Self::Peers(seedless) => seedless.announce_self(cx),
+            Self::Nobody => {}
+        }
+    }
+
+    /// Makes the leave known, after the hand-over.
+    pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
+        let links = cx.links();
+        if let Self::Peers(_) = self {
+            Seedless::announce_leave(cx, links.clone());
+        }
+        cx.turn().send_many(links, Parting::Leaving);
+        match self {
+            Self::Seeds(seeds) => seeds.leave(cx, is_cut_off),
+            Self::Peers(_) | Self::Nobody => cx.report(PeerEvent::LeaveEnded),
+        }
+    }
+
+    /// Whether the seeds, or a neighbour that has caught up, have sent the list of members.
+    pub fn has_member_list(&self, cx: &Context, data: &DataState) -> bool {
+        match self {
+            Self::Seeds(seeds) => cx.own.is_registered() && seeds.has_whole_list(cx),
+            Self::Peers(_) => data.has_list(),
+            Self::Nobody => true,
+        }
+    }
+
+    /// What a starting replica knows of the others.
+    pub fn surroundings(&self, cx: &Context, data: &DataState) -> Surroundings {
+        let knows_others = match self {
+            _ if data.is_synced() => true,
+            Self::Peers(seedless) => seedless.are_names_tried(cx.now()),
+            Self::Seeds(_) | Self::Nobody => self.has_member_list(cx, data),
+        };
+        let has_contacts = self.seedless().is_some_and(Seedless::has_contacts);
+        Surroundings { knows_others, has_contacts }
+    }
+
+    /// Why this peer is no member, if it is none.
+    pub fn obstacle(&self, cx: &Context) -> Option<Obstacle> {
+        match self {
+            Self::Seeds(seeds) => match seeds.rejection(cx) {
+                Some(rejection) => Some(Obstacle::new(
+                    ObstacleKind::Refused,
+                    format!("refused by a quorum of seeds: {rejection}"),
+                )),
+                None if seeds.registration.is_member(cx) => None,
+                None => Some(not_registered(seeds.registration.accepted(), cx)),
+            },
+            Self::Peers(seedless) => {
+                Some(Obstacle::new(ObstacleKind::Membership, seedless.absence()?.words()))
+            }
+            Self::Nobody => (!cx.own.is_registered()).then(|| not_registered(0, cx)),
+        }
+    }
+}
+
+fn not_registered(accepted: usize, cx: &Context) -> Obstacle {
+    let of = cx.config.network.seeds().len();
+    let words = format!("not registered with a quorum of seeds ({accepted} of {of})");
+    Obstacle::new(ObstacleKind::Membership, words)
+}
+
+fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent) {
+    match event {
+        PeerEvent::LinkUp { .. } | PeerEvent::LinkDown { .. } => {
+            seeds.polling.report_links_soon(cx)
+        }
+        PeerEvent::NeighboursSilent => seeds.ping_all(cx),
+        PeerEvent::Answered(member) => {
+            seeds.probed(cx, member.peer, Probed::Answered(member.incarnation));
+        }
+        PeerEvent::NotFound(peer) => seeds.probed(cx, *peer, Probed::NotFound),
+        PeerEvent::DeathWitnessed { member, text } => seeds.report_death(cx, *member, text),
+        PeerEvent::FirstAccusation => seeds.polling.refresh_now(cx),
+        PeerEvent::SeedReported { seed, report } => seeds.apply_report(cx, *seed, report),
+        PeerEvent::PollAnswered(seed) => seeds.poll_answered(cx, *seed),
+        PeerEvent::ListReceived => seeds.list_evaluated(cx),
+        PeerEvent::SeedsReplaced => seeds.seeds_replaced(cx),
+        PeerEvent::ClaimMessageQueued { seed, message } => {
+            let list = cx.config.network.told_number();
+            seeds.send_urgent(cx, *seed, Envelope::ToVoter { list, message: message.clone() });
+        }
+        _ => {}
+    }
+}
+
+fn react_without_seeds(seedless: &mut Seedless, cx: &mut Context, event: &PeerEvent) {
+    match event {
+        PeerEvent::LinkReplaced(link) | PeerEvent::LinkDown { link, .. } => {
+            seedless.link_down(link.conn);
+        }
+        PeerEvent::Answered(member) => seedless.answered(cx, *member),
+        PeerEvent::AddressLost { witnesses } => seedless.address_lost(cx, witnesses),
+        _ => {}
+    }
+}
