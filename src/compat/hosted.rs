@@ -4,16 +4,16 @@
 use std::convert::Infallible;
 
 use super::machine::{Effect, EffectOf, Input, Machine};
+use super::replies::{PeerReply, TurnReplies};
 use super::version_10;
 use crate::proto::base::address::Addr;
 use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
-use crate::proto::machine::calls::{CallCommand, CallError, CallReply};
-use crate::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimTerm, DataWait};
+use crate::proto::machine::calls::CallCommand;
+use crate::proto::machine::claims::{ClaimCommand, ClaimTerm, DataWait};
 use crate::proto::machine::commands::{
-    PeerCommand, PeerReply, SeedChange, SeedCommand, SeedWrite, ToHost, ToPeerMachine,
-    ToSeedMachine,
+    PeerCommand, SeedChange, SeedCommand, SeedWrite, ToPeerMachine, ToSeedMachine,
 };
 use crate::proto::machine::interface::{self, OpenFailure, StateMachine};
 use crate::proto::machine::{Conn, DiskRoom, OpenError, RequestId};
@@ -22,17 +22,6 @@ use crate::proto::message::call::REPLY_TIMEOUT;
 use crate::proto::message::claims::FencingToken;
 use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
-
-/// The end of the reason for a failed request that has certainly not reached the other program.
-pub(super) const NOT_DELIVERED: &str = "; the request was not delivered";
-
-/// The reason for a failed request, as released types have it.
-pub(super) fn reason_of(error: CallError) -> String {
-    match error {
-        CallError::Undelivered(why) => format!("{why}{NOT_DELIVERED}"),
-        CallError::Unanswered(why) => why,
-    }
-}
 
 impl From<PeerCommand> for ToPeerMachine {
     fn from(command: PeerCommand) -> Self {
@@ -69,29 +58,6 @@ impl From<PeerCommand> for ToPeerMachine {
             command => Self::Base(command),
         }
     }
-}
-
-fn released_reply(reply: ToHost) -> Option<PeerReply> {
-    Some(match reply {
-        ToHost::Base(reply) => reply,
-        ToHost::Delivered(delivered) => PeerReply::Deliver(delivered.in_turn()?.clone()),
-        ToHost::Claim(ClaimReply::Claimed { request, result }) => {
-            PeerReply::Claimed { token: request.0, result: result.map(|token| token.0) }
-        }
-        ToHost::Claim(ClaimReply::Lost { name, token }) => {
-            PeerReply::ClaimLost { name, token: token.0 }
-        }
-        ToHost::Claim(ClaimReply::Found { request, claims }) => {
-            PeerReply::Claims { token: request.0, claims }
-        }
-        ToHost::Call(CallReply::Ended { request, result, .. }) => {
-            PeerReply::Replied { token: request.0, result: result.map_err(reason_of) }
-        }
-        ToHost::Call(CallReply::Called { reply_to, from, kind, payload, .. }) => {
-            PeerReply::Called { reply_to, from, payload: version_10::write_request(kind, payload) }
-        }
-        _ => return None,
-    })
 }
 
 pub(super) fn released_error(failure: OpenFailure) -> OpenError {
@@ -139,9 +105,9 @@ fn released_change(write: SeedWrite) -> Option<SeedChange> {
     }
 }
 
+/// The released form of an effect that is no reply.
 fn released_effect<R, S, K, L>(
     effect: interface::Effect<R, K>,
-    reply: fn(R) -> Option<S>,
     change: fn(K) -> Option<L>,
 ) -> Option<Effect<S, L>> {
     use interface::Effect as New;
@@ -162,24 +128,51 @@ fn released_effect<R, S, K, L>(
         New::Persist { batch, changes } => {
             Effect::Persist { batch, changes: changes.into_iter().filter_map(change).collect() }
         }
-        New::Reply(new) => Effect::Reply(reply(new)?),
+        New::Reply(_) => return None,
         New::Log(event) => Effect::Log(event),
         New::Stopped => Effect::Stopped,
     })
 }
 
-/// Runs one turn, and adds its effects in their released form.
-fn turn<M: StateMachine, R, K>(
-    machine: &mut M,
+/// Runs one turn of a peer, and adds its effects in their released form.
+fn peer_turn(
+    peer: &mut PeerMachine,
     now: Time,
-    input: interface::Input<M::Command>,
-    effects: &mut Vec<Effect<R, K>>,
-    reply: fn(M::Reply) -> Option<R>,
-    change: fn(M::Change) -> Option<K>,
+    input: interface::Input<ToPeerMachine>,
+    effects: &mut Vec<EffectOf<PeerMachine>>,
+) {
+    let is_start = matches!(input, interface::Input::Start);
+    if is_start {
+        peer.follow_members();
+    }
+    let (mut new, mut replies) = (Vec::new(), TurnReplies::new(peer.has_seeds()));
+    StateMachine::handle(peer, now, input, &mut new);
+    for effect in new {
+        match effect {
+            interface::Effect::Reply(reply) => {
+                effects.extend(replies.convert(reply).into_iter().map(Effect::Reply))
+            }
+            effect => effects.extend(released_effect(effect, Some)),
+        }
+    }
+    let me = peer.address();
+    effects.extend(replies.end(me).map(Effect::Reply));
+    // The state at the start is no change for the product.
+    if is_start && let Some(tags) = peer.tags_of(&me) {
+        effects.push(Effect::Reply(PeerReply::Tagged(me, tags.clone())));
+    }
+}
+
+/// The same for a seed, which has no replies.
+fn seed_turn(
+    seed: &mut SeedMachine,
+    now: Time,
+    input: interface::Input<ToSeedMachine>,
+    effects: &mut Vec<EffectOf<SeedMachine>>,
 ) {
     let mut new = Vec::new();
-    machine.handle(now, input, &mut new);
-    effects.extend(new.into_iter().filter_map(|effect| released_effect(effect, reply, change)));
+    StateMachine::handle(seed, now, input, &mut new);
+    effects.extend(new.into_iter().filter_map(|effect| released_effect(effect, released_change)));
 }
 
 impl Machine for PeerMachine {
@@ -194,11 +187,11 @@ impl Machine for PeerMachine {
         effects: &mut Vec<EffectOf<Self>>,
     ) {
         let input = input_of(input, |conn| self.other_end(conn));
-        turn(self, now, input, effects, released_reply, Some);
+        peer_turn(self, now, input, effects);
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::ClockSet { ahead }, effects, released_reply, Some);
+        peer_turn(self, now, interface::Input::ClockSet { ahead }, effects);
     }
 
     fn set_disk_room(&mut self, room: DiskRoom) {
@@ -212,7 +205,7 @@ impl Machine for PeerMachine {
     }
 
     fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::Arriving { conn }, effects, released_reply, Some);
+        peer_turn(self, now, interface::Input::Arriving { conn }, effects);
     }
 
     fn wake_at(&self) -> Option<Time> {
@@ -231,18 +224,11 @@ impl Machine for SeedMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        turn(
-            self,
-            now,
-            input_of::<_, ToSeedMachine>(input, |_| None),
-            effects,
-            Some,
-            released_change,
-        );
+        seed_turn(self, now, input_of(input, |_| None), effects);
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::ClockSet { ahead }, effects, Some, released_change);
+        seed_turn(self, now, interface::Input::ClockSet { ahead }, effects);
     }
 
     fn wake_at(&self) -> Option<Time> {

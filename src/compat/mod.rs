@@ -3,7 +3,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `version_10` | converts messages, hellos and answers to and from protocol versions 9 and 10 |
-//! | `machine`, `hosted` | the released interface of a machine, and its conversion to the product's |
+//! | `machine`, `hosted`, `replies` | the released interface of a machine, and its conversion to the product's |
 //! | `client`, `net`, `node`, `proto` | the released names and functions of these modules |
 //!
 //! A module re-exports its released names with a single `pub use crate::compat::…::*`. The codec uses
@@ -17,4 +17,5 @@ pub(crate) mod machine;
 pub(crate) mod net;
 mod node;
 pub(crate) mod proto;
+mod replies;
 pub(crate) mod version_10;

@@ -1,7 +1,7 @@
 //! The released form of a failed direct request. Programs match `RequestError::NoReply` for each such
 //! failure, and that variant has only a text. So the text also carries whether a retry is safe.
 
-use super::hosted::{NOT_DELIVERED, reason_of};
+use super::replies::{NOT_DELIVERED, reason_of};
 use crate::node::RequestError;
 use crate::proto::machine::calls::CallError;
 

@@ -71,6 +71,10 @@ pub mod message_seed {
     pub use crate::proto::message::seed::AcceptorState as Vow;
 }
 
+pub mod commands {
+    pub use crate::compat::replies::PeerReply;
+}
+
 pub mod gossip {
     use crate::proto::machine::Conn;
     pub use crate::proto::message::id::{MessageId, message_id, published, statement, tag};

@@ -22,9 +22,7 @@ use crate::proto::base::limits::Drops;
 use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{
-    PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
-};
+use crate::proto::machine::commands::{PeerCommand, PublishError, ToHost, ToPeerMachine};
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
@@ -427,7 +425,7 @@ impl Node {
                     Effect::Persist { batch, .. } => {
                         node.inputs.push_back(Input::Persisted { batch });
                     }
-                    Effect::Reply(ToHost::Base(PeerReply::Published { result, .. })) => {
+                    Effect::Reply(ToHost::Published { result, .. }) => {
                         node.unsaid.answered(now, result.err());
                     }
                     Effect::Reply(_) | Effect::Stopped => {}

@@ -29,7 +29,6 @@ mod kept_notes;
 mod latest;
 mod listener;
 mod log;
-mod member_events;
 mod members;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;

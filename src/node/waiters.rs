@@ -18,7 +18,6 @@ use super::inbox::Hosted;
 #[cfg(feature = "durable")]
 use super::kept_logged::LoggedFile;
 use super::log::HostLog;
-use super::member_events::events_of;
 use super::members::MemberValues;
 use super::recent::Recent;
 use super::request_queue::{self, RequestQueue};
@@ -33,7 +32,7 @@ use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
-    LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
+    LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost, ToPeerMachine,
 };
 use crate::proto::machine::delivery::Delivered;
 use crate::proto::machine::members::MemberDiff;
@@ -170,7 +169,7 @@ fn answer<T>(
 
 /// Sends a change of a member to each kind of subscriber.
 fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
-    events_of(diff).for_each(|event| waiting.watchers.send(None, &event));
+    diff.events().for_each(|event| waiting.watchers.send(None, &event));
     if diff.before.tags != diff.after.tags {
         waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
     }
@@ -225,7 +224,20 @@ impl Hosted for PeerMachine {
 
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
-            ToHost::Base(reply) => on_base_reply(waiting, log, reply),
+            ToHost::Published { token, result } => {
+                answer(&mut waiting.published, log, RequestId(token), result)
+            }
+            ToHost::Stored { token, reply } => {
+                answer(&mut waiting.stored, log, RequestId(token), reply)
+            }
+            ToHost::Operated { token, outcome } => {
+                answer(&mut waiting.operated, log, RequestId(token), outcome)
+            }
+            ToHost::Changed { changes, missed } => add_changes(waiting, log, changes, missed),
+            ToHost::Registered => notify_of_own(waiting, log, &MemberEvent::Registered),
+            ToHost::Neighbour { peer, is_up } => {
+                notify_of_own(waiting, log, &MemberEvent::of_link(peer, is_up))
+            }
             ToHost::Claim(reply) => waiting.claims.on_reply(log, clock, reply),
             ToHost::Call(CallReply::Ended { request, result, is_incomplete }) => {
                 let result = result.map(|payload| request_queue::Reply { payload, is_incomplete });
@@ -280,50 +292,27 @@ fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivere
     }
 }
 
-fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
-    match reply {
-        PeerReply::Published { token, result } => {
-            answer(&mut waiting.published, log, RequestId(token), result);
-        }
-        PeerReply::Stored { token, reply } => {
-            answer(&mut waiting.stored, log, RequestId(token), reply)
-        }
-        PeerReply::Changed { changes, missed } => {
-            if let Some(kept) = &waiting.changes {
-                log.flush();
-                if missed > 0 {
-                    kept.skip(missed);
-                    #[cfg(feature = "http")]
-                    waiting.change_streams.add_gap(kept.next());
-                }
-                for change in changes {
-                    let (_key, bytes) = (Arc::clone(&change.key), change.size());
-                    kept.add(change, bytes);
-                    #[cfg(feature = "http")]
-                    waiting.change_streams.add_change(&_key, kept.next(), bytes);
-                }
-            }
-        }
-        PeerReply::Operated { token, outcome } => {
-            answer(&mut waiting.operated, log, RequestId(token), outcome);
-        }
-        PeerReply::Member(
-            event @ (MemberEvent::Registered
-            | MemberEvent::NeighbourUp(_)
-            | MemberEvent::NeighbourDown(_)),
-        ) if !waiting.watchers.is_empty() => {
-            log.flush();
-            waiting.watchers.send(None, &event);
-        }
-        // The machine sends their successors.
-        PeerReply::Tagged(..)
-        | PeerReply::Deliver(_)
-        | PeerReply::Member(_)
-        | PeerReply::Members { .. }
-        | PeerReply::Claimed { .. }
-        | PeerReply::ClaimLost { .. }
-        | PeerReply::Claims { .. }
-        | PeerReply::Replied { .. }
-        | PeerReply::Called { .. } => {}
+/// Passes changes of the store to its followers.
+fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyChange>, missed: u64) {
+    let Some(kept) = &waiting.changes else { return };
+    log.flush();
+    if missed > 0 {
+        kept.skip(missed);
+        #[cfg(feature = "http")]
+        waiting.change_streams.add_gap(kept.next());
+    }
+    for change in changes {
+        let (_key, bytes) = (Arc::clone(&change.key), change.size());
+        kept.add(change, bytes);
+        #[cfg(feature = "http")]
+        waiting.change_streams.add_change(&_key, kept.next(), bytes);
+    }
+}
+
+/// Passes an event about this peer itself or its links to the subscribers.
+fn notify_of_own(waiting: &PeerWaiters, log: &mut HostLog, event: &MemberEvent) {
+    if !waiting.watchers.is_empty() {
+        log.flush();
+        waiting.watchers.send(None, event);
     }
 }

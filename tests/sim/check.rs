@@ -14,7 +14,7 @@ use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::machine::commands::{Delivery, MemberEvent, PeerReply, ToHost};
+use rumormill::proto::machine::commands::{Delivery, MemberEvent, ToHost};
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::OpenFailure;
 use rumormill::proto::machine::{Conn, OpenError};
@@ -239,7 +239,7 @@ impl Checks {
                         self.delivers(now, id, node, message, tally);
                     }
                 }
-                Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Registered))) => {
+                Effect::Reply(ToHost::Registered) => {
                     self.registered.entry((id, node.life)).or_insert(now);
                     // In the same turn the peer may receive the record of its own death and raise
                     // its incarnation. The seeds confirmed the earlier one.
@@ -263,7 +263,7 @@ impl Checks {
                         self.violate(4, node.addr, what);
                     }
                 }
-                Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply })) => {
+                Effect::Reply(ToHost::Stored { token, reply }) => {
                     if let (Some(peer), Some(disk)) = (node.peer(), disk) {
                         let store = peer.replica().store();
                         let wrong = self.stores.answers(*token, reply, store, disk);

@@ -21,7 +21,7 @@ use rumormill::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
 use rumormill::proto::machine::claims::{
     ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use rumormill::proto::membership::tags::TagMap;
 use rumormill::proto::message::call::CallKind;
@@ -202,7 +202,7 @@ impl Clients {
     /// Takes a reply of a peer. Returns whether it is for these clients alone.
     pub fn hear(&mut self, process: ProcessId, reply: &ToHost) -> bool {
         self.inbox.push_back((process, reply.clone()));
-        matches!(reply, ToHost::Base(PeerReply::Stored { token, .. } | PeerReply::Published { token, .. }) if *token >= FIRST_TOKEN)
+        matches!(reply, ToHost::Stored { token, .. } | ToHost::Published { token, .. } if *token >= FIRST_TOKEN)
     }
 
     fn token(&mut self, awaited: Awaited) -> u64 {
@@ -424,8 +424,8 @@ impl World {
 
     fn tell_client(&mut self, process: ProcessId, reply: ToHost) {
         match reply {
-            ToHost::Base(PeerReply::Stored { token, reply }) => self.stored(process, token, &reply),
-            ToHost::Base(PeerReply::Published { token, .. }) => {
+            ToHost::Stored { token, reply } => self.stored(process, token, &reply),
+            ToHost::Published { token, .. } => {
                 if let Some((job, _)) = self.job_of(token) {
                     self.take_step(job);
                 }

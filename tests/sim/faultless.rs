@@ -10,7 +10,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::write::Edit;
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost};
 
 use super::chaos::{for_all, must_cover, numbers};
 use super::node::NodeId;
@@ -134,7 +134,7 @@ impl Run {
                     holders.entry(delivered.message.id).or_insert((id, 0)).1 +=
                         usize::from(self.staying.contains(&id));
                 }
-                ToHost::Base(PeerReply::Stored { .. }) => answers += 1,
+                ToHost::Stored { .. } => answers += 1,
                 _ => {}
             }
         }

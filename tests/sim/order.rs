@@ -12,7 +12,7 @@ use rumormill::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder,
     Work,
 };
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::delivery::{Audience, Delivered, Incomplete};
 
 use super::bandwidth::Rates;
@@ -202,9 +202,7 @@ fn as_holder(
         ToPeerMachine::StoreAsHolder { held: held.clone(), token: u64::MAX, request, seen: None },
     );
     reply(load, id, |reply| match reply {
-        ToHost::Base(PeerReply::Stored { reply, .. }) => {
-            Some(reply.clone().map(|done| done.versions.len()))
-        }
+        ToHost::Stored { reply, .. } => Some(reply.clone().map(|done| done.versions.len())),
         _ => None,
     })
 }

@@ -8,7 +8,7 @@ use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::metadata::Packed;
 use rumormill::proto::kv::request::{Done, Reply, Request};
 use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, ToHost};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost};
 use rumormill::proto::machine::config::{Membership, PeerConfig};
 use rumormill::proto::machine::network::Network;
 
@@ -58,7 +58,7 @@ fn ask(world: &mut World, id: NodeId, request: Request, seen: Option<Seen>) -> R
     world.command(id, PeerCommand::Store { token: TOKEN, request, seen });
     loop {
         for (.., reply) in world.replies.replace(Vec::new()).unwrap() {
-            if let ToHost::Base(PeerReply::Stored { token: TOKEN, reply }) = reply {
+            if let ToHost::Stored { token: TOKEN, reply } = reply {
                 return reply;
             }
         }

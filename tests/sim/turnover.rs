@@ -13,9 +13,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::write::Version;
 use rumormill::proto::machine::RequestId;
-use rumormill::proto::machine::commands::{
-    LeaveReport, PeerCommand, PeerReply, ToHost, ToPeerMachine,
-};
+use rumormill::proto::machine::commands::{LeaveReport, PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::membership::registry::Status;
 use rumormill::proto::peer::PeerMachine;
 
@@ -132,15 +130,13 @@ impl Fleet {
         for (id, reply) in self.load.other_replies.replace(Vec::new()).unwrap_or_default() {
             match reply {
                 ToHost::Left(report) => _ = self.reports.insert(id, report),
-                ToHost::Base(PeerReply::Changed { changes, missed }) if id == self.watched => {
+                ToHost::Changed { changes, missed } if id == self.watched => {
                     assert_eq!(missed, 0, "these stores are small");
                     for change in changes {
                         self.mirror.insert(change.key, change.versions);
                     }
                 }
-                ToHost::Base(PeerReply::Stored { token, .. })
-                    if self.load.world.sessions.contains_key(&token) =>
-                {
+                ToHost::Stored { token, .. } if self.load.world.sessions.contains_key(&token) => {
                     self.load.world.tally.one("roaming answers");
                     self.session = Some(token);
                     rest.push(reply);

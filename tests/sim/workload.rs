@@ -11,7 +11,7 @@ use rumormill::proto::base::time::Time;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 use rumormill::proto::kv::request::{Request, StoreError};
 use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, PublishError, ToHost};
+use rumormill::proto::machine::commands::{PeerCommand, PublishError, ToHost};
 use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::message::id::MessageId;
@@ -254,11 +254,11 @@ impl Workload {
                 self.delivered.entry(id).or_default().entry(delivered.message.id).or_insert(at);
             }
             let (token, is_accepted, message) = match reply {
-                ToHost::Base(PeerReply::Published { token, result }) if token <= self.tokens => {
+                ToHost::Published { token, result } if token <= self.tokens => {
                     assert!(matches!(result, Ok(_) | Err(PublishError::Busy)), "{result:?}");
                     (token, result.is_ok(), result.ok())
                 }
-                ToHost::Base(PeerReply::Stored { token, reply }) if token <= self.tokens => {
+                ToHost::Stored { token, reply } if token <= self.tokens => {
                     self.written.extend(reply.is_ok().then(|| format!("key {token}")));
                     if reply == Err(StoreError::Stopped) {
                         self.clients.remove(&id);

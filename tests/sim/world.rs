@@ -13,7 +13,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
-use rumormill::proto::machine::commands::{PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
 use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
@@ -573,7 +573,7 @@ impl World {
                 *busy_until = done;
                 self.schedule(done, Action::Persisted { node: id, life, batch });
             }
-            Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply })) => {
+            Effect::Reply(ToHost::Stored { token, reply }) => {
                 self.tally.one("store answers");
                 if let Some(seen) = seen_of(&reply) {
                     self.sessions.insert(token, seen.clone());

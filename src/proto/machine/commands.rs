@@ -9,13 +9,13 @@ use bytes::Bytes;
 use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
-use super::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, HeldName, MissedHolders, StoredClaim,
-};
+use super::claims::{ClaimCommand, ClaimReply, ClaimRequest, HeldName, MissedHolders, StoredClaim};
 use super::delivery::Delivered;
 pub use super::delivery::Delivery;
 use super::members::MemberDiff;
+pub use super::members::MemberEvent;
 use super::operator::{OperatorCommand, OperatorReply};
+pub use crate::compat::proto::commands::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedSet;
@@ -27,7 +27,6 @@ use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::tags::TagMap;
-use crate::proto::message::claims::NamedClaim;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::last_holders::LastHolders;
 use crate::proto::message::seed::AcceptorState;
@@ -56,7 +55,7 @@ pub enum ToPeerMachine {
         within: Duration,
     },
     /// Writes values of a backup. With `adds` they become siblings of the present ones. Answered with
-    /// [`PeerReply::Stored`].
+    /// [`ToHost::Stored`].
     Restore {
         token: u64,
         values: Vec<KeyValue>,
@@ -131,13 +130,38 @@ impl AboutSeeds {
     }
 }
 
-/// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain
-/// variants.
+/// A peer's reply to a command, or a notification for its program. Each fact is one value. `compat` makes the released
+/// [`PeerReply`] from it.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ToHost {
-    /// A released reply that has no successor.
-    Base(PeerReply),
+    /// The identity of a published message, or why it was not published.
+    Published {
+        token: u64,
+        result: Result<MessageId, PublishError>,
+    },
+    /// The answer to a request to the store.
+    Stored {
+        token: u64,
+        reply: Reply,
+    },
+    /// Keys have changed in this order, and are on disk. `missed` earlier changes were left out, because there were too many.
+    Changed {
+        changes: Vec<KeyChange>,
+        missed: u64,
+    },
+    /// The answer to a command of an operator.
+    Operated {
+        token: u64,
+        outcome: OperatorReply,
+    },
+    /// As [`MemberEvent::Registered`].
+    Registered,
+    /// The link to a neighbour has come up, or gone down.
+    Neighbour {
+        peer: Addr,
+        is_up: bool,
+    },
     Claim(ClaimReply),
     Call(CallReply),
     /// This many messages were dropped before this peer could fetch them.
@@ -191,7 +215,7 @@ macro_rules! into_outer {
 into_outer! {
     ToPeerMachine::Claim(ClaimCommand) ToPeerMachine::Call(CallCommand) ToSeedMachine::Base(SeedCommand)
     ToPeerMachine::Seeds(AboutSeeds) ToSeedMachine::Seeds(AboutSeeds)
-    ToHost::Base(PeerReply) ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
+    ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
 }
 
 /// A command to a peer. The reply repeats its `token`.
@@ -227,42 +251,6 @@ pub enum PeerCommand {
     Leave,
     /// CONFIG was read again.
     Configure(ConfiguredSeeds),
-}
-
-/// A peer's reply to a command, or a notification for the embedding program. A reply carries the
-/// `token` of its command.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum PeerReply {
-    /// A member's tags have changed to this set. The member may be this peer.
-    Tagged(Addr, TagMap),
-    /// Answer to [`PeerCommand::Publish`]: the message's identity, or why it was not published.
-    Published { token: u64, result: Result<MessageId, PublishError> },
-    /// Answer to [`PeerCommand::Store`].
-    Stored { token: u64, reply: Reply },
-    /// Keys of the store have changed, in this order, and the changes are on disk. `missed` is the
-    /// number of earlier changes that were left out because there are too many. Sent only after
-    /// [`PeerCommand::Follow`].
-    Changed { changes: Vec<KeyChange>, missed: u64 },
-    /// Answer to [`PeerCommand::Claim`]: the fencing token, or why the name was not granted.
-    Claimed { token: u64, result: Result<u64, ClaimError> },
-    /// This peer has lost the claim on `name` that was granted with this fencing token.
-    ClaimLost { name: Arc<str>, token: u64 },
-    /// Answer to [`PeerCommand::Claims`]: the claims that members hold, in order of name, or why
-    /// they are unknown.
-    Claims { token: u64, claims: Result<Vec<NamedClaim>, ClaimError> },
-    /// Answer to [`PeerCommand::Operate`].
-    Operated { token: u64, outcome: OperatorReply },
-    /// Answer to [`PeerCommand::Call`]: the reply, or why there is none.
-    Replied { token: u64, result: Result<Bytes, String> },
-    /// A request from another member's application. Answer it with [`PeerCommand::Reply`].
-    Called { reply_to: ReplyTo, from: Addr, payload: Bytes },
-    /// A gossip message for the application. Each message is delivered once in a run of the peer.
-    Deliver(Delivery),
-    /// Membership or neighbourhood changed.
-    Member(MemberEvent),
-    /// The membership changes caused by one seed message, sorted by address. The host must skip
-    /// events about `but`, which is this peer's own address.
-    Members { events: Arc<[MemberEvent]>, but: Addr },
 }
 
 /// A command to a seed.
@@ -393,45 +381,4 @@ pub enum TopicError {
     /// Publishing failed for a reason unrelated to the topic.
     #[error(transparent)]
     Publish(#[from] PublishError),
-}
-
-/// A change of the network, for an embedding program.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum MemberEvent {
-    /// A quorum of seeds has this peer in its registry. Without seeds: this peer's replica has
-    /// caught up with an existing replica.
-    Registered,
-    /// A member joined, or came back in a later incarnation.
-    Joined(Addr, Incarnation),
-    /// A member left of its own accord or, without seeds, was removed by an operator.
-    Left(Addr),
-    /// The seeds committed a member dead or, without seeds, peers found it dead.
-    Dead(Addr),
-    /// The seeds have lost or dropped this member's record, and it does not answer.
-    Forgotten(Addr),
-    /// This peer suspects a member.
-    Suspected(Addr),
-    /// A suspected member turned out to be alive.
-    Refuted(Addr),
-    /// A link is up.
-    NeighbourUp(Addr),
-    /// A link is down.
-    NeighbourDown(Addr),
-}
-
-impl MemberEvent {
-    /// The peer that the event is about. `None` if that is this peer itself.
-    pub fn peer(&self) -> Option<Addr> {
-        match self {
-            MemberEvent::Registered => None,
-            MemberEvent::Joined(peer, _)
-            | MemberEvent::Left(peer)
-            | MemberEvent::Dead(peer)
-            | MemberEvent::Forgotten(peer)
-            | MemberEvent::Suspected(peer)
-            | MemberEvent::Refuted(peer)
-            | MemberEvent::NeighbourUp(peer)
-            | MemberEvent::NeighbourDown(peer) => Some(*peer),
-        }
-    }
 }

@@ -1,7 +1,7 @@
 //! What a peer shows of a member, and the changes of that. All events about members that a host gives
 //! to programs are derived from these changes.
 
-use crate::proto::base::address::Addr;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
 
@@ -32,4 +32,73 @@ pub struct MemberDiff {
     /// Whether this is the peer's own start, or a rise of its own incarnation. Neither is a join for
     /// its program.
     pub is_own_start: bool,
+}
+
+impl MemberDiff {
+    /// The events of the library for this change.
+    pub fn events(&self) -> impl Iterator<Item = MemberEvent> {
+        let MemberDiff { address, before, after, is_own_start } = self;
+        let membership = match (before.alive(), &after.record) {
+            _ if *is_own_start => None,
+            (Some(old), Some(new)) if old.same_transition(new) => None,
+            (_, Some(new)) if new.status == Status::Alive => {
+                Some(MemberEvent::Joined(*address, new.incarnation))
+            }
+            (None, _) => None,
+            (_, Some(new)) if new.status == Status::Left => Some(MemberEvent::Left(*address)),
+            (_, Some(_)) => Some(MemberEvent::Dead(*address)),
+            (_, None) => Some(MemberEvent::Forgotten(*address)),
+        };
+        let suspicion = match (before.is_suspected, after.is_suspected) {
+            (false, true) => Some(MemberEvent::Suspected(*address)),
+            (true, false) => after.alive().map(|_| MemberEvent::Refuted(*address)),
+            _ => None,
+        };
+        membership.into_iter().chain(suspicion)
+    }
+}
+
+/// A change of the network, for an embedding program.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum MemberEvent {
+    /// A quorum of seeds has this peer in its registry. Without seeds: this peer's replica has
+    /// caught up with an existing replica.
+    Registered,
+    /// A member joined, or came back in a later incarnation.
+    Joined(Addr, Incarnation),
+    /// A member left of its own accord or, without seeds, was removed by an operator.
+    Left(Addr),
+    /// The seeds committed a member dead or, without seeds, peers found it dead.
+    Dead(Addr),
+    /// The seeds have lost or dropped this member's record, and it does not answer.
+    Forgotten(Addr),
+    /// This peer suspects a member.
+    Suspected(Addr),
+    /// A suspected member turned out to be alive.
+    Refuted(Addr),
+    /// A link is up.
+    NeighbourUp(Addr),
+    /// A link is down.
+    NeighbourDown(Addr),
+}
+
+impl MemberEvent {
+    pub(crate) fn of_link(peer: Addr, is_up: bool) -> Self {
+        if is_up { Self::NeighbourUp(peer) } else { Self::NeighbourDown(peer) }
+    }
+
+    /// The peer that the event is about. `None` if that is this peer itself.
+    pub fn peer(&self) -> Option<Addr> {
+        match self {
+            MemberEvent::Registered => None,
+            MemberEvent::Joined(peer, _)
+            | MemberEvent::Left(peer)
+            | MemberEvent::Dead(peer)
+            | MemberEvent::Forgotten(peer)
+            | MemberEvent::Suspected(peer)
+            | MemberEvent::Refuted(peer)
+            | MemberEvent::NeighbourUp(peer)
+            | MemberEvent::NeighbourDown(peer) => Some(*peer),
+        }
+    }
 }

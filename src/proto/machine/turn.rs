@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::Conn;
-use super::commands::{MemberEvent, PeerReply, SeedWrite, ToHost};
+use super::commands::{SeedWrite, ToHost};
 use super::event::{Event, Severity};
 use super::interface::Effect;
 use super::operator::OperatorReply;
@@ -134,22 +134,17 @@ impl PeerTurn<'_> {
 
     /// Answers a request to the store.
     pub fn stored(&mut self, token: u64, reply: Reply) {
-        self.reply(PeerReply::Stored { token, reply });
+        self.reply(ToHost::Stored { token, reply });
     }
 
     /// Reports changes to the program that follows the store. `missed` is the number of earlier
     /// changes that were left out.
     pub fn changed(&mut self, changes: Vec<KeyChange>, missed: u64) {
-        self.reply(PeerReply::Changed { changes, missed });
+        self.reply(ToHost::Changed { changes, missed });
     }
 
     /// Answers a command of an operator.
     pub fn operated(&mut self, token: u64, outcome: OperatorReply) {
-        self.reply(PeerReply::Operated { token, outcome });
-    }
-
-    /// Reports a change of the members or the neighbours to the application.
-    pub fn member(&mut self, event: MemberEvent) {
-        self.reply(PeerReply::Member(event));
+        self.reply(ToHost::Operated { token, outcome });
     }
 }

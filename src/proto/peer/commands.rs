@@ -8,9 +8,8 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::commands::{
-    AboutSeeds, PeerCommand, PeerReply, PublishError, ToPeerMachine,
+    AboutSeeds, PeerCommand, PublishError, ToHost, ToPeerMachine,
 };
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
@@ -97,7 +96,7 @@ impl PeerMachine {
                 }
             }
             ToPeerMachine::Unwatch(prefix) => self.replica.unwatch(&prefix),
-            ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
+            ToPeerMachine::FollowMembers => self.follow_members(),
         }
     }
 
@@ -140,7 +139,7 @@ impl PeerMachine {
     /// Publishes a message of the program. Without a past it does without the order.
     fn publish(&mut self, token: u64, payload: Bytes, past: Option<VersionVector>) {
         let result = self.accept_message(payload, past);
-        self.cx.turn().reply(PeerReply::Published { token, result });
+        self.cx.turn().reply(ToHost::Published { token, result });
     }
 
     fn publish_all(&mut self, request: RequestId, payloads: Vec<Bytes>, is_ordered: bool) {

@@ -56,7 +56,7 @@ impl PeerMachine {
                 Due::Call(received, is_incomplete) => {
                     self.calls.deliver(cx, received, is_incomplete)
                 }
-                Due::Tags(tagged) => self.tags.show(cx, tagged),
+                Due::Tags(tagged) => self.tags.show(tagged),
                 Due::Grant(held, inherited) => self.claims.wait_ended(cx, &held, *inherited),
             }
         }

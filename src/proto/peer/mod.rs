@@ -186,6 +186,11 @@ impl PeerMachine {
         self.authority.has_member_list(&self.cx, &self.data)
     }
 
+    /// Reports the changes of members from the end of the next turn on.
+    pub(crate) fn follow_members(&mut self) {
+        self.member_watch.get_or_insert_default();
+    }
+
     /// Whether this peer was told to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.cx.own.is_stopping()

@@ -18,7 +18,6 @@ use crate::proto::kv::metadata::Form;
 use crate::proto::kv::replica::upkeep::ANCHOR_MAKERS;
 use crate::proto::machine::Remote;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
-use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::needs::Need;
@@ -167,10 +166,6 @@ impl PeerMachine {
             // Seeds.
             PeerEvent::ChangesAccepted { seed, changes } => self.changes_accepted(seed, changes),
             PeerEvent::ChangesDelivered(changes) => {
-                if !changes.members.is_empty() {
-                    let but = cx.me();
-                    cx.turn().reply(PeerReply::Members { events: changes.events(), but });
-                }
                 if changes.reordered || !self.tree.keeps_parent(cx, &changes) {
                     self.choose_parent();
                 }

@@ -23,7 +23,6 @@ use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::OpenPaths;
 use crate::proto::machine::Conn;
-use crate::proto::machine::commands::PeerReply;
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 use crate::proto::message::Breach;
@@ -195,7 +194,6 @@ impl TagTable {
         }
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
         let own = TaggedMember { member: cx.me(), incarnation: cx.own.incarnation(), number, tags };
-        cx.turn().reply(PeerReply::Tagged(own.member, own.tags.clone()));
         let was_empty = self.members.is_empty();
         self.insert(own.clone());
         self.pass_on(cx, cx.links(), vec![own], was_empty);
@@ -425,20 +423,16 @@ impl TagTable {
             return true;
         }
         let waiting = self.waiting.remove(&member);
-        if order.past.is_empty() && waiting.is_none() {
-            report(cx, tagged);
-        } else if !self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full) {
+        let may_wait = !order.past.is_empty() || waiting.is_some();
+        if may_wait
+            && (!self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full))
+        {
             // The first list of a starting peer waits for no writes.
             cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
-            report(cx, tagged);
-        } else {
+        } else if may_wait {
             let mut waiting = waiting.unwrap_or_else(|| WaitingTags::new(known, tagged));
-            if waiting.add_prompt(tagged, &order.prompt) && !waiting.shows(tagged) {
-                report(cx, &waiting.shown);
-            }
-            if waiting.shows(tagged) {
-                report(cx, tagged);
-            } else {
+            waiting.add_prompt(tagged, &order.prompt);
+            if !waiting.shows(tagged) {
                 self.waiting.insert(member, waiting);
                 cx.report(PeerEvent::TagsArrived(tagged.clone(), order.past.clone()));
             }
@@ -449,14 +443,13 @@ impl TagTable {
     }
 
     /// Shows the program tags that have waited.
-    pub fn show(&mut self, cx: &mut Context, tagged: TaggedMember) {
+    pub fn show(&mut self, tagged: TaggedMember) {
         let (member, number) = (tagged.member, tagged.number);
         // The member may be gone by now.
         let Some(waiting) = self.waiting.get_mut(&member) else { return };
         if !waiting.show(tagged) {
             return;
         }
-        report(cx, &waiting.shown);
         if self.members.get(&member).is_none_or(|latest| latest.number <= number) {
             self.waiting.remove(&member);
         }
@@ -502,13 +495,6 @@ impl TagTable {
         if let Some(tagged) = self.members.remove(member) {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }
-    }
-}
-
-/// Reports new tags to the program.
-fn report(cx: &mut Context, tagged: &TaggedMember) {
-    if !is_outdated(&cx.members, tagged) {
-        cx.turn().reply(PeerReply::Tagged(tagged.member, tagged.tags.clone()));
     }
 }
 

@@ -9,7 +9,7 @@ use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
 use crate::proto::machine::OpenError;
-use crate::proto::machine::commands::{PeerCommand, PeerReply, ToHost};
+use crate::proto::machine::commands::{PeerCommand, ToHost};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::network::Network;
@@ -109,6 +109,7 @@ impl Stage {
     }
 
     fn give(&mut self, input: Input<ToPeerMachine>) {
+        self.peer.follow_members();
         self.peer.handle(self.now, input, &mut self.effects);
     }
 
@@ -229,9 +230,7 @@ fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
     stage.give(store(2, put(), None));
     stage.give(store(3, Request::Get("key".into()), None));
     let answered = |effect: &Effect| match effect {
-        Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply: Err(error) })) => {
-            Some((*token, error.clone()))
-        }
+        Effect::Reply(ToHost::Stored { token, reply: Err(error) }) => Some((*token, error.clone())),
         _ => None,
     };
     let answered: Vec<(u64, StoreError)> = stage.effects.iter().filter_map(answered).collect();

@@ -26,9 +26,8 @@ impl WaitingTags {
         Self { shown: known.cloned().unwrap_or_else(empty), prompt: SortedMap::new() }
     }
 
-    /// Shows the changes of an entry that wait for nothing. Returns whether that changes the shown tags.
-    pub fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) -> bool {
-        let before = self.shown.tags.clone();
+    /// Shows the changes of an entry that wait for nothing.
+    pub fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) {
         if !names.is_empty() && !self.is_of_same_run(next) {
             self.shown = TaggedMember { number: self.shown.number, tags: TagMap::new(), ..*next };
         }
@@ -36,7 +35,6 @@ impl WaitingTags {
             copy(name, &next.tags, &mut self.shown.tags);
             self.prompt.insert(Arc::clone(name), next.number);
         }
-        self.shown.tags != before
     }
 
     /// Whether it remembers more names than a member may send at a time.

@@ -6,7 +6,7 @@ use super::*;
 use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine;
-use crate::proto::machine::commands::{PeerReply, ToHost};
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Event;
 use crate::proto::message::{Envelope, Message};
 
@@ -121,7 +121,7 @@ fn reordered_relayed_writes_are_all_applied() {
         }
         stage.persisted();
         let answered = |effect: &Effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply: Ok(_) })) => Some(*token),
+            Effect::Reply(ToHost::Stored { token, reply: Ok(_) }) => Some(*token),
             _ => None,
         };
         let answered: SortedSet<u64> = stage.effects.iter().filter_map(answered).collect();
@@ -348,7 +348,7 @@ impl TestReplica {
 
     fn last_reply(&self) -> Option<&Reply> {
         self.effects.iter().rev().find_map(|effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Stored { reply, .. })) => Some(reply),
+            Effect::Reply(ToHost::Stored { reply, .. }) => Some(reply),
             _ => None,
         })
     }

@@ -35,7 +35,6 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::{Timers, earliest};
-use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::{Conn, OpenResult, Remote};
@@ -447,7 +446,6 @@ impl FailureDetector {
         self.suspicions.insert(peer, suspicion);
         let is_near = !asked || !cx.is_large();
         cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_near));
-        cx.turn().member(MemberEvent::Suspected(peer));
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
         // Suspects cannot be witnesses. If the new suspect was the last possible witness, other
         // suspicions can now be reported without one, so recheck them. Skip that while witnesses
@@ -577,7 +575,6 @@ impl FailureDetector {
         if self.forget(&peer) {
             let is_near = !asked || !cx.is_large();
             cx.turn().log(Event::SuspicionRefuted { peer, by }.aside_unless(is_near));
-            cx.turn().member(MemberEvent::Refuted(peer));
             cx.report(PeerEvent::Refuted(MemberId { peer, incarnation }));
         }
     }

@@ -4,7 +4,7 @@
 use super::own_state::SeedQuorum;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::peer::context::{Context, may_exceed};
@@ -50,7 +50,7 @@ impl Lifecycle {
         for (at, peer) in (0..).zip(members) {
             cx.members.edit().merge(peer, Record::plain(0, Status::Alive, at, Vec::new()));
         }
-        cx.turn().member(MemberEvent::Registered);
+        cx.turn().reply(ToHost::Registered);
         cx.report(PeerEvent::MembersChanged);
     }
 

@@ -4,16 +4,14 @@
 //! nothing while all agree.
 
 use std::cmp::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::cow_map::CowMap;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
-use crate::proto::machine::commands::MemberEvent;
 use crate::proto::membership::registry::{Record, Registry, Status};
 use crate::proto::message::Records;
 
@@ -63,19 +61,6 @@ impl MemberChange {
             MemberChange::Accepted(peer, _) | MemberChange::Dropped(peer, _) => *peer,
         }
     }
-
-    fn event(&self) -> Option<MemberEvent> {
-        match self {
-            MemberChange::Accepted(peer, record) => Some(match record.status {
-                Status::Alive => MemberEvent::Joined(*peer, record.incarnation),
-                Status::Left => MemberEvent::Left(*peer),
-                Status::Dead => MemberEvent::Dead(*peer),
-            }),
-            MemberChange::Dropped(peer, record) => {
-                (record.status == Status::Alive).then_some(MemberEvent::Forgotten(*peer))
-            }
-        }
-    }
 }
 
 /// The changes that follow from a seed's report.
@@ -87,7 +72,6 @@ pub struct Changes {
     pub reordered: bool,
     /// Identities that were replaced, each with the last incarnation that may have used it.
     pub previous_identities: Vec<(Addr, Incarnation, Identity)>,
-    pub(super) events: IgnoredInEq<OnceLock<Arc<[MemberEvent]>>>,
 }
 
 impl Changes {
@@ -108,12 +92,6 @@ impl Changes {
         } else {
             self.members.iter().filter(|change| table.contains_key(&change.peer())).collect()
         }
-    }
-
-    /// The events for the application.
-    pub fn events(&self) -> Arc<[MemberEvent]> {
-        let all = || self.members.iter().filter_map(MemberChange::event).collect();
-        Arc::clone(self.events.get_or_init(all))
     }
 }
 
@@ -476,7 +454,7 @@ impl SeedViews {
             None => before.map(|before| MemberChange::Dropped(peer, before)),
         };
         let members = changes.into_iter().filter_map(change).collect();
-        Changes { members, reordered, previous_identities, events: IgnoredInEq::default() }
+        Changes { members, reordered, previous_identities }
     }
 }
 

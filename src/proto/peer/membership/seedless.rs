@@ -26,7 +26,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::kv::store::StoreState;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::log_dedup::RateLimit;
@@ -197,7 +197,7 @@ impl Seedless {
         strangers::found_network(cx);
         let keys = vec![("keys", store.keys().len().to_string())];
         cx.turn().note(Severity::Info, "caught up", keys);
-        cx.turn().member(MemberEvent::Registered);
+        cx.turn().reply(ToHost::Registered);
         // Other replicas may wait for a neighbour that has caught up.
         let me = cx.me();
         let records = cx.members.get(&me).map(|record| (me, record.clone())).into_iter().collect();
@@ -389,10 +389,10 @@ impl Seedless {
         }
         for (peer, record) in news {
             let incarnation = record.incarnation;
-            let (what, event) = match record.status {
-                Status::Alive => ("member joined", MemberEvent::Joined(peer, incarnation)),
-                Status::Left => ("member left", MemberEvent::Left(peer)),
-                Status::Dead => ("member dropped", MemberEvent::Dead(peer)),
+            let what = match record.status {
+                Status::Alive => "member joined",
+                Status::Left => "member left",
+                Status::Dead => "member dropped",
             };
             if has_lines {
                 let keys = vec![
@@ -406,7 +406,6 @@ impl Seedless {
                 Status::Alive => PeerEvent::MemberRenewed(MemberId { peer, incarnation }),
                 Status::Left | Status::Dead => PeerEvent::MemberGone { peer, record, seed: None },
             });
-            cx.turn().member(event);
         }
         self.schedule_search(cx);
         cx.report(PeerEvent::MembersChanged);

@@ -29,7 +29,7 @@ use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
@@ -201,7 +201,7 @@ impl Overlay {
         cx.connections.insert(conn, Session::Neighbour(peer));
         let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
         cx.turn().log(Event::NeighbourUp { peer, degree }.aside_unless(is_logged));
-        cx.turn().member(MemberEvent::NeighbourUp(peer));
+        cx.turn().reply(ToHost::Neighbour { peer, is_up: true });
         cx.report(PeerEvent::LinkUp { link: Remote { conn, addr: peer }, opened_here });
     }
 
@@ -212,7 +212,7 @@ impl Overlay {
         self.timers.cancel(&Timer::Farewell(peer));
         let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
         cx.turn().log(Event::NeighbourDown { peer, degree }.aside_unless(is_logged));
-        cx.turn().member(MemberEvent::NeighbourDown(peer));
+        cx.turn().reply(ToHost::Neighbour { peer, is_up: false });
         Some(old)
     }
 

@@ -51,9 +51,7 @@ impl Stage {
     fn order(&mut self, order: OperatorCommand) -> OperatorReply {
         self.give(Input::Command(PeerCommand::Operate { token: 1, order }.into()));
         let outcome = self.effects.iter().rev().find_map(|effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Operated { outcome, .. })) => {
-                Some(outcome.clone())
-            }
+            Effect::Reply(ToHost::Operated { outcome, .. }) => Some(outcome.clone()),
             _ => None,
         });
         outcome.expect("an order is answered")
@@ -347,7 +345,7 @@ fn the_death_of_an_unknown_peer_is_forwarded_but_is_no_loss() {
     stage.effects.clear();
     stage.hear(teller, Message::Members(Members::Changed(vec![told(3, 7, Status::Dead)])));
     let lost = stage.effects.iter().any(
-        |effect| matches!(effect, Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Dead(peer)))) if *peer == addr(3)),
+        |effect| matches!(effect, Effect::Reply(ToHost::Member(diff)) if diff.events().any(|event| event == MemberEvent::Dead(addr(3)))),
     );
     assert!(!lost, "nobody here has lost it");
     let passed_on =

@@ -140,10 +140,10 @@ impl Voted {
 
     fn member_events(&self, wanted: &MemberEvent) -> usize {
         let told = self.stage.effects.iter().filter_map(|effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Members { events, .. })) => Some(&events[..]),
+            Effect::Reply(ToHost::Member(diff)) => Some(diff.events()),
             _ => None,
         });
-        told.flatten().filter(|event| *event == wanted).count()
+        told.flatten().filter(|event| event == wanted).count()
     }
 }
 
@@ -373,16 +373,15 @@ fn a_replaced_link_is_reported_as_down_and_up() {
     stage.incoming += 2;
     let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(1), 2, Purpose::Link);
     stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into(), version: VERSION_10 });
-    let told: Vec<&MemberEvent> = stage
+    let told: Vec<(Addr, bool)> = stage
         .effects
         .iter()
         .filter_map(|effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Member(event))) => Some(event),
+            Effect::Reply(ToHost::Neighbour { peer, is_up }) => Some((*peer, *is_up)),
             _ => None,
         })
         .collect();
-    let (down, up) = (MemberEvent::NeighbourDown(addr(1)), MemberEvent::NeighbourUp(addr(1)));
-    assert_eq!(told, [&down, &up]);
+    assert_eq!(told, [(addr(1), false), (addr(1), true)]);
 }
 
 #[test]

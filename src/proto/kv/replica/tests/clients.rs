@@ -24,7 +24,7 @@ impl TestReplica {
             (change.key.to_string(), value)
         };
         let told = self.effects.iter().filter_map(|effect| match effect {
-            Effect::Reply(ToHost::Base(PeerReply::Changed { changes, missed })) => {
+            Effect::Reply(ToHost::Changed { changes, missed }) => {
                 Some((*missed, changes.iter().map(shown).collect()))
             }
             _ => None,

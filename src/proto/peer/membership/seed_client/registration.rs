@@ -13,7 +13,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::{Alarm, Timers};
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::message::ToSeed;
 use crate::proto::peer::context::{Context, sample};
@@ -189,7 +189,7 @@ impl Registration {
         (self.was_accepted, self.failed_attempts) = (true, 0);
         self.next.clear();
         self.timers.cancel(&Timer::NextSeed);
-        cx.turn().member(MemberEvent::Registered);
+        cx.turn().reply(ToHost::Registered);
         cx.report(PeerEvent::Registered);
         true
     }
