@@ -28,7 +28,6 @@ mod line_format;
 mod shared;
 
 use library_terms::InLibraryTerms;
-pub(crate) use library_terms::in_library_terms;
 #[cfg(feature = "programs")]
 pub use shared::{
     CONSOLE_LINE_LIMIT, FILE_LINE_LIMIT, LogError, LogHandle, LogOptions, Screen, init,

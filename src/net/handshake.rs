@@ -23,6 +23,7 @@ use super::transport::Transport;
 pub use crate::compat::net::handshake::*;
 use crate::os;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::interface::OpenFailure;
@@ -168,9 +169,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
     ];
     let first = bytes.get(..4)?;
     if HTTP.contains(&first) {
-        Some(
-            "the caller speaks HTTP, but this port takes only rumormill links; HTTP is served at the address of --http",
-        )
+        Some(advice::CALLER_SPEAKS_HTTP)
     } else if first.starts_with(&[0x16, 3]) {
         Some("the caller speaks TLS, but this port takes only rumormill links")
     } else if first.starts_with(&[0]) {

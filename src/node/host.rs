@@ -36,6 +36,7 @@ use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
 use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
@@ -355,8 +356,7 @@ impl<M: Hosted> Host<M> {
             self.stalls_at = Some(now + DISK_STALL / 5);
         } else {
             self.is_stalled = true;
-            let reason =
-                format!("no write has ended for {DISK_STALL:?}; check the volume of --data-dir");
+            let reason = format!("no write has ended for {DISK_STALL:?}; {}", advice::CHECK_VOLUME);
             self.note(Severity::Warn, "disk stalled", &reason);
             self.handle(now, Input::DiskStalled(true));
         }

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use super::event_log::EventLog;
 use crate::clock::Clock;
-use crate::logging::{LogCrate, Sink, in_library_terms};
+use crate::logging::{LogCrate, Sink};
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::limits::{Drops, Limit};
 use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
@@ -123,7 +124,7 @@ impl NodeLog {
     /// Gives the reason of a node's readiness in the words of its user.
     pub fn worded(&self, mut state: Readiness) -> Readiness {
         if !self.log.is_of_program {
-            state.reason = in_library_terms(&state.reason);
+            state.reason = advice::for_library(&state.reason);
         }
         state
     }

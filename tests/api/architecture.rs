@@ -242,6 +242,34 @@ fn only_compat_knows_how_version_10_sends_the_later_messages() {
 }
 
 #[test]
+fn advice_that_names_a_part_of_the_programs_has_words_for_the_library_too() {
+    let mut found = Vec::new();
+    for folder in ["src/proto", "src/node", "src/net"] {
+        files(&root().join(folder), ".rs", &mut found);
+    }
+    found.retain(|file| !is_test(file));
+    let mut users = BTreeSet::new();
+    for file in found {
+        let code = code(&fs::read_to_string(&file).unwrap()).replace("\"CONFIG is behind\"", "");
+        if ["CONFIG", "SIGHUP", " /view", " --", "(--", "\"--"]
+            .iter()
+            .any(|word| code.contains(word))
+        {
+            users.insert(module_of(&file));
+        }
+    }
+    // The others are the texts of public errors and of metrics, which no log translates.
+    let expected = [
+        "net::secure::keys",
+        "node::metrics",
+        "proto::base::advice",
+        "proto::kv::request",
+        "proto::machine::network::listed",
+    ];
+    assert_eq!(Vec::from_iter(users), expected);
+}
+
+#[test]
 fn only_os_depends_on_the_operating_system() {
     let mut found = Vec::new();
     files(&root().join("src"), ".rs", &mut found);

@@ -1,6 +1,7 @@
 //! Values and small tools that all other parts of the protocol use.
 
 pub mod address;
+pub(crate) mod advice;
 #[cfg(feature = "planted")]
 pub mod bound;
 #[cfg(not(feature = "planted"))]

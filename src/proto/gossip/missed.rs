@@ -15,6 +15,7 @@ use super::MAX_AGE;
 use super::list::MessageList;
 use super::origins::MAX_GROUPS;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
@@ -69,7 +70,7 @@ pub(super) enum Unprovable {
 impl Unprovable {
     fn words(self) -> &'static str {
         match self {
-            Self::Unsigned => "they are not signed; give --unsigned-gossip to all peers or to none",
+            Self::Unsigned => advice::UNSIGNED,
             Self::LostIdentity => {
                 "their publisher has lost the identity that signed them, and this peer never knew it"
             }

@@ -75,10 +75,6 @@ struct Hint {
     reported: Option<Addr>,
 }
 
-/// Advice for an operator whose CONFIG does not list the seeds in force.
-pub(crate) const BEHIND_ADVICE: &str = "write the seeds in force into CONFIG, then send this process \
-                                        SIGHUP; only a later edit changes the list";
-
 /// The name of a network if an embedding program gives no other.
 pub const DEFAULT_NETWORK: &str = "rumormill";
 

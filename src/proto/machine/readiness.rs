@@ -1,6 +1,8 @@
 //! Whether a node is ready. Each machine has one function that lists its conditions, and `/ready`, systemd, the
 //! metrics and the library all report its result.
 
+use crate::proto::base::advice;
+
 /// Whether a node is ready for use, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Readiness {
@@ -52,7 +54,7 @@ impl Obstacle {
     }
 
     pub fn stalled_disk() -> Self {
-        Self::new(ObstacleKind::Disk, "the disk does not answer; check the volume of --data-dir")
+        Self::new(ObstacleKind::Disk, format!("the disk does not answer; {}", advice::CHECK_VOLUME))
     }
 }
 

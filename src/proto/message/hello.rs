@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lineage::{Introduction, Origin};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 
 /// The first message on a connection, from the side that opened it. Unlike [`Hello`] it may gain fields.
@@ -208,13 +209,10 @@ impl Refused {
             Refused::WrongRole => "wrong role",
             Refused::Myself => "own address",
             Refused::NotMember => "not a member",
-            Refused::Plain => "the link is not encrypted: start it with the network's --key-file",
-            Refused::Encrypted => "the link is encrypted, and this process has no --key-file",
+            Refused::Plain => advice::LINK_PLAIN,
+            Refused::Encrypted => advice::LINK_ENCRYPTED,
             Refused::WrongKey => "no key in common: compare the key files",
-            Refused::WrongIdentity => {
-                "another process is known at that address: put its file `identity` back, or for a \
-                 seed write the new one into CONFIG (--print-identity) and send SIGHUP, at a quorum of the others"
-            }
+            Refused::WrongIdentity => advice::WRONG_IDENTITY,
             Refused::UnknownIdentity => "the seed at that address has to be reached first",
         }
     }

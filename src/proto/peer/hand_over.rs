@@ -13,6 +13,7 @@ use super::event::PeerEvent;
 use super::peer_states::PeerStates;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -317,9 +318,7 @@ impl HandOver {
     pub fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
         let report = self.report(cx, own);
         let reason = match self.progress {
-            _ if cx.now().since(self.began) >= cx.config.drain_timeout => {
-                "--drain-timeout has passed before a member that stays had them"
-            }
+            _ if cx.now().since(self.began) >= cx.config.drain_timeout => advice::DRAIN_TIMEOUT,
             _ if self.next_step.next().is_some() => "a second signal has ended the hand-over",
             Some(_) => "no member that stays has taken them",
             None => "no member that stays has answered",

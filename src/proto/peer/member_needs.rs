@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::context::Context;
+use crate::proto::base::advice;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -93,8 +94,7 @@ impl MemberNeeds {
         self.is_informed = true;
         let is_first = self.reported.insert(link.conn, members).is_none();
         if is_first && self.checks_signatures(link) != self.checks_signatures {
-            let reason =
-                "only one of the two has --unsigned-gossip; all members sign until all have it";
+            let reason = advice::SIGNING_DIFFERS;
             cx.log_reason(Severity::Info, "settings differ", "peer", link.addr, reason.to_owned());
         }
         self.update(cx);

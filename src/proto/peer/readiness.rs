@@ -2,6 +2,7 @@
 
 use super::PeerMachine;
 use super::data_state::Lack;
+use crate::proto::base::advice;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 
 impl PeerMachine {
@@ -53,7 +54,8 @@ impl PeerMachine {
             let lack = match lack {
                 Lack::Writes(count, peer) => format!("{count} writes of {peer} have not arrived"),
                 Lack::Silent(peer) => format!(
-                    "{peer} may have the data, and does not answer; if it is gone for good, remove it with DELETE /view"
+                    "{peer} may have the data, and does not answer; {}",
+                    advice::REMOVE_SILENT
                 ),
                 Lack::Answer => "no replica that has the data has answered".to_owned(),
             };

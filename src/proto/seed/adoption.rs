@@ -11,6 +11,7 @@ use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::time::Time;
@@ -91,8 +92,7 @@ impl Adoption {
     /// Warns of lists that wait. Returns true if they are given up, because nobody sends them any more.
     pub fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let Some(newest) = self.waiting.lists.last() else { return false };
-        let reason = "peers have this later list, but no quorum of it answers: start its seeds, or give the \
-                      peers a CONFIG with the seeds in force and SIGHUP";
+        let reason = advice::LATER_LIST_SILENT;
         let (me, seeds) = (cx.electorate.me(), Addr::join(&newest.seeds));
         cx.warn_once("seed list waits", me, &seeds, |_| {
             vec![
@@ -143,9 +143,9 @@ pub(super) fn lists_received(
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
     } else if newest > network.told_number() {
         let reason = if network.is_assumed() {
-            "this new seed is not in that list yet; give a quorum of the seeds in force this CONFIG and SIGHUP"
+            advice::NEW_SEED_NOT_LISTED
         } else {
-            "no quorum of known seeds has signed it; write the seeds in force into CONFIG, and send SIGHUP"
+            advice::LIST_NOT_SIGNED
         };
         cx.warn_once("seed list refused", seed, reason, |_| {
             vec![

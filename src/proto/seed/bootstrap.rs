@@ -25,6 +25,7 @@ use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
 use super::seed_connections::SeedStage;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -149,8 +150,7 @@ impl Bootstrap {
             && !others.is_empty()
         {
             (self.refused_until, self.was_refused) = (cx.turn.now + REFUSAL_TIME, true);
-            let advice = "a listed seed has a network: give a quorum of its seeds this CONFIG and \
-                          SIGHUP, or remove that seed from this CONFIG";
+            let advice = advice::LISTED_SEED_HAS_NETWORK;
             cx.warn_once("seed list refused", seed, advice, |_| {
                 vec![
                     ("from", seed.to_string()),

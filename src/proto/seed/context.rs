@@ -8,6 +8,7 @@ use super::pending_writes::{PendingWrite, PendingWrites};
 use super::seed_connections::SeedConnections;
 use super::seed_registry::SeedRegistry;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
@@ -139,7 +140,7 @@ impl SeedContext<'_> {
         if reason == Refused::WrongRole
             && (hello.role, hello.purpose) == (Role::Seed, Purpose::Council)
         {
-            let advice = "the caller is in no seed list; if it is a new seed, add it to CONFIG here, and send SIGHUP";
+            let advice = advice::CALLER_NOT_LISTED;
             keys.push(("advice", advice.to_owned()));
         }
         // Only a seed with a network names its seeds, which keeps the caller from founding another.
@@ -166,8 +167,7 @@ impl SeedContext<'_> {
         };
         let mut keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
         if matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole) {
-            let advice = "that process is a peer, or its seed list lacks this seed; to add this seed, give a quorum of \
-                          the seeds in force this CONFIG and SIGHUP";
+            let advice = advice::CALLED_LACKS_SEED;
             keys.push(("advice", advice.to_owned()));
         }
         self.note_change(Severity::Warn, what, seed, reason, keys);

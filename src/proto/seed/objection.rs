@@ -7,6 +7,7 @@ use super::death_detection::Evidence;
 use super::electorate::Electorate;
 use super::seed_registry::SeedRegistry;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::{OpenError, OpenResult};
@@ -190,32 +191,29 @@ impl fmt::Display for Objection {
                 return write!(f, "{reporters} registered reporters, {needed} needed");
             }
             Objection::RegistryFull(max) => {
-                return write!(f, "the registry is full: {max} members (--max-members)");
+                return write!(
+                    f,
+                    "the registry is full: {max} members {}",
+                    advice::RAISE_MAX_MEMBERS
+                );
             }
             Objection::SourceFull(ip, max) => {
                 return write!(
                     f,
-                    "{ip} has {max} members already, which is all that one source may have \
-                     (--max-members-per-source)"
+                    "{ip} has {max} members already, which is all that one source may have {}",
+                    advice::RAISE_MAX_PER_SOURCE
                 );
             }
             Objection::RefusedProbe(refused) => refused.words(),
             Objection::CannotProbe => {
                 "this seed has no network, or no descriptors or memory left, and could not look"
             }
-            Objection::Unreachable => {
-                "no answer at that address: its port has to be open to the seeds, and --advertise \
-                 has to name an address that they reach"
-            }
+            Objection::Unreachable => advice::PEER_UNREACHABLE,
             Objection::OnLoopback => {
                 "no answer at that address: only its own machine reaches a loopback address, so start the peer \
                  with an IP that the seeds reach"
             }
-            Objection::Late => {
-                "no answer at that address in time: the peer may be far away or busy, and the next \
-                 attempt allows for its round trip; if that fails too, check --advertise, firewalls \
-                 and the seeds' --probe-timeout"
-            }
+            Objection::Late => advice::PEER_LATE,
             Objection::NoAnswer => "no answer at that address",
             Objection::SlowAnswer => "no answer at that address while others waited",
             Objection::AnsweredInIncarnation(other) => {

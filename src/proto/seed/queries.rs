@@ -2,6 +2,7 @@
 
 use super::{Held, SeedMachine};
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signature;
 use crate::proto::base::time::Time;
@@ -122,10 +123,7 @@ impl SeedMachine {
         } else if !self.electorate.is_listed()
             || self.parts.bootstrap.awaits_listing(self.electorate.network())
         {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
-            )
+            Obstacle::new(ObstacleKind::Quorum, advice::NOT_LISTED)
         } else if self.seeds_reachable() < self.electorate.network().quorum() {
             Obstacle::new(ObstacleKind::Quorum, "not connected to a quorum of seeds")
         } else if !self.has_quorum() {

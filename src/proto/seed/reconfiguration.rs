@@ -18,6 +18,7 @@ use super::goals::{Goals, broadcast_intent};
 use super::paxos::{Paxos, PaxosQuestion};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
@@ -27,7 +28,7 @@ use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::{BEHIND_ADVICE, Course};
+use crate::proto::machine::network::Course;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
@@ -55,9 +56,6 @@ const RETURN_TIME: Duration = Duration::from_secs(10);
 /// list while using that file. If the process is restarted with the same file, it does not apply to
 /// become a seed again.
 const REMOVED: u64 = 1 << 63;
-
-/// The objection of a seed to a list that differs from its CONFIG.
-const CONFIG_LACKS: &str = "its own CONFIG does not say so; update it, and send it SIGHUP";
 
 /// The seed lists in CONFIG and in force, and the agreement on the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -177,10 +175,9 @@ impl SeedListChanges {
             return self.retire(cx);
         }
         match course {
-            Course::Behind => self.warn_of_config(cx, "CONFIG is behind", BEHIND_ADVICE),
+            Course::Behind => self.warn_of_config(cx, "CONFIG is behind", advice::LIST_BEHIND),
             Course::Foreign if !is_alone(cx) => {
-                let advice =
-                    "keep one of the seeds in force in CONFIG, and remove it with a second edit";
+                let advice = advice::KEEP_ONE_SEED;
                 self.warn_of_config(cx, "seed list refused", advice);
             }
             _ => {}
@@ -198,10 +195,9 @@ impl SeedListChanges {
             course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
         track_since(&mut self.unshared_since, is_unshared, now);
         let advice = if course.is_request() && self.was_left_alone(now) {
-            "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove \
-             the data directory to begin afresh; --force-new-network keeps the members"
+            advice::OLD_SEEDS_SILENT
         } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
-            "change one seed at a time, or give a quorum of the seeds in force this CONFIG and SIGHUP"
+            advice::ONE_SEED_AT_A_TIME
         } else {
             return;
         };
@@ -268,9 +264,7 @@ impl SeedListChanges {
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
             last.push(PendingWrite::SetAside(number));
         }
-        let advice = "to make it a seed again, write its CONFIG anew with the seeds in force and \
-                      itself (alone it would found a second network); with a key, also give those \
-                      seeds that CONFIG and SIGHUP";
+        let advice = advice::MAKE_SEED_AGAIN;
         keys.push(("advice", advice.to_owned()));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
         last.push(PendingWrite::Retire { stop: true });
@@ -730,7 +724,7 @@ impl SeedListChanges {
             let agrees = added.iter().all(|seed| configured.contains(seed))
                 && !removed.iter().any(|seed| configured.contains(seed));
             if !agrees {
-                return Some(CONFIG_LACKS.to_owned());
+                return Some(advice::OWN_LIST_DIFFERS.to_owned());
             }
         }
         let absent = added.iter().find(|seed| **seed != me && !cx.connections.is_voting(seed))?;
@@ -773,7 +767,7 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
         ("reason", reason.to_owned()),
     ];
     // A seed that is being removed needs no new CONFIG.
-    let needs_operator = reason == CONFIG_LACKS && next.contains(&by);
+    let needs_operator = reason == advice::OWN_LIST_DIFFERS && next.contains(&by);
     let severity = if needs_operator { Severity::Warn } else { Severity::Info };
     cx.note_change(severity, "seed list waits", by, reason, keys);
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::authority::Authority;
 use super::own_state::SeedQuorum;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::peer::context::Context;
@@ -34,9 +35,7 @@ impl Silent {
     /// The reason for `GET /ready`.
     pub fn words(self) -> &'static str {
         match self {
-            Self::Everything => {
-                "no seed and no neighbour answers; does CONFIG list the seeds in force?"
-            }
+            Self::Everything => advice::CUT_OFF_NOT_READY,
             Self::Members => {
                 "only the seeds answer, so no message arrives; do the members reach each other's ports?"
             }
@@ -120,15 +119,10 @@ impl Contact {
 fn warn(cx: &mut Context, silent: Silent) {
     let (what, advice) = match silent {
         // All seeds and all members that this peer knows may have been replaced. Then it needs a new CONFIG.
-        Silent::Everything => (
-            "cut off from the network",
-            "no seed and no neighbour answers; if other seeds are in force by now, write them into \
-             CONFIG, and send this process SIGHUP",
-        ),
+        Silent::Everything => ("cut off from the network", advice::CUT_OFF),
         Silent::Members => ("cut off from the members", silent.words()),
         Silent::Alone => {
-            let advice = "no member answers, so this peer keeps its last list; check its network, \
-                          or remove members that are gone with DELETE /view";
+            let advice = advice::ALONE;
             let members = ("members", cx.members.size().to_string());
             return cx.warn_once("alone", vec![members, ("advice", advice.to_owned())]);
         }

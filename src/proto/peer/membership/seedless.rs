@@ -20,6 +20,7 @@ use super::reachability::Reachability;
 use super::search;
 use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
@@ -67,11 +68,8 @@ impl Absence {
     /// The reason for `GET /ready`.
     pub fn words(self) -> &'static str {
         match self {
-            Self::Removed => "removed from the network; PUT /view lets it in again",
-            Self::Unreachable => {
-                "no member reaches this peer at its address; if the address has changed, restart \
-                 the peer or set --advertise, otherwise open its port"
-            }
+            Self::Removed => advice::REMOVED_NOT_READY,
+            Self::Unreachable => advice::ADDRESS_LOST,
         }
     }
 }
@@ -446,7 +444,7 @@ impl Seedless {
         if self.is_removed() || cx.own.is_leaving() {
             return;
         }
-        let advice = "PUT /view with this address, at any replica, lets it in again".to_owned();
+        let advice = advice::REMOVED.to_owned();
         cx.turn().note(Severity::Warn, "removed from the network", vec![("advice", advice)]);
         cx.own.reach(record.incarnation);
         let me = cx.me();

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::advice;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -175,10 +176,9 @@ impl Strangers {
             apart.warning =
                 if is_named(peer) { Warning::Due(now + WARN_AGAIN) } else { Warning::Logged };
             let advice = if apart.has_other_settings {
-                "the process there has another --network, or seeds; correct the address or the settings"
+                advice::OTHER_SETTINGS
             } else {
-                "the networks stay apart; PUT /view with this address joins them, stores included; \
-                 give separate networks their own --network"
+                advice::NETWORKS_APART
             };
             let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
             cx.turn().note(Severity::Warn, "address taken by another network", keys);
@@ -228,8 +228,7 @@ impl Strangers {
             !theirs.is_empty() && !theirs.iter().any(|(replica, _)| ours.contains(replica))
         };
         if self.past.take_if(differs).is_some() {
-            let advice = "both networks now have the members and keys of both; to keep networks \
-                          apart, give each its own --network";
+            let advice = advice::NETWORKS_JOINED;
             let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
             cx.turn().note(Severity::Warn, "stores with different pasts joined", keys);
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff, track_since};
 use crate::proto::machine::event::Severity;
@@ -16,8 +17,6 @@ use crate::proto::peer::context::Context;
 const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
-const NO_QUORUM_ADVICE: &str = "start those seeds; if they are lost, write the present seeds and any new \
-                                identities into CONFIG, and send SIGHUP";
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
@@ -258,7 +257,7 @@ impl SeedConnections {
                 ("reached", self.connected().to_string()),
                 ("quorum", cx.quorum().to_string()),
                 ("missing", Addr::join(&missing)),
-                ("advice", NO_QUORUM_ADVICE.to_owned()),
+                ("advice", advice::NO_QUORUM.to_owned()),
             ];
             cx.warn_once("no quorum of seeds", keys);
         }

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use super::connections::SeedConnections;
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signer, Signing};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
 use crate::proto::machine::network::chain::{Backing, Checked};
-use crate::proto::machine::network::{BEHIND_ADVICE, Network};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::peer::context::Context;
@@ -173,8 +174,7 @@ impl SeedLists {
         if let Some(newest) = lists.last()
             && newest.number > cx.config.network.told_number()
         {
-            let advice = "a member has this later list, which this peer cannot verify; if its seeds are right, \
-                          write them into CONFIG, and send SIGHUP";
+            let advice = advice::LIST_UNVERIFIED;
             let keys = vec![
                 ("number", newest.number.to_string()),
                 ("seeds", Addr::join(&newest.seeds)),
@@ -333,7 +333,7 @@ fn keys_of_list(cx: &Context) -> Vec<(&'static str, String)> {
 fn warn_if_config_is_behind(cx: &mut Context) {
     if cx.config.network.seeds() != cx.config.network.configured() {
         let mut keys = keys_of_list(cx);
-        let advice = format!("unless the seeds are about to adopt this CONFIG: {BEHIND_ADVICE}");
+        let advice = format!("{}: {}", advice::LIST_MAY_BE_ADOPTED, advice::LIST_BEHIND);
         keys.push(("advice", advice));
         cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
     }

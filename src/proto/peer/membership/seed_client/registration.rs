@@ -10,6 +10,7 @@ use rand::RngExt;
 use super::connections::SeedConnections;
 use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
+use crate::proto::base::advice;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::{Alarm, Timers};
@@ -155,10 +156,7 @@ impl Registration {
             let (refusing, silent): (Vec<Addr>, _) =
                 seeds.partition(|seed| connections.refusal_of(seed).is_some());
             let advice = match refusing[..] {
-                [] => format!(
-                    "start the seeds {}, or correct CONFIG; this peer keeps trying",
-                    Addr::join(&silent)
-                ),
+                [] => format!("start the seeds {}, {}", Addr::join(&silent), advice::CORRECT_LIST),
                 _ => format!(
                     "the seeds {} refuse this peer; a line above has the reason",
                     Addr::join(&refusing)
