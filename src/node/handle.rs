@@ -17,7 +17,8 @@ use super::disk::Heir;
 use super::disk::{DiskReports, DiskWriter};
 use super::host::Host;
 use super::inbox::{Hosted, Inbound, Inboxes};
-use super::kept_notes::KeepNotes;
+use super::keeper::KeptFile;
+use super::kept_files::{self, KeepNotes};
 use super::listener::Port;
 use super::log::NodeLog;
 use super::place::Place;
@@ -370,7 +371,7 @@ impl<M: Hosted> fmt::Debug for Node<M> {
 impl<M: Hosted> Node<M> {
     /// Starts a machine on the current tokio runtime.
     pub(super) fn run(machine: M, port: Port, me: Addr, network: Network) -> Self {
-        let (host, handle) = Self::prepare(machine, port, me, network, None);
+        let (host, handle) = Self::prepare(machine, port, me, network, None, Vec::new());
         Self::spawn(host, handle)
     }
 
@@ -388,6 +389,7 @@ impl<M: Hosted> Node<M> {
         address: Addr,
         network: Network,
         notes: Option<KeepNotes>,
+        files: Vec<KeptFile<M>>,
     ) -> (Host<M>, Handle<M>) {
         port.security = port.security.take().map(Security::for_machine);
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
@@ -395,7 +397,10 @@ impl<M: Hosted> Node<M> {
         #[cfg(feature = "durable")]
         let given_seeds = port.given_seeds.take();
         let place = port.place.take();
-        let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, notes);
+        // The notes come first, because a stop may run out of time.
+        let files =
+            kept_files::seed_notes(security.clone(), notes).into_iter().chain(files).collect();
+        let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, files);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
         let inbox = inboxes.urgent.clone();
         let (calls_made, runtime) = (AtomicU64::new(0), runtime::Handle::current());
@@ -426,11 +431,11 @@ impl<M: Hosted> Node<M> {
         port: Port,
         me: Addr,
         network: Network,
-        notes: Option<SeedNotesFile>,
+        (mut notes, files): (SeedNotesFile, Vec<KeptFile<M>>),
         start: impl FnOnce(DiskReports) -> Result<Box<dyn DiskWriter<M::Change>>, StorageError>,
     ) -> Result<Self, StorageError> {
-        let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |notes| file.keep(notes)) });
-        let (mut host, handle) = Self::prepare(machine, port, me, network, notes);
+        let notes: KeepNotes = Box::new(move |new| notes.keep(new));
+        let (mut host, handle) = Self::prepare(machine, port, me, network, Some(notes), files);
         let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
         let writer = start((
             Box::new(move |batch| {

@@ -10,7 +10,6 @@ mod key_changes;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -19,36 +18,27 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, timeout};
 
-use super::connection::{Connection, Flushed};
-use super::connection_limits::ConnectionSlots;
+use super::connection::Flushed;
+use super::connections::Conns;
 use super::disk::{DiskWriter, Finished, Heir};
 use super::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
-use super::kept_notes::{KeepNotes, NotesKeeper};
+use super::keeper::{Keeper, KeptFile};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
 use super::platform::Platform;
-use super::queue::Priority;
 use crate::clock::Clock;
-use crate::net::codec::{
-    DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VersionRange,
-};
-use crate::net::handshake::{self, Established};
-use crate::net::secure::Security;
-use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
-use crate::proto::base::protocol_version::Ability;
-use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
+use crate::proto::machine::interface::{Effect, EffectOf, Input};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom};
-use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Welcome};
-use crate::task::{self, Task, Tasks};
+use crate::proto::message::Envelope;
+use crate::task::{self, Task};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.
@@ -100,8 +90,7 @@ pub(super) struct Host<M: Hosted> {
     pub writer: Option<Box<dyn DiskWriter<M::Change>>>,
     /// Takes the writer if this host is dropped.
     pub heir: Heir,
-    /// None if there is nowhere to keep them.
-    notes: Option<NotesKeeper>,
+    keeper: Keeper<M>,
     /// Changes that wait for the end of the turn. They are written in one commit, because each commit
     /// is expensive. They reach the disk in the order in which the machine requested them.
     unwritten: Vec<Batch<M::Change>>,
@@ -125,7 +114,7 @@ impl<M: Hosted> Host<M> {
         me: Addr,
         log: NodeLog,
         network: Network,
-        notes: Option<KeepNotes>,
+        files: Vec<KeptFile<M>>,
     ) -> (Self, Inboxes<M>) {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (bulk, bulk_inbox) = mpsc::channel(BULK_INBOX);
@@ -144,7 +133,7 @@ impl<M: Hosted> Host<M> {
             listener: listener.abort_handle(),
             listener_task: Some(listener),
             _key_changes: security.as_ref().map(|keys| key_changes::follow(keys, sender.clone())),
-            notes: NotesKeeper::start(platform.clone(), security.clone(), notes),
+            keeper: Keeper::new(files, platform.clone(), sender.clone()),
             conns: Conns::new(sender.clone(), platform.transport.clone(), security, most),
             platform,
             effects: Vec::new(),
@@ -174,6 +163,7 @@ impl<M: Hosted> Host<M> {
         }
         self.handle(now, Input::Start);
         self.flush(now);
+        self.keeper.follow(&self.machine, &self.waiters, now);
         let mut batch = Vec::with_capacity(MAX_TURN_BATCHES);
         let sleep = sleep_until(self.clock.instant(now));
         tokio::pin!(sleep);
@@ -181,8 +171,13 @@ impl<M: Hosted> Host<M> {
         let mut was_busy = false;
         while self.ended.is_none() {
             let for_callers = M::wake_for_callers(&self.waiters, now);
-            let wake =
-                earliest([self.machine.wake_at(), for_callers, self.stalls_at, self.log.wake_at()]);
+            let wake = earliest([
+                self.machine.wake_at(),
+                for_callers,
+                self.stalls_at,
+                self.log.wake_at(),
+                self.keeper.wake_at(),
+            ]);
             if let Some(at) = wake
                 && (at < alarm || alarm <= now || sleep.is_elapsed() || at > alarm + ALARM_SLACK)
             {
@@ -209,6 +204,7 @@ impl<M: Hosted> Host<M> {
             self.flush(now);
             self.conns.forget_farewells();
             self.machine.end_turn(&mut self.waiters, now);
+            self.keeper.follow(&self.machine, &self.waiters, now);
             self.awaited.retain_mut(|is_over| !is_over(&self.machine));
             if has_more_work {
                 // The readers of the connections may need this thread.
@@ -271,17 +267,12 @@ impl<M: Hosted> Host<M> {
             self.conns.close_all(&mut self.log);
             self.log.flush();
         }
-        if let Some(write) = self.machine.last_write(&mut self.waiters) {
-            let _ = timeout(limit, self.platform.unblock(write)).await;
-        }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
-        if let Some(notes) = self.notes.take()
-            && !notes.finish(limit).await
-            && !self.is_stalled
-        {
-            let reason =
-                "the list of seeds could not be stored, so the next start uses an older one";
-            self.note(Severity::Warn, "stop incomplete", reason);
+        self.inbox.close();
+        for reason in self.keeper.finish(&mut self.machine, limit).await {
+            if !self.is_stalled {
+                self.note(Severity::Warn, "stop incomplete", reason);
+            }
         }
         self.log.flush();
         if let Some(look) = self.last_look.take() {
@@ -427,6 +418,10 @@ impl<M: Hosted> Host<M> {
                 let _ = answer.send(self.conns.waiting());
             }
             Inbound::Durable(last) => {
+                debug_assert!(
+                    last <= self.submitted,
+                    "the disk confirms a batch that it has not got"
+                );
                 self.stalls_at = (last < self.submitted).then(|| now + DISK_STALL);
                 if std::mem::take(&mut self.is_stalled) {
                     let (what, keys) = ("disk answers again", Vec::new());
@@ -437,6 +432,9 @@ impl<M: Hosted> Host<M> {
                     self.handle(now, Input::Persisted { batch });
                 }
                 self.durable = last;
+            }
+            Inbound::FileWritten { index, is_written } => {
+                self.keeper.write_ended(now, index, is_written)
             }
             Inbound::DiskFailed(error) => {
                 // Later changes could not be stored, so the host ends.
@@ -554,6 +552,7 @@ impl<M: Hosted> Host<M> {
             if self.submitted == self.durable {
                 self.stalls_at = Some(now + DISK_STALL);
             }
+            debug_assert!(self.submitted < *last, "batches reach the disk in their order");
             self.submitted = *last;
             writer.write(std::mem::take(&mut self.unwritten));
         }
@@ -563,9 +562,6 @@ impl<M: Hosted> Host<M> {
     /// have new bytes.
     fn flush(&mut self, now: Time) {
         self.write_changes(now);
-        if let Some(notes) = &mut self.notes {
-            notes.follow(self.machine.network());
-        }
         self.log.flush();
         while let Some((conn, flushed)) = self.conns.flush_next() {
             match flushed {
@@ -618,320 +614,5 @@ impl<M: Hosted> Drop for Host<M> {
         if let Some(writer) = self.writer.take() {
             self.heir.leave(Box::new(writer));
         }
-    }
-}
-
-/// The connections of a host, by number: those that are open, those that are being opened, and
-/// incoming ones that the machine has not answered yet.
-///
-/// The log is flushed before closing a connection or writing to one in mid-turn. An operator who
-/// sees the effect at the other end then finds the reason already logged.
-struct Conns<M: Hosted> {
-    inbox: mpsc::Sender<Inbound<M>>,
-    transport: Transport,
-    /// Set if links are encrypted.
-    security: Option<Security>,
-    /// Number of open connections above which only probes are accepted.
-    most: usize,
-    open: SortedMap<Conn, Box<Connection<M>>>,
-    /// Incoming connections that the machine has not answered yet.
-    arriving: SortedMap<Conn, (Established, Addr, ConnectionSlots)>,
-    dialling: SortedMap<Conn, AbortHandle>,
-    incoming_used: Conn,
-    /// Open connections to be flushed at the end of the turn.
-    dirty: Vec<Conn>,
-    encoder: Encoder,
-    /// Tasks that send the remaining messages of closed connections.
-    farewells: Tasks<()>,
-}
-
-impl<M: Hosted> Conns<M> {
-    /// Creates an empty connection table. Reader tasks will deliver their messages to `inbox`.
-    pub fn new(
-        inbox: mpsc::Sender<Inbound<M>>,
-        transport: Transport,
-        security: Option<Security>,
-        most: usize,
-    ) -> Self {
-        Self {
-            inbox,
-            transport,
-            security,
-            most,
-            open: SortedMap::new(),
-            arriving: SortedMap::new(),
-            dialling: SortedMap::new(),
-            // Incoming connections get odd numbers. The machine numbers those that it opens itself.
-            incoming_used: 1,
-            dirty: Vec::new(),
-            encoder: Encoder::default(),
-            farewells: Tasks::new(),
-        }
-    }
-
-    /// Whether a connection is open.
-    pub fn is_open(&self, conn: Conn) -> bool {
-        self.open.contains_key(&conn)
-    }
-
-    /// The protocol version of a connection. None if it is not open.
-    pub fn version(&self, conn: Conn) -> Option<ProtocolVersion> {
-        self.open.get(&conn).map(|connection| connection.version)
-    }
-
-    /// The address of the other side. None if the connection is not open.
-    pub fn peer(&self, conn: Conn) -> Option<Addr> {
-        self.open.get(&conn).map(|connection| connection.peer)
-    }
-
-    /// Number of bytes in each open connection's send queue.
-    pub fn waiting(&self) -> SortedMap<Conn, usize> {
-        self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
-    }
-
-    /// Accepts an incoming connection, and gives it a number. None if there is no room.
-    pub fn accept(
-        &mut self,
-        opened: Established,
-        hello: &Hello,
-        slots: ConnectionSlots,
-    ) -> Option<Conn> {
-        // A probe is always accepted. It only checks whether this process runs, and ends with the
-        // answer.
-        if self.open.len() >= self.most && hello.purpose != Purpose::Probe {
-            return None;
-        }
-        self.incoming_used += 2;
-        let conn = self.incoming_used;
-        self.arriving.insert(conn, (opened, hello.from, slots));
-        Some(conn)
-    }
-
-    /// Handles the result of a dial. Returns the input for the machine. None if the machine has
-    /// given up the attempt.
-    pub fn dialled(
-        &mut self,
-        conn: Conn,
-        result: Result<(Established, Welcome), OpenFailure>,
-    ) -> Option<Input<M::Command>> {
-        self.dialling.remove(&conn)?;
-        Some(match result {
-            Ok((opened, welcome)) => {
-                let version = opened.version;
-                let (inbox, slots) = (self.inbox.clone(), ConnectionSlots::default());
-                let connection = Connection::new(conn, welcome.from, opened, inbox, slots);
-                self.open.insert(conn, Box::new(connection));
-                Input::Opened { conn, welcome, version }
-            }
-            Err(error) => Input::OpenFailed { conn, error },
-        })
-    }
-
-    /// Starts to read from a connection, if the machine has kept it open. Most probes are already
-    /// closed at this point, and starting a reader would cost more than the probe.
-    pub fn listen(&mut self, conn: Conn) {
-        if let Some(connection) = self.open.get_mut(&conn) {
-            connection.listen();
-        }
-    }
-
-    /// Opens a connection in a task of its own, which reports the result to the inbox.
-    pub fn open(
-        &mut self,
-        conn: Conn,
-        to: (Addr, Vec<SocketAddr>),
-        hello: Greeting,
-        within: Duration,
-    ) {
-        let (inbox, security) = (self.inbox.clone(), self.security.clone());
-        let transport = self.transport.clone();
-        let task = task::spawn(async move {
-            let result = handshake::greet(&transport, to, &hello, within, security.as_ref()).await;
-            let _ = inbox.send(Inbound::Dialled { conn, result }).await;
-        });
-        self.dialling.insert(conn, task.abort_handle());
-    }
-
-    /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
-    /// it.
-    pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
-        let Some((opened, peer, slots)) = self.arriving.remove(&conn) else { return };
-        let me = self.security.as_ref().map(Security::identity);
-        let Ok(bytes) = handshake::response_bytes(me.as_ref(), answer, opened.version) else {
-            return;
-        };
-        let mut connection = Connection::new(conn, peer, opened, self.inbox.clone(), slots);
-        connection.queue_answer(&bytes, answer.is_welcome());
-        if answer.is_welcome() {
-            self.open.insert(conn, Box::new(connection));
-            self.mark(conn);
-        } else {
-            self.close_after_queue(log, connection);
-        }
-    }
-
-    /// The message that a numbered one stands for.
-    fn restore(&mut self, conn: Conn, message: Envelope) -> Result<Envelope, DecodeError> {
-        let Envelope::Numbered(_) = message else { return Ok(message) };
-        match self.open.get_mut(&conn) {
-            Some(connection) => connection.numbers.get_or_insert_default().1.restore(message),
-            None => Ok(message),
-        }
-    }
-
-    /// Queues one message for several connections, in its numbered form where there is one.
-    ///
-    /// # Errors
-    ///
-    /// If the message cannot be encoded in one of these versions. Then no connection of that
-    /// version gets it.
-    pub fn send(
-        &mut self,
-        log: &mut HostLog,
-        conns: &[Conn],
-        message: &Envelope,
-    ) -> Result<(), EncodeError> {
-        if !Numbering::applies_to(message) {
-            return self.send_as_it_is(log, conns, message);
-        }
-        conns.iter().try_for_each(|conn| {
-            let link = self
-                .open
-                .get_mut(conn)
-                .filter(|link| link.version.has(Ability::ReadsNumberedReplicas));
-            let short =
-                link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
-            self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
-                if let Some(numbers) =
-                    self.open.get_mut(conn).and_then(|link| link.numbers.as_mut())
-                {
-                    numbers.0 = Numbering::default();
-                }
-            })
-        })
-    }
-
-    /// Encodes a message once for each protocol version in use, so nearly always just once.
-    fn send_as_it_is(
-        &mut self,
-        log: &mut HostLog,
-        conns: &[Conn],
-        message: &Envelope,
-    ) -> Result<(), EncodeError> {
-        let way = if message.goes_ahead() { Priority::Urgent } else { Priority::Data };
-        for version in VersionRange::ours().each() {
-            let speaks = |conn: &Conn| self.version(*conn) == Some(version);
-            if !conns.iter().any(speaks) {
-                continue;
-            }
-            let frame = match self.encoder.encode_envelope(message, version) {
-                // This protocol version does not support the message, so skip its connections.
-                Err(EncodeError::Version(_)) => continue,
-                frame => frame?,
-            };
-            for conn in conns {
-                let connection = self.open.get_mut(conn);
-                let Some(connection) = connection.filter(|open| open.version == version) else {
-                    continue;
-                };
-                if connection.is_full_for(&frame) {
-                    // If the queue is full, this writes to the socket before the turn ends. So the
-                    // log has to be written first.
-                    log.flush();
-                }
-                connection.queue(&frame, way);
-                if connection.mark() {
-                    self.dirty.push(*conn);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Marks a connection to be flushed at the end of the turn.
-    pub fn mark(&mut self, conn: Conn) {
-        if let Some(connection) = self.open.get_mut(&conn)
-            && connection.mark()
-        {
-            self.dirty.push(conn);
-        }
-    }
-
-    /// Records that a blocked connection accepts bytes again.
-    pub fn writable(&mut self, conn: Conn) {
-        if let Some(connection) = self.open.get_mut(&conn) {
-            connection.writable();
-            self.mark(conn);
-        }
-    }
-
-    /// Flushes one connection that has new bytes. None if there is no such connection.
-    pub fn flush_next(&mut self) -> Option<(Conn, Flushed)> {
-        while let Some(conn) = self.dirty.pop() {
-            if let Some(connection) = self.open.get_mut(&conn) {
-                return Some((conn, connection.flush()));
-            }
-        }
-        None
-    }
-
-    /// Closes a connection after its queue is sent, or gives up opening it.
-    pub fn close(&mut self, log: &mut HostLog, conn: Conn) {
-        if let Some(task) = self.dialling.remove(&conn) {
-            task.abort();
-        }
-        if let Some(connection) = self.open.remove(&conn) {
-            self.close_after_queue(log, *connection);
-        }
-    }
-
-    /// Drops a connection that has ended. Returns false if it was not open.
-    pub fn remove_ended(&mut self, log: &mut HostLog, conn: Conn) -> bool {
-        let Some(connection) = self.open.remove(&conn) else { return false };
-        // Flush first, so that the reason is logged by the time the other side sees the close.
-        log.flush();
-        drop(connection);
-        true
-    }
-
-    fn close_after_queue(&mut self, log: &mut HostLog, connection: Connection<M>) {
-        // Flush first, so that the reason is logged by the time the other side sees the close. A
-        // connection that sent nothing was a probe, whose close needs no explanation.
-        if !connection.is_silent() {
-            log.flush();
-        }
-        if let Some(farewell) = connection.close() {
-            self.farewells.spawn(farewell);
-        }
-    }
-
-    /// Reaps the finished tasks of closed connections.
-    pub fn forget_farewells(&mut self) {
-        self.farewells.forget_ended();
-    }
-
-    /// Closes all open connections, and gives up those that are being opened.
-    pub fn close_all(&mut self, log: &mut HostLog) {
-        self.abort_dials();
-        for connection in std::mem::take(&mut self.open).into_values() {
-            self.close_after_queue(log, *connection);
-        }
-    }
-
-    /// Waits until the last messages of all closed connections are sent.
-    pub async fn farewells(&mut self) {
-        while self.farewells.join_next().await.is_some() {}
-    }
-
-    fn abort_dials(&self) {
-        for handle in self.dialling.values() {
-            handle.abort();
-        }
-    }
-}
-
-impl<M: Hosted> Drop for Conns<M> {
-    fn drop(&mut self) {
-        self.abort_dials();
     }
 }

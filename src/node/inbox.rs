@@ -63,6 +63,8 @@ pub enum Inbound<M: Hosted> {
     /// All batches up to this one are on disk.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))] // only the disk writer sends this
     Durable(u64),
+    /// The write of one of the keeper's files has ended.
+    FileWritten { index: usize, is_written: bool },
     /// The disk failed.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     DiskFailed(String),
@@ -110,11 +112,6 @@ pub trait Hosted:
 
     /// Called after each turn.
     fn end_turn(&self, _waiting: &mut Self::Waiters, _now: Time) {}
-
-    /// The blocking write with which a process ends, if it has one.
-    fn last_write(&self, _waiting: &mut Self::Waiters) -> Option<Box<dyn FnOnce() + Send>> {
-        None
-    }
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.

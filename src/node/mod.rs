@@ -12,6 +12,7 @@ mod claim;
 mod claim_waiters;
 mod connection;
 mod connection_limits;
+mod connections;
 mod disk;
 mod event_log;
 mod handle;
@@ -19,13 +20,8 @@ mod history;
 mod host;
 mod in_flight;
 mod inbox;
-#[cfg(feature = "durable")]
-mod kept_lineage;
-#[cfg(feature = "durable")]
-mod kept_logged;
-#[cfg(feature = "durable")]
-mod kept_neighbours;
-mod kept_notes;
+mod keeper;
+mod kept_files;
 mod latest;
 mod listener;
 mod log;

@@ -11,9 +11,7 @@ use super::handle::{Handle, Node, Stopped};
 use super::handle::{Loaded, StartError};
 use super::inbox::Hosted;
 #[cfg(feature = "durable")]
-use super::kept_lineage::keep_lineage;
-#[cfg(feature = "durable")]
-use super::kept_neighbours::keep_neighbours;
+use super::kept_files;
 use super::listener::Port;
 use super::named_contacts::follow_names;
 use super::platform::Platform;
@@ -28,7 +26,9 @@ use crate::proto::machine::network::notes::SeedNotes;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile};
+use crate::storage::{
+    LineageFile, LoggedFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile,
+};
 
 /// A running peer.
 ///
@@ -186,34 +186,30 @@ impl Peer {
         config.check()?;
         let (me, network, membership) =
             (config.me, config.network.clone(), config.membership.clone());
-        let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(&dir));
-        let lineage = (!network.has_seeds()).then(|| LineageFile::open(&dir)).transpose()?;
-        let (file, notes) = SeedNotesFile::open(&dir)?;
-        let (logged, text) = super::kept_logged::LoggedFile::open(&dir);
-        let machine = machine(config, platform, security, notes)
-            .with_logged(text.as_deref())
-            .recovered(state)
-            .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
-            .linked_before(
-                neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
-            );
+        let (notes_file, notes) = SeedNotesFile::open(&dir)?;
+        let (logged_file, logged) = LoggedFile::open(&dir);
+        let mut files = vec![kept_files::logged(logged_file)];
+        let mut machine = machine(config, platform, security, notes)
+            .with_logged(logged.as_deref())
+            .recovered(state);
+        if !network.has_seeds() {
+            let ((lineage_file, lineage), neighbours) =
+                (LineageFile::open(&dir)?, NeighboursFile::of(&dir));
+            machine = machine.with_lineage(&lineage).linked_before(neighbours.read()?);
+            files.extend([
+                kept_files::lineage(lineage_file, lineage),
+                kept_files::neighbours(neighbours),
+            ]);
+        }
         Ok(Box::new(move |port: Port| {
             let machine = machine.logging_origins(port.log.is_of_program);
-            let peer = Self::run_durable(machine, port, me, network, Some(file), start_writer)?;
-            let handle = &peer.handle;
-            handle.spawn(Arc::clone(&logged).keep(peer.handle()));
-            handle.post(|waiting| {
-                waiting.logged = Some(logged);
+            let peer =
+                Self::run_durable(machine, port, me, network, (notes_file, files), start_writer)?;
+            peer.handle.post(|waiting| {
                 waiting.tag_keeper = Arc::new(super::tag_keeper::TagKeeper::of(tags).into());
                 None
             });
-            follow_names(handle, &membership);
-            if let Some(neighbours) = neighbours {
-                handle.spawn(keep_neighbours(peer.handle(), neighbours));
-            }
-            if let Some(lineage) = lineage {
-                handle.spawn(keep_lineage(peer.handle(), lineage));
-            }
+            follow_names(&peer.handle, &membership);
             Ok(peer)
         }))
     }

@@ -15,8 +15,6 @@ use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
 use super::history::History;
 use super::inbox::Hosted;
-#[cfg(feature = "durable")]
-use super::kept_logged::LoggedFile;
 use super::log::HostLog;
 use super::members::MemberValues;
 use super::recent::Recent;
@@ -73,8 +71,6 @@ pub struct PeerWaiters {
     pub posted: VecDeque<Posted>,
     /// Whether the peer was told to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
-    #[cfg(feature = "durable")]
-    pub logged: Option<Arc<LoggedFile>>,
     pub left: Option<oneshot::Sender<LeaveReport>>,
     pub copied: SortedMap<RequestId, oneshot::Sender<usize>>,
     pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
@@ -101,6 +97,8 @@ pub struct PeerWaiters {
     pub message_streams: Wakers,
     /// Number of deliveries of messages so far.
     pub deliveries: u64,
+    /// Number of registrations and of changes of links so far.
+    pub own_events: u64,
     /// Wakes the streams that read `changes`.
     #[cfg(feature = "http")]
     pub change_streams: Wakers,
@@ -188,12 +186,6 @@ impl Hosted for PeerMachine {
         ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
     }
 
-    #[cfg(feature = "durable")]
-    fn last_write(&self, waiting: &mut PeerWaiters) -> Option<Box<dyn FnOnce() + Send>> {
-        let (file, text) = (waiting.logged.take()?, self.logged_text());
-        Some(Box::new(move || file.write(&text, true)))
-    }
-
     fn network(&self) -> &Network {
         PeerMachine::network(self)
     }
@@ -274,10 +266,6 @@ impl Hosted for PeerMachine {
 
 fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
     let gossip = &mut delivered.message.gossip;
-    #[cfg(feature = "durable")]
-    if let Some(file) = &waiting.logged {
-        file.changed.notify_one();
-    }
     let whole = gossip.payload.clone();
     let topic = topic_of(&whole).map(|(topic, payload)| {
         gossip.payload = payload;
@@ -310,7 +298,8 @@ fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyCha
 }
 
 /// Passes an event about this peer itself or its links to the subscribers.
-fn notify_of_own(waiting: &PeerWaiters, log: &mut HostLog, event: &MemberEvent) {
+fn notify_of_own(waiting: &mut PeerWaiters, log: &mut HostLog, event: &MemberEvent) {
+    waiting.own_events += 1;
     if !waiting.watchers.is_empty() {
         log.flush();
         waiting.watchers.send(None, event);

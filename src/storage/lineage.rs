@@ -10,35 +10,21 @@ use crate::proto::peer::PeerMachine;
 pub(super) const FILE: &str = "lineage";
 
 /// The file with the lineage of one peer.
-#[derive(Clone, Debug)]
-pub(crate) struct LineageFile {
-    file: SmallFile,
-    text: String,
-}
+#[derive(Debug)]
+pub(crate) struct LineageFile(SmallFile);
 
 impl LineageFile {
     /// Reads the file in this data directory, if there is one. A damaged file is an error, because the
     /// peer would otherwise join the first network that it reaches.
-    pub fn open(dir: impl Into<Directory>) -> Result<Self, StorageError> {
+    pub fn open(dir: impl Into<Directory>) -> Result<(Self, String), StorageError> {
         let file = SmallFile::new(dir, FILE);
         let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;
-        Ok(Self { file, text: text.unwrap_or_default() })
-    }
-
-    /// The text that was read or stored last.
-    pub fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// Whether this text is certain to be on disk.
-    pub fn has(&self, text: &str) -> bool {
-        self.text == text && !self.file.is_in_doubt()
+        Ok((Self(file), text.unwrap_or_default()))
     }
 
     /// Stores this text, and returns once it is on disk.
-    pub fn replaced(self, text: String) -> io::Result<Self> {
-        self.file.replace(&text)?;
-        Ok(Self { text, ..self })
+    pub fn write(&self, text: &str) -> io::Result<()> {
+        self.0.replace(text)
     }
 }
 

@@ -9,6 +9,7 @@ mod given_seeds;
 mod identity;
 mod journal;
 mod lineage;
+mod logged;
 mod memory;
 mod neighbours;
 mod own_name;
@@ -38,6 +39,7 @@ pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use lineage::LineageFile;
+pub(crate) use logged::LoggedFile;
 pub(crate) use memory::{MemoryDisk, MemoryWriter};
 pub(crate) use neighbours::NeighboursFile;
 pub(crate) use own_name::{keep_own_name, read_own_name};
@@ -45,7 +47,7 @@ pub(crate) use registry::RegistryState;
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
 pub(crate) use seed_notes::SeedNotesFile;
-pub(crate) use small_file::{Directory, SmallFile};
+pub(crate) use small_file::Directory;
 pub(crate) use tags::TagsFile;
 
 /// The table that every file has, with the version of its format and other numbers.

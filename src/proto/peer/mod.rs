@@ -410,6 +410,12 @@ impl PeerMachine {
         &self.cx.members
     }
 
+    /// A number that rises whenever the members may have changed.
+    #[cfg(feature = "durable")]
+    pub(crate) fn members_revision(&self) -> u64 {
+        self.cx.members.revision()
+    }
+
     /// Addresses of the neighbours.
     pub fn neighbours(&self) -> Vec<Addr> {
         self.cx.neighbours.keys().copied().collect()

@@ -257,7 +257,15 @@ fn the_tests_above_know_each_public_async_method_of_a_node() {
     // Each of these is one request that holds nothing, or is a part of a method that is tried.
     let plain = ["configure", "ended", "lost", "member", "records", "topology", "bind"];
     // The files whose types are private.
-    let private = ["host.rs", "kept_", "message_feed.rs", "platform.rs", "place.rs", "latest.rs"];
+    let private = [
+        "host.rs",
+        "connections.rs",
+        "keeper.rs",
+        "message_feed.rs",
+        "platform.rs",
+        "place.rs",
+        "latest.rs",
+    ];
     sources.retain(|file| !private.iter().any(|part| file.to_string_lossy().contains(part)));
     for file in sources {
         for rest in std::fs::read_to_string(&file).unwrap().split("pub async fn ").skip(1) {

@@ -1,0 +1,346 @@
+//! The table of a host's connections, and the encoding of what is sent over them.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+
+use super::connection::{Connection, Flushed};
+use super::connection_limits::ConnectionSlots;
+use super::inbox::{Hosted, Inbound};
+use super::log::HostLog;
+use super::queue::Priority;
+use crate::net::codec::{
+    DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VersionRange,
+};
+use crate::net::handshake::{self, Established};
+use crate::net::secure::Security;
+use crate::net::transport::Transport;
+use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::Ability;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::Conn;
+use crate::proto::machine::interface::{Input, OpenFailure};
+use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Welcome};
+use crate::task::{self, Tasks};
+
+/// The connections of a host, by number: those that are open, those that are being opened, and
+/// incoming ones that the machine has not answered yet.
+///
+/// The log is flushed before closing a connection or writing to one in mid-turn. An operator who
+/// sees the effect at the other end then finds the reason already logged.
+pub(super) struct Conns<M: Hosted> {
+    pub inbox: mpsc::Sender<Inbound<M>>,
+    transport: Transport,
+    /// Set if links are encrypted.
+    pub security: Option<Security>,
+    /// Number of open connections above which only probes are accepted.
+    most: usize,
+    pub open: SortedMap<Conn, Box<Connection<M>>>,
+    /// Incoming connections that the machine has not answered yet.
+    arriving: SortedMap<Conn, (Established, Addr, ConnectionSlots)>,
+    dialling: SortedMap<Conn, AbortHandle>,
+    incoming_used: Conn,
+    /// Open connections to be flushed at the end of the turn.
+    dirty: Vec<Conn>,
+    encoder: Encoder,
+    /// Tasks that send the remaining messages of closed connections.
+    farewells: Tasks<()>,
+}
+
+impl<M: Hosted> Conns<M> {
+    /// Creates an empty connection table. Reader tasks will deliver their messages to `inbox`.
+    pub fn new(
+        inbox: mpsc::Sender<Inbound<M>>,
+        transport: Transport,
+        security: Option<Security>,
+        most: usize,
+    ) -> Self {
+        Self {
+            inbox,
+            transport,
+            security,
+            most,
+            open: SortedMap::new(),
+            arriving: SortedMap::new(),
+            dialling: SortedMap::new(),
+            // Incoming connections get odd numbers. The machine numbers those that it opens itself.
+            incoming_used: 1,
+            dirty: Vec::new(),
+            encoder: Encoder::default(),
+            farewells: Tasks::new(),
+        }
+    }
+
+    /// Whether a connection is open.
+    pub fn is_open(&self, conn: Conn) -> bool {
+        self.open.contains_key(&conn)
+    }
+
+    /// The protocol version of a connection. None if it is not open.
+    pub fn version(&self, conn: Conn) -> Option<ProtocolVersion> {
+        self.open.get(&conn).map(|connection| connection.version)
+    }
+
+    /// The address of the other side. None if the connection is not open.
+    pub fn peer(&self, conn: Conn) -> Option<Addr> {
+        self.open.get(&conn).map(|connection| connection.peer)
+    }
+
+    /// Number of bytes in each open connection's send queue.
+    pub fn waiting(&self) -> SortedMap<Conn, usize> {
+        self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
+    }
+
+    /// Accepts an incoming connection, and gives it a number. None if there is no room.
+    pub fn accept(
+        &mut self,
+        opened: Established,
+        hello: &Hello,
+        slots: ConnectionSlots,
+    ) -> Option<Conn> {
+        // A probe is always accepted. It only checks whether this process runs, and ends with the
+        // answer.
+        if self.open.len() >= self.most && hello.purpose != Purpose::Probe {
+            return None;
+        }
+        self.incoming_used += 2;
+        let conn = self.incoming_used;
+        debug_assert!(conn % 2 == 1, "even numbers are the machine's");
+        self.arriving.insert(conn, (opened, hello.from, slots));
+        Some(conn)
+    }
+
+    /// Handles the result of a dial. Returns the input for the machine. None if the machine has
+    /// given up the attempt.
+    pub fn dialled(
+        &mut self,
+        conn: Conn,
+        result: Result<(Established, Welcome), OpenFailure>,
+    ) -> Option<Input<M::Command>> {
+        self.dialling.remove(&conn)?;
+        Some(match result {
+            Ok((opened, welcome)) => {
+                let version = opened.version;
+                let (inbox, slots) = (self.inbox.clone(), ConnectionSlots::default());
+                let connection = Connection::new(conn, welcome.from, opened, inbox, slots);
+                self.open.insert(conn, Box::new(connection));
+                Input::Opened { conn, welcome, version }
+            }
+            Err(error) => Input::OpenFailed { conn, error },
+        })
+    }
+
+    /// Starts to read from a connection, if the machine has kept it open. Most probes are already
+    /// closed at this point, and starting a reader would cost more than the probe.
+    pub fn listen(&mut self, conn: Conn) {
+        if let Some(connection) = self.open.get_mut(&conn) {
+            connection.listen();
+        }
+    }
+
+    /// Opens a connection in a task of its own, which reports the result to the inbox.
+    pub fn open(
+        &mut self,
+        conn: Conn,
+        to: (Addr, Vec<SocketAddr>),
+        hello: Greeting,
+        within: Duration,
+    ) {
+        debug_assert!(
+            !self.is_open(conn) && !self.dialling.contains_key(&conn),
+            "a number is used twice"
+        );
+        let (inbox, security) = (self.inbox.clone(), self.security.clone());
+        let transport = self.transport.clone();
+        let task = task::spawn(async move {
+            let result = handshake::greet(&transport, to, &hello, within, security.as_ref()).await;
+            let _ = inbox.send(Inbound::Dialled { conn, result }).await;
+        });
+        self.dialling.insert(conn, task.abort_handle());
+    }
+
+    /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
+    /// it.
+    pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
+        let Some((opened, peer, slots)) = self.arriving.remove(&conn) else { return };
+        let me = self.security.as_ref().map(Security::identity);
+        let Ok(bytes) = handshake::response_bytes(me.as_ref(), answer, opened.version) else {
+            return;
+        };
+        let mut connection = Connection::new(conn, peer, opened, self.inbox.clone(), slots);
+        connection.queue_answer(&bytes, answer.is_welcome());
+        if answer.is_welcome() {
+            self.open.insert(conn, Box::new(connection));
+            self.mark(conn);
+        } else {
+            self.close_after_queue(log, connection);
+        }
+    }
+
+    /// The message that a numbered one stands for.
+    pub fn restore(&mut self, conn: Conn, message: Envelope) -> Result<Envelope, DecodeError> {
+        let Envelope::Numbered(_) = message else { return Ok(message) };
+        match self.open.get_mut(&conn) {
+            Some(connection) => connection.numbers.get_or_insert_default().1.restore(message),
+            None => Ok(message),
+        }
+    }
+
+    /// Queues one message for several connections, in its numbered form where there is one.
+    ///
+    /// # Errors
+    ///
+    /// If the message cannot be encoded in one of these versions. Then no connection of that
+    /// version gets it.
+    pub fn send(
+        &mut self,
+        log: &mut HostLog,
+        conns: &[Conn],
+        message: &Envelope,
+    ) -> Result<(), EncodeError> {
+        if !Numbering::applies_to(message) {
+            return self.send_as_it_is(log, conns, message);
+        }
+        conns.iter().try_for_each(|conn| {
+            let link = self
+                .open
+                .get_mut(conn)
+                .filter(|link| link.version.has(Ability::ReadsNumberedReplicas));
+            let short =
+                link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
+            self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
+                if let Some(numbers) =
+                    self.open.get_mut(conn).and_then(|link| link.numbers.as_mut())
+                {
+                    numbers.0 = Numbering::default();
+                }
+            })
+        })
+    }
+
+    /// Encodes a message once for each protocol version in use, so nearly always just once.
+    fn send_as_it_is(
+        &mut self,
+        log: &mut HostLog,
+        conns: &[Conn],
+        message: &Envelope,
+    ) -> Result<(), EncodeError> {
+        let way = if message.goes_ahead() { Priority::Urgent } else { Priority::Data };
+        for version in VersionRange::ours().each() {
+            let speaks = |conn: &Conn| self.version(*conn) == Some(version);
+            if !conns.iter().any(speaks) {
+                continue;
+            }
+            let frame = match self.encoder.encode_envelope(message, version) {
+                // This protocol version does not support the message, so skip its connections.
+                Err(EncodeError::Version(_)) => continue,
+                frame => frame?,
+            };
+            for conn in conns {
+                let connection = self.open.get_mut(conn);
+                let Some(connection) = connection.filter(|open| open.version == version) else {
+                    continue;
+                };
+                if connection.is_full_for(&frame) {
+                    // If the queue is full, this writes to the socket before the turn ends. So the
+                    // log has to be written first.
+                    log.flush();
+                }
+                connection.queue(&frame, way);
+                if connection.mark() {
+                    self.dirty.push(*conn);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks a connection to be flushed at the end of the turn.
+    pub fn mark(&mut self, conn: Conn) {
+        if let Some(connection) = self.open.get_mut(&conn)
+            && connection.mark()
+        {
+            self.dirty.push(conn);
+        }
+    }
+
+    /// Records that a blocked connection accepts bytes again.
+    pub fn writable(&mut self, conn: Conn) {
+        if let Some(connection) = self.open.get_mut(&conn) {
+            connection.writable();
+            self.mark(conn);
+        }
+    }
+
+    /// Flushes one connection that has new bytes. None if there is no such connection.
+    pub fn flush_next(&mut self) -> Option<(Conn, Flushed)> {
+        while let Some(conn) = self.dirty.pop() {
+            if let Some(connection) = self.open.get_mut(&conn) {
+                return Some((conn, connection.flush()));
+            }
+        }
+        None
+    }
+
+    /// Closes a connection after its queue is sent, or gives up opening it.
+    pub fn close(&mut self, log: &mut HostLog, conn: Conn) {
+        if let Some(task) = self.dialling.remove(&conn) {
+            task.abort();
+        }
+        if let Some(connection) = self.open.remove(&conn) {
+            self.close_after_queue(log, *connection);
+        }
+    }
+
+    /// Drops a connection that has ended. Returns false if it was not open.
+    pub fn remove_ended(&mut self, log: &mut HostLog, conn: Conn) -> bool {
+        let Some(connection) = self.open.remove(&conn) else { return false };
+        // Flush first, so that the reason is logged by the time the other side sees the close.
+        log.flush();
+        drop(connection);
+        true
+    }
+
+    fn close_after_queue(&mut self, log: &mut HostLog, connection: Connection<M>) {
+        // Flush first, so that the reason is logged by the time the other side sees the close. A
+        // connection that sent nothing was a probe, whose close needs no explanation.
+        if !connection.is_silent() {
+            log.flush();
+        }
+        if let Some(farewell) = connection.close() {
+            self.farewells.spawn(farewell);
+        }
+    }
+
+    /// Reaps the finished tasks of closed connections.
+    pub fn forget_farewells(&mut self) {
+        self.farewells.forget_ended();
+    }
+
+    /// Closes all open connections, and gives up those that are being opened.
+    pub fn close_all(&mut self, log: &mut HostLog) {
+        self.abort_dials();
+        for connection in std::mem::take(&mut self.open).into_values() {
+            self.close_after_queue(log, *connection);
+        }
+    }
+
+    /// Waits until the last messages of all closed connections are sent.
+    pub async fn farewells(&mut self) {
+        while self.farewells.join_next().await.is_some() {}
+    }
+
+    fn abort_dials(&self) {
+        for handle in self.dialling.values() {
+            handle.abort();
+        }
+    }
+}
+
+impl<M: Hosted> Drop for Conns<M> {
+    fn drop(&mut self) {
+        self.abort_dials();
+    }
+}
