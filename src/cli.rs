@@ -9,41 +9,29 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use tokio::net::TcpListener;
 
-use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch_panics};
+use self::exit_reason::{ExitReason, finish, parse_node, told, warn, watch_panics};
 pub use self::free_memory::give_memory_back_with;
-use self::signals::{SignalRequest, Signals};
-use self::startup::{Starting, Startup, bind};
+use self::signals::Signals;
 use self::threads::Threads;
-use crate::client::Client;
-use crate::config::advertise::Advertise;
-use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
 use crate::config::{
-    AttachArgs, CLAIM_FENCE, CLAIM_TOKEN, Common, LockArgs, LogLevel, NodeOptions, PeerArgs,
-    PeerOptions, SeedOptions, Token, may_list, read_seeds, read_token, unknown_variables,
+    AttachArgs, Common, LogLevel, NodeOptions, PeerArgs, PeerOptions, SeedOptions, Token,
+    unknown_variables,
 };
-use crate::console::{self, AnyCommand, Command, Commands, Console, Failure, Style};
-use crate::http::{self, Gate, Origins};
+use crate::http::{Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
-use crate::net::secure::{NetworkKey, NetworkKeys};
-use crate::node::own_entry::{self, ListedTwice, Memory};
-use crate::node::{self, Belongings, NodeLog, StartError};
+use crate::net::secure::NetworkKey;
+use crate::node::own_entry::Memory;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::Network;
-use crate::proto::message::Role;
-use crate::storage::{
-    Directory, OpenReplica, OpenStore, has_secret, keep_own_name, open_secret, secret_file,
-};
-use crate::{maelstrom, os};
+use crate::storage::{Directory, has_secret, open_secret, secret_file};
+use crate::{console, maelstrom, node, os};
 
+mod attach;
 mod backup;
 mod data_dir;
 mod exit_reason;
@@ -58,6 +46,8 @@ mod lock;
 mod one_command;
 mod own_address;
 mod publish_lines;
+mod run_peer;
+mod run_seed;
 mod service_status;
 mod signals;
 mod spellings;
@@ -76,9 +66,6 @@ const FLUSH_LIMIT: Duration = Duration::from_millis(200);
 
 /// Timeout for the last lines of the log file, in case its volume is frozen.
 const FILE_FLUSH_LIMIT: Duration = Duration::from_secs(2);
-
-/// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
-const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
 
 /// Runs the program `seed` with the arguments of this process.
 pub fn seed_main() -> ExitCode {
@@ -107,7 +94,7 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 let dir = args.common.state_dir("seed", args.common.port);
                 let memory = Memory::read(dir.as_deref().map(Directory::from).as_ref())?;
                 if options.node.advertise.ip().is_some() {
-                    check_listed(&options, &config, &memory, config.me)?;
+                    run_seed::check_listed(&options, &config, &memory, config.me)?;
                 }
                 if args.print_identity {
                     return print_identity(&args.common);
@@ -115,7 +102,7 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 let keys = args.common.keys().map_err(ExitReason::usage)?;
                 let gate = gate(&args.common, &options.node)?;
                 run(&args.common, Screen::Stdout, |signals, log| {
-                    seed(&options, config, &memory, keys, gate, signals, log)
+                    run_seed::run(&options, config, &memory, keys, gate, signals, log)
                 })
             }),
     )
@@ -137,7 +124,7 @@ pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return finish("peer", generate_key(&args));
     }
     if wants_to_attach(&args) {
-        return finish("peer", attach(args));
+        return finish("peer", attach::run(args));
     }
     finish("peer", peer_of(&mut args))
 }
@@ -166,7 +153,7 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     let gate = gate(&args.common, &options.node)?;
     let (commands, screen) = console::prepare(args.console);
     run(&args.common, screen, |signals, log| {
-        peer(&options, config, keys, gate, commands, signals, log)
+        run_peer::run(&options, config, keys, gate, commands, signals, log)
     })
 }
 
@@ -247,70 +234,6 @@ fn wants_to_attach(args: &[OsString]) -> bool {
         || (std::env::var_os("RUMORMILL_ATTACH").is_some_and(|at| !at.is_empty()) && !is_a_peers)
 }
 
-fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
-    match AttachSyntax::of(&args) {
-        AttachSyntax::Console => attached(&parse(args)?).map_err(ExitReason::of_failure),
-        AttachSyntax::Lock => {
-            let lock: LockArgs = parse(args.clone())?;
-            lock::run(&lock, &args, || client_of(&lock.attach, lock.http_token_file.as_deref()))
-        }
-        AttachSyntax::Fleet => {
-            let has_command = args.iter().any(|arg| arg == "--")
-                || !args.iter().any(|arg| arg == "on" || arg == "answer");
-            let fleet: FleetArgs = parse(args).map_err(|error| match error {
-                ExitReason::Usage(text) if !has_command => {
-                    ExitReason::Usage(format!("{text}; the command to run follows --"))
-                }
-                error => error,
-            })?;
-            let address = fleet.attach.as_deref().unwrap_or_default();
-            let client = client_of(address, fleet.http_token_file.as_deref());
-            handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
-        }
-    }
-}
-
-/// The client for `peer --attach`.
-fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
-    let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
-    let client = match (std::env::var(CLAIM_FENCE), std::env::var(CLAIM_TOKEN)) {
-        (Ok(name), Ok(token)) if !name.is_empty() => client.fenced(&name, &token),
-        _ => client,
-    };
-    let Some(file) = token_file else { return Ok(client) };
-    let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
-    client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
-}
-
-/// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
-/// starts no part of a node, so a single command takes a few milliseconds.
-fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
-    let (ConsoleArgs { args, wait, .. }, command) = (console, one_command::command_of(console)?);
-    let mut client = client_of(&args.attach, args.http_token_file.as_deref())?;
-    let style = if args.json { Style::Json } else { Style::People };
-    let running = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).enable_all().build().map_err(running)?;
-    if let Command::Get(key) = &command
-        && console.raw
-    {
-        return runtime.block_on(one_command::print_raw(client, key));
-    }
-    if command != Command::Nothing {
-        let command = match (command, console.ttl) {
-            (Command::Put(key, value), Some(ttl)) => AnyCommand::PutFor(key, value, ttl),
-            (command, _) => AnyCommand::Basic(command),
-        };
-        return runtime.block_on(one_command::run(client, &command, style, *wait));
-    }
-    // Check `/health` first, so that an unreachable process is reported before the prompt appears.
-    let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));
-    match health {
-        Ok(_) => console::attached(runtime.handle().clone(), client, style).map_err(running),
-        Err(error) => Err(Failure::from(&error)),
-    }
-}
-
 /// Prints a new key for a key file.
 fn generate_key(args: &[OsString]) -> Result<(), ExitReason> {
     if args.len() > 2 {
@@ -358,306 +281,6 @@ fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
     maelstrom::run(options, node::random_seed(), least).map_err(|error| {
         ExitReason::running(format!("cannot go on: {error}; is Maelstrom still there?"))
     })
-}
-
-/// Reloads the key file of a node that has not started yet. An invalid file leaves the old keys in place.
-fn reread_keys(common: &Common, keys: &mut Option<NetworkKeys>, voice: &NodeLog) {
-    if let Some(file) = &common.key_file
-        && let Some(read) = signals::reread_keys(file, voice)
-    {
-        *keys = Some(read);
-    }
-}
-
-/// Refuses an address that neither CONFIG nor the seed's last list has.
-fn check_listed(
-    options: &SeedOptions,
-    config: &SeedConfig,
-    memory: &Memory,
-    me: Addr,
-) -> Result<(), ExitReason> {
-    let was_listed = !config.forces_new_network && memory.former_entry(me).is_some();
-    let checked = options.args.check_address(&config.network, me);
-    checked.or_else(|error| was_listed.then_some(()).ok_or(error)).map_err(ExitReason::usage)
-}
-
-/// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
-fn in_file(error: &ListedTwice, path: &Path) -> String {
-    let lines = read_seeds(path).unwrap_or_default().into_iter();
-    match lines.rev().find(|seed| [error.0, error.1].contains(&seed.address)) {
-        Some(seed) => format!("{}:{}: {error}", path.display(), seed.line),
-        None => format!("{}: {error}", path.display()),
-    }
-}
-
-async fn seed(
-    options: &SeedOptions,
-    mut config: SeedConfig,
-    memory: &Memory,
-    mut keys: Option<NetworkKeys>,
-    gate: Gate,
-    mut signals: Signals,
-    log: LogHandle,
-) -> Result<(), ExitReason> {
-    let (args, advertise) = (&options.args, &options.node.advertise);
-    let listener =
-        bind(args.common.listen(), own_address::needs_ipv6(advertise, config.network.seeds()))
-            .await?;
-    let (listen, seeds) = (listener.local_addr()?, config.network.seeds().len());
-    let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
-    let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    // The second address is the one that DNS has given the name, unless the disk has it.
-    let (entry, looked_up) = loop {
-        let find = async {
-            if let Some(name) = memory.name_in(&config.network, advertise.address(listen)) {
-                return Ok((name, None));
-            }
-            let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
-            check_listed(options, &config, memory, me)?;
-            let former = if config.forces_new_network { None } else { memory.former_entry(me) };
-            let (transport, show_wait) = (&port.platform.transport, |why: &str| startup.waits(why));
-            let listed = own_entry::find_myself(
-                transport,
-                me,
-                &config.network,
-                former,
-                &startup.log,
-                show_wait,
-            )
-            .await;
-            let entry = listed.map_err(|why| ExitReason::usage(in_file(&why, &args.config)))?;
-            let is_new_name = entry != me && Some(entry) != former;
-            Ok::<_, ExitReason>((entry, is_new_name.then_some(me)))
-        };
-        tokio::select! {
-            asked = signals.asked(&log, &startup.log) => match asked {
-                SignalRequest::Stop => return Ok(()),
-                SignalRequest::Reread => {
-                    reread_keys(&args.common, &mut keys, &startup.log);
-                    let read = options.resolve();
-                    signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
-                    config = read.unwrap_or(config);
-                }
-            },
-            found = find => break found?,
-        }
-    };
-    config.me = entry;
-    let (dir, has_key) = (args.common.state_dir("seed", args.common.port), keys.is_some());
-    startup.known_as(config.me, dir.is_some());
-    if let Some(dir) = &dir {
-        data_dir::warn_of_former(dir, "seed", args.common.listen(), &startup.log);
-    }
-    // Opening the store locks it, so that no other process creates an identity there.
-    let mut store = dir.as_deref().map(OpenStore::open).transpose()?;
-    if config.forces_new_network
-        && store.as_ref().is_none_or(|store| store.lists().lists.is_empty())
-    {
-        return Err(ExitReason::usage(
-            "--force-new-network needs a seed that was one before: start one that still has its data directory",
-        ));
-    }
-    let mut port =
-        signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
-    loop {
-        if looked_up.is_some() {
-            if let Some(dir) = dir.as_deref() {
-                keep_own_name(dir, config.me)?;
-            }
-            startup.keep_port(&port)?;
-        }
-        let mut seed = match store {
-            Some(store) => node::Seed::start_durable(port, config.clone(), store)?,
-            None => node::Seed::start(port, config.clone()).map_err(ExitReason::usage)?,
-        };
-        let handle = seed.handle();
-        signals.rereads(&args.config, &handle);
-        let routes =
-            startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
-        startup.runs(seed.handle(), routes, service_status::of_seed);
-        // With a key, the other seeds have pinned this one under the name with which it has a quorum.
-        let may_change =
-            async || !has_key || handle.status().await.is_ok_and(|status| !status.has_quorum);
-        let corrected = async {
-            let Some(me) = looked_up else { return std::future::pending().await };
-            own_entry::corrected_name((me, config.me), &config.network, may_change).await
-        };
-        let name = tokio::select! {
-            () = signals.stop_requested(&log, &startup.log) => {
-                let (api, voice) = startup.stops();
-                return signals.stopped(&log, &voice, api.before(seed.end()), async {}).await;
-            }
-            ended = seed.ended() => {
-                // The seed has been removed from the list and has logged that.
-                startup.stops().0.before(async {}).await;
-                return ended.map_err(ExitReason::running);
-            }
-            name = corrected => name,
-        };
-        port = startup.moves(name, "DNS has corrected the name of this address")?;
-        seed.halt().await.map_err(ExitReason::running)?;
-        config = options.resolve().unwrap_or(config);
-        config.me = name;
-        startup.known_as(name, dir.is_some());
-        store = dir.as_deref().map(OpenStore::open).transpose()?;
-    }
-}
-
-async fn peer(
-    options: &PeerOptions,
-    mut config: PeerConfig,
-    mut keys: Option<NetworkKeys>,
-    gate: Gate,
-    mut commands: Option<Commands>,
-    mut signals: Signals,
-    log: LogHandle,
-) -> Result<(), ExitReason> {
-    let (args, advertise) = (&options.args, &options.node.advertise);
-    let contacts = |network: &Network| args.peers.clone().unwrap_or(network.seeds().to_vec());
-    let needs_ipv6 = own_address::needs_ipv6(advertise, &contacts(&config.network));
-    let listener = bind_peer(&args.common, advertise, &config, needs_ipv6).await?;
-    let listen = listener.local_addr()?;
-    let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
-    let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
-    let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    config.me = loop {
-        let listed = contacts(&config.network);
-        let asked = tokio::select! {
-            biased;
-            me = own_address::find(advertise, listen, &listed, &startup) => break me?,
-            asked = signals.asked(&log, &startup.log) => asked,
-        };
-        if asked == SignalRequest::Stop {
-            return Ok(());
-        }
-        reread_keys(&args.common, &mut keys, &startup.log);
-        if args.config.is_some() {
-            let read = options.resolve();
-            signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
-            config = read.unwrap_or(config);
-        }
-    };
-    args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
-    let dir = args.common.state_dir("peer", listen.port());
-    startup.known_as(config.me, dir.is_some());
-    if let Some(dir) = &dir {
-        data_dir::warn_of_former(dir, "peer", listen, &startup.log);
-    }
-    let mut replica = dir.as_deref().map(OpenReplica::open).transpose()?;
-    let mut port =
-        signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
-    let may_move = own_address::may_change(advertise, listen, config.me);
-    let (mut belongings, mut timed_tags, mut console) = (Belongings::default(), Vec::new(), None);
-    loop {
-        if may_move {
-            startup.keep_port(&port)?;
-        }
-        let (me, contacts) = (config.me, contacts(&config.network));
-        let mut peer = match replica {
-            Some(durable) => {
-                node::Peer::start_durable(port, config.clone(), durable).map_err(not_started)?
-            }
-            None => node::Peer::start_with(port, config.clone(), belongings)
-                .map_err(ExitReason::usage)?,
-        };
-        peer.handle().resume_timed_tags(timed_tags).await;
-        if let Some(config) = &args.config {
-            signals.rereads(config, &peer.handle());
-        }
-        let routes =
-            startup.sinks.followed.clone().map(|log| http::peer_routes(peer.handle(), log));
-        startup.runs(peer.handle(), routes, service_status::of_peer);
-        if let Some(commands) = commands.take() {
-            let foreground = signals.foreground.clone();
-            console = Some(Console::start(commands, peer.handle(), startup.client(), foreground)?);
-        }
-        let quit = async {
-            match &mut console {
-                Some(console) => console.ended().await,
-                None => std::future::pending().await,
-            }
-        };
-        let mut has_quit = false;
-        let moved = tokio::select! {
-            () = signals.stop_requested(&log, &startup.log) => None,
-            () = quit => { has_quit = true; None }
-            ended = peer.ended() => return ended.map_err(ExitReason::running),
-            to = own_address::changed(advertise, listen, &contacts, me), if may_move => Some(to),
-        };
-        let Some(to) = moved else {
-            let (api, voice) = startup.stops();
-            if has_quit || signals.was_interrupted {
-                let advice = "this is a leave; kill -9 shows a death";
-                voice.note(
-                    Severity::Info,
-                    "stopped by the user",
-                    vec![("advice", advice.to_owned())],
-                );
-            }
-            let handle = peer.handle();
-            let left = api.before(peer.leave_checked());
-            return signals.stopped(&log, &voice, left, handle.leave_now()).await;
-        };
-        let is_deprecated = own_address::is_on_interface(me.ip());
-        let reason = if is_deprecated {
-            "the address of the peer is deprecated"
-        } else {
-            "this machine has lost the address of the peer"
-        };
-        port = startup.moves(to, reason)?;
-        timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
-        belongings = end_for_move(peer, me, is_deprecated, dir.is_some()).await?;
-        config = options.resolve().unwrap_or(config);
-        config.me = to;
-        startup.known_as(to, dir.is_some());
-        replica = dir.as_deref().map(OpenReplica::open).transpose()?;
-    }
-}
-
-/// Ends a peer that gives up the address `me`. Returns its state, unless its data directory keeps that.
-async fn end_for_move(
-    peer: node::Peer,
-    me: Addr,
-    is_deprecated: bool,
-    has_dir: bool,
-) -> Result<Belongings, ExitReason> {
-    let read = peer.look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)));
-    let before = read.await.ok().flatten();
-    let taken = peer.look_at_end(|machine| Some(before?.with_store_of(machine))).await;
-    // A deprecated address usually still works. Its neighbours would take closed links for a death.
-    let ended = if is_deprecated { peer.leave_to_move().await } else { peer.halt().await };
-    ended.map_err(ExitReason::running)?;
-    Ok(taken.await.ok().flatten().unwrap_or_default())
-}
-
-fn not_started(error: StartError) -> ExitReason {
-    const ADVICE: &str = "start without the new --tag, and use `tag unset`";
-    match error {
-        StartError::Config(InvalidConfig::Tags(_)) => {
-            ExitReason::usage(format!("with those of `tag set`, {error}; {ADVICE}"))
-        }
-        error => error.into(),
-    }
-}
-
-/// Binds the peer's port. Port 0 picks any free port, except one that belongs to a listed seed. A
-/// seed's port is free while that seed is down.
-async fn bind_peer(
-    common: &Common,
-    advertise: &Advertise,
-    config: &PeerConfig,
-    needs_ipv6: bool,
-) -> Result<TcpListener, ExitReason> {
-    let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
-    loop {
-        let listener = bind(common.listen(), needs_ipv6).await?;
-        let me = advertise.address(listener.local_addr()?);
-        let is_chosen = common.port != 0 || advertise.port.is_some();
-        if is_chosen || !may_list(&config.network, me) {
-            return Ok(listener);
-        }
-        of_seeds.push(listener);
-    }
 }
 
 /// Starts the log and the runtime, and runs a node until it ends.

@@ -1,18 +1,19 @@
 //! Starts a peer or a seed in one call, with its port, identity and data.
 
-#[cfg(feature = "durable")]
-mod data;
+mod launch;
 mod port;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
 
+pub(crate) use self::launch::Launch;
 #[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
-use crate::net::secure::Security;
 use crate::node::own_entry::{Memory, find_myself};
-use crate::node::{EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError};
+use crate::node::{
+    Belongings, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
+};
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
@@ -20,7 +21,7 @@ use crate::proto::machine::network::listed::{network_of, parse_seed_list};
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
 use crate::proto::message::Role;
 #[cfg(feature = "durable")]
-use crate::storage::{Directory, MemoryDisk};
+use crate::storage::{Directory, GivenSeedsFile, MemoryDisk};
 
 /// Starts a peer or a seed as the programs do.
 ///
@@ -183,8 +184,8 @@ impl Setup {
             );
         }
         let contacts = self.listed_contacts()?;
-        let (place, _guard) = self.wait_for_place().await;
-        let (mut port, me, network) = self.open_port(Role::Peer, place).await?;
+        let (place, guard) = self.wait_for_place().await;
+        let (port, me, network) = self.open_port(Role::Peer, place).await?;
         let membership = match (contacts.is_empty(), network.has_seeds()) {
             (true, true) => Membership::Voted,
             (true, false) => Membership::Open(vec![me]),
@@ -193,13 +194,7 @@ impl Setup {
         let mut config =
             PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
         config.tags.extend(self.tags.iter().cloned());
-        let config = change(config);
-        #[cfg(feature = "durable")]
-        if let Some(dir) = self.data_dir.clone() {
-            return self.start_durable_peer((dir, _guard), port, config).await;
-        }
-        port.security = self.fresh_security(&config.network)?;
-        Ok(Peer::start(port, config)?)
+        self.launch(guard)?.peer(port, change(config), Belongings::default()).await?.run()
     }
 
     /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name, this waits until DNS
@@ -218,15 +213,44 @@ impl Setup {
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );
         }
-        let (place, _guard) = self.wait_for_place().await;
-        let (mut port, me, network) = self.open_port(Role::Seed, place).await?;
+        let (place, guard) = self.wait_for_place().await;
+        let (port, me, network) = self.open_port(Role::Seed, place).await?;
+        let (launch, memory) = (self.launch(guard)?, self.read_memory().await?);
+        let entry = own_entry(&port, me, &network, &memory).await?;
+        let is_new_name = entry != me && memory.former_entry(me) != Some(entry);
+        launch.seed(port, SeedConfig::new(entry, network), is_new_name).await?.run()
+    }
+
+    fn launch(&self, guard: PlaceGuard) -> Result<Launch, StartError> {
+        Ok(Launch {
+            #[cfg(feature = "encryption")]
+            keys: self.keys.clone().transpose().map_err(StartError::Setup)?,
+            #[cfg(feature = "durable")]
+            dir: self.data_dir.clone(),
+            _guard: Some(guard),
+        })
+    }
+
+    /// What the data directory has about a seed's own entry.
+    async fn read_memory(&self) -> Result<Memory, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.data_dir.clone() {
-            return self.start_durable_seed((dir, _guard), (port, me), network).await;
+            let read = self.platform.unblock(move || Memory::read(Some(&dir)));
+            return Ok(read.await.map_err(launch::not_read)??);
         }
-        port.security = self.fresh_security(&network)?;
-        let entry = own_entry(&port, me, &network, &Memory::default()).await?;
-        Ok(Seed::start(port, SeedConfig::new(entry, network))?)
+        Ok(Memory::default())
+    }
+
+    /// Takes the seeds that were given to the last node, if they are newer than these settings. Returns their file.
+    #[cfg(feature = "durable")]
+    async fn recall_seeds(&mut self) -> Result<Option<Arc<GivenSeedsFile>>, StartError> {
+        let (Some(dir), Some(settings)) = (self.data_dir.clone(), self.seeds.clone()) else {
+            return Ok(None);
+        };
+        let opened = self.platform.unblock(move || GivenSeedsFile::open(&dir, settings));
+        let (file, seeds) = opened.await.map_err(launch::not_read)??;
+        self.seeds = Some(seeds);
+        Ok(Some(Arc::new(file)))
     }
 
     fn data_path(&self) -> Option<&Path> {
@@ -292,17 +316,6 @@ impl Setup {
         return self.keys.is_some();
         #[cfg(not(feature = "encryption"))]
         false
-    }
-
-    /// The security of a node without a data directory.
-    #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
-    fn fresh_security(&self, network: &Network) -> Result<Option<Security>, StartError> {
-        #[cfg(feature = "encryption")]
-        if let Some(keys) = self.keys.clone() {
-            let security = keys.and_then(|keys| Security::fresh(keys, network));
-            return security.map(Some).map_err(StartError::Setup);
-        }
-        Ok(None)
     }
 }
 

@@ -17,8 +17,6 @@ use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::Network;
-use crate::storage::{Directory, open_security};
 use crate::task;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
@@ -36,7 +34,7 @@ pub(super) enum SignalRequest {
 }
 
 /// Reloads the key file and logs the outcome. Returns `None` if the file is unusable.
-pub(super) fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
+fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
     let read = read_keys(file);
     match &read {
         Ok(keys) => {
@@ -49,6 +47,15 @@ pub(super) fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
         Err(error) => not_reread("keys not reread", error, voice),
     }
     read.ok()
+}
+
+/// Reloads the key file of a node that has not started yet. An invalid file leaves the old keys in place.
+pub(super) fn replace_keys(common: &Common, keys: &mut Option<NetworkKeys>, voice: &NodeLog) {
+    if let Some(file) = &common.key_file
+        && let Some(read) = reread_keys(file, voice)
+    {
+        *keys = Some(read);
+    }
 }
 
 /// Logs the outcome of reloading CONFIG: the listed seeds, or the error.
@@ -102,26 +109,17 @@ impl Signals {
         })
     }
 
-    /// Enables encryption on `port` if there are keys, and reloads them on each SIGHUP. The
-    /// process's identity is stored in `dir`. Without `dir`, each start generates a new identity.
-    pub fn secure(
-        &mut self,
-        port: Port,
-        keys: Option<NetworkKeys>,
-        common: &Common,
-        dir: Option<&Path>,
-        network: &Network,
-        voice: &NodeLog,
-    ) -> Result<Port, ExitReason> {
-        let (Some(keys), Some(file)) = (keys, common.key_file.clone()) else { return Ok(port) };
-        let security = open_security(keys, dir.map(Directory::from).as_ref(), network)
-            .map_err(ExitReason::Running)?;
+    /// Logs the identity of a port with keys, and reloads those at each SIGHUP.
+    pub fn rereads_keys(&mut self, port: &Port, common: &Common, voice: &NodeLog) {
+        let (Some(security), Some(file), None) = (&port.security, &common.key_file, &self.keys)
+        else {
+            return;
+        };
         let identity = security.identity().to_string();
         let fields =
             vec![("identity", identity), ("fingerprints", security.fingerprints().join(","))];
         voice.note(Severity::Info, "links encrypted", fields);
-        self.keys = Some((file, security.clone()));
-        Ok(port.with_security(security))
+        self.keys = Some((file.clone(), security.clone()));
     }
 
     /// Passes CONFIG to a node at each SIGHUP.

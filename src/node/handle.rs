@@ -91,8 +91,7 @@ pub enum StartError {
     Setup(String),
 }
 
-/// A node whose disk has been read. It starts on the port that it is given.
-#[cfg(feature = "durable")]
+/// A node that has all its state. It starts on the port that it is given.
 pub(crate) type Loaded<M> = Box<dyn FnOnce(Port) -> Result<Node<M>, StartError> + Send>;
 
 /// The type behind [`PeerHandle`](crate::PeerHandle) and [`SeedHandle`](crate::SeedHandle).

@@ -65,16 +65,13 @@ pub use claim::Claim;
 #[cfg(feature = "durable")]
 pub(crate) use disk::Disk;
 pub use event_log::{EventLog, Logged};
-#[cfg(feature = "durable")]
 pub(crate) use handle::Loaded;
 pub use handle::{Handle, Node, StartError, Stopped};
-#[cfg(any(feature = "durable", feature = "http"))]
 pub(crate) use inbox::Hosted;
 pub use listener::Port;
 pub(crate) use log::{Log, NodeLog};
 pub use members::{Member, Members};
 pub use metrics::{Metric, MetricKind};
-#[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;
 pub use peer::{Peer, PeerHandle};
 pub use peer_status::PeerStatus;

@@ -115,12 +115,6 @@ impl MemberEvents {
         self.0.next().await
     }
 
-    /// Drops the events that have arrived.
-    #[cfg(feature = "durable")]
-    pub(super) fn skip_unread(&self) {
-        self.0.with_backlog(|backlog| while super::backlog::Backlog::pop(backlog).is_some() {});
-    }
-
     /// Number of events that were replaced or dropped so far. [`Peer::status`] has the present
     /// members.
     pub fn missed(&self) -> u64 {

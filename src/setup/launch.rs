@@ -1,0 +1,150 @@
+//! The steps with which each node starts, in a [`Setup`](super::Setup) and in the programs: lock the data directory, read the
+//! identity, load the machine, and run it.
+//!
+//! Another thread reads the disk, and only the caller starts the node. So a caller that gives up leaves no node
+//! behind. That thread may still hold the directory for a while, and the next start waits for it.
+
+#[cfg(feature = "encryption")]
+use crate::net::secure::NetworkKeys;
+use crate::net::secure::Security;
+use crate::node::{Belongings, Hosted, Loaded, Node, Peer, PlaceGuard, Port, Seed, StartError};
+#[cfg(feature = "durable")]
+use crate::node::{Disk, Platform};
+use crate::proto::machine::config::{PeerConfig, SeedConfig};
+use crate::proto::machine::network::Network;
+use crate::proto::peer::PeerMachine;
+use crate::proto::seed::SeedMachine;
+#[cfg(feature = "durable")]
+use crate::storage::{Directory, keep_own_name};
+
+/// What a node needs beside its port and its settings.
+#[derive(Default)]
+pub(crate) struct Launch {
+    /// None if the links are plain, or if the port has the security of an earlier node of this process.
+    #[cfg(feature = "encryption")]
+    pub keys: Option<NetworkKeys>,
+    #[cfg(feature = "durable")]
+    pub dir: Option<Directory>,
+    /// Keeps other starts in the same place waiting.
+    pub _guard: Option<PlaceGuard>,
+}
+
+/// A node that only has to be run.
+pub(crate) struct Prepared<M: Hosted> {
+    /// It has the node's identity.
+    pub port: Port,
+    start: Loaded<M>,
+    /// This comes last, so that an abandoned start closes the disk before the next one begins.
+    _launch: Launch,
+}
+
+impl<M: Hosted> Prepared<M> {
+    pub fn run(self) -> Result<Node<M>, StartError> {
+        (self.start)(self.port)
+    }
+}
+
+impl Launch {
+    /// Prepares a peer. Without a data directory, it begins with the `belongings`.
+    pub async fn peer(
+        self,
+        port: Port,
+        config: PeerConfig,
+        belongings: Belongings,
+    ) -> Result<Prepared<PeerMachine>, StartError> {
+        #[cfg(feature = "durable")]
+        if let Some(dir) = self.dir.clone() {
+            let load = move |launch: &Self, platform: &Platform, earlier| {
+                // Opening the data locks the directory, so that no other node creates an identity there.
+                let disk = Disk::open_replica(&dir)?;
+                let security = launch.security(earlier, &config.network)?;
+                Ok((Peer::load(config, platform, security.as_ref(), disk)?, security))
+            };
+            return self.on_other_thread(port, load).await;
+        }
+        let network = config.network.clone();
+        self.without_disk(
+            port,
+            &network,
+            Box::new(|port| Ok(Peer::start_with(port, config, belongings)?)),
+        )
+    }
+
+    /// Prepares a seed. With `is_new_name`, its address in `config` is a host name that the disk does not have yet.
+    #[cfg_attr(not(feature = "durable"), expect(unused_variables))]
+    pub async fn seed(
+        self,
+        port: Port,
+        config: SeedConfig,
+        is_new_name: bool,
+    ) -> Result<Prepared<SeedMachine>, StartError> {
+        #[cfg(feature = "durable")]
+        if let Some(dir) = self.dir.clone() {
+            let load = move |launch: &Self, platform: &Platform, earlier| {
+                let disk = Disk::open_registry(&dir)?;
+                let security = launch.security(earlier, &config.network)?;
+                if is_new_name {
+                    keep_own_name(&dir, config.me)?;
+                }
+                Ok((Seed::load(config, platform, security.as_ref(), disk)?, security))
+            };
+            return self.on_other_thread(port, load).await;
+        }
+        let network = config.network.clone();
+        self.without_disk(port, &network, Box::new(|port| Ok(Seed::start(port, config)?)))
+    }
+
+    fn without_disk<M: Hosted>(
+        self,
+        mut port: Port,
+        network: &Network,
+        start: Loaded<M>,
+    ) -> Result<Prepared<M>, StartError> {
+        port.security = self.security(port.security.take(), network)?;
+        Ok(Prepared { port, start, _launch: self })
+    }
+
+    #[cfg(feature = "durable")]
+    async fn on_other_thread<M: Hosted>(
+        self,
+        mut port: Port,
+        load: impl FnOnce(
+            &Self,
+            &Platform,
+            Option<Security>,
+        ) -> Result<(Loaded<M>, Option<Security>), StartError>
+        + Send
+        + 'static,
+    ) -> Result<Prepared<M>, StartError> {
+        let (platform, earlier) = (port.platform.clone(), port.security.take());
+        // The guard comes last, so that an abandoned result closes the disk first.
+        let loading = port.platform.unblock(move || (load(&self, &platform, earlier), self));
+        let (loaded, launch) = loading.await.map_err(not_read)?;
+        let (start, security) = loaded?;
+        port.security = security;
+        Ok(Prepared { port, start, _launch: launch })
+    }
+
+    /// The identity in the data directory, or without one a new identity. Without keys, the `earlier` security stays.
+    #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
+    fn security(
+        &self,
+        earlier: Option<Security>,
+        network: &Network,
+    ) -> Result<Option<Security>, StartError> {
+        #[cfg(feature = "encryption")]
+        if let Some(keys) = self.keys.clone() {
+            #[cfg(feature = "durable")]
+            let security = crate::storage::open_security(keys, self.dir.as_ref(), network);
+            #[cfg(not(feature = "durable"))]
+            let security = Security::fresh(keys, network);
+            return security.map(Some).map_err(StartError::Setup);
+        }
+        Ok(earlier)
+    }
+}
+
+#[cfg(feature = "durable")]
+pub(super) fn not_read(error: crate::task::Aborted) -> StartError {
+    StartError::Setup(format!("the data directory was not read: {error}"))
+}
