@@ -148,7 +148,7 @@ pub(super) fn told<A: Parser>(error: clap::Error) -> ExitReason {
             {
                 what.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
             }
-            ExitReason::Usage(format!("{what}; see {name} --help"))
+            ExitReason::Usage(format!("{what}; see {name} -h (all options: --help)"))
         }
     }
 }
