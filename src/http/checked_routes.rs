@@ -75,7 +75,7 @@ impl CheckedRoutes {
                     answer
                         if is_long
                             && answer.status() == StatusCode::BAD_REQUEST
-                            && route != Route::Import =>
+                            && !route.streams_body =>
                     {
                         (self.over_limit)(Limit::Body);
                         too_long().into_response()
@@ -93,7 +93,7 @@ impl CheckedRoutes {
         if length >= LONG_ANSWER
             && of_others >= MAX_CLIENT_BYTES as u64
             && is_repeatable
-            && route != Route::Metrics
+            && !route.ignores_budget
         {
             return out_of_memory().into_response();
         }

@@ -121,7 +121,7 @@ fn is_of_a_browser(headers: &HeaderMap) -> bool {
 /// and many libraries label JSON as form data by default.
 pub fn check_kind(request: &Request) -> Result<(), ApiError> {
     let (headers, body) = (request.headers(), request.body());
-    let lines: &[&str] = if Route::of(request.method(), request.uri()) == Route::Import {
+    let lines: &[&str] = if Route::of(request.method(), request.uri()).streams_body {
         &[LINES, "application/jsonl"]
     } else {
         &[]

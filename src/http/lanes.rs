@@ -15,6 +15,7 @@ use axum::http::Request;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+pub use super::route::Lane;
 use super::route::Route;
 use crate::task;
 
@@ -26,17 +27,6 @@ pub const MAX_URGENT_BODY: u64 = 64;
 const MAX_URGENT_LOOKUPS: usize = 64;
 static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
 
-/// The limits on requests apply only to the bulk lane.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// New connections until their first request is known, and probes of health.
-    Front,
-    /// The requests that take, hold or release a name.
-    Claims,
-    /// All others.
-    Bulk,
-}
-
 impl Lane {
     const ALL: [Self; 3] = [Self::Front, Self::Claims, Self::Bulk];
 
@@ -45,15 +35,12 @@ impl Lane {
         if request.body().size_hint().lower() > MAX_URGENT_BODY {
             return (Self::Bulk, None);
         }
-        match Route::of(request.method(), request.uri()) {
-            Route::Health | Route::Ready => (Self::Front, None),
-            Route::Metrics | Route::Holder => {
-                let permit = URGENT_LOOKUPS.try_acquire().ok();
-                (if permit.is_some() { Self::Front } else { Self::Bulk }, permit)
-            }
-            Route::Claim => (Self::Claims, None),
-            Route::Watch | Route::Answerer | Route::Import | Route::Other => (Self::Bulk, None),
+        let route = Route::of(request.method(), request.uri());
+        if !route.is_lookup {
+            return (route.lane, None);
         }
+        let permit = URGENT_LOOKUPS.try_acquire().ok();
+        (if permit.is_some() { route.lane } else { Self::Bulk }, permit)
     }
 }
 

@@ -40,11 +40,8 @@ type Chunk = Result<Bytes, axum::Error>;
 pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let kind = Route::of(&parts.method, &parts.uri);
-    let may_wait = matches!(kind, Route::Watch | Route::Answerer)
-        && Form::of(&parts.headers) == Form::Positions;
+    let may_wait = kind.waits_for_node && Form::of(&parts.headers) == Form::Positions;
     let again = (may_wait && body.is_end_stream()).then(|| parts.clone());
-    // The other streams watch their clients themselves, and only one task can do that.
-    let is_watched = matches!(kind, Route::Claim | Route::Answerer);
     let socket = parts.extensions.get::<ClientSocket>().cloned();
     let mut response = route(&api, Request::from_parts(parts, body)).await;
     if let Some(request) = again
@@ -68,7 +65,7 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
     let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS);
     let (true, Some(socket)) = (is_stream, socket) else { return response };
     socket.give_up_after(VANISHED_AFTER);
-    if is_watched { response } else { response.map(|body| probed(body, socket)) }
+    if kind.watches_client { response } else { response.map(|body| probed(body, socket)) }
 }
 
 async fn route(api: &CurrentRoutes, request: Request) -> Response {

@@ -59,7 +59,7 @@ pub async fn with_whole_body(
     request: Request,
 ) -> Result<(Request, BodyCharge), ApiError> {
     let mut charge = BodyCharge::default();
-    if Route::of(request.method(), request.uri()) == Route::Import {
+    if Route::of(request.method(), request.uri()).streams_body {
         return Ok((request, charge));
     }
     let split = read_body(request, &mut charge).await;

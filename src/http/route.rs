@@ -1,7 +1,10 @@
-//! The kinds of routes that the server treats apart before a request reaches its handler.
+//! How the server treats each route before a request reaches its handler: the lane, the waits and the streaming.
 //!
-//! A program may nest the routes below a path of its own, which the server does not know. So a route is recognised by the rest of
-//! its path. That decides only costs and limits. A rule of access is checked by its own handler, or needs the exact path.
+//! The server needs this before axum has matched the request, so it cannot be a part of the router. A program may nest the routes
+//! below a path of its own, which the server does not know. So a route is recognised by the rest of its path. That decides only
+//! costs and limits. A rule of access is checked by its own handler, or needs the exact path.
+
+use std::time::Duration;
 
 use axum::http::{Method, Uri};
 
@@ -10,26 +13,57 @@ use super::answer::IMPORT;
 /// The first segments of the routes whose further segments are chosen by clients.
 const TREES: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
 
+/// The threads that serve a request (`lanes`). The limits on requests apply only to the bulk lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// A probe of health or readiness. It is served in the front lane.
-    Health,
-    Ready,
-    /// These two are served in the front lane, unless they are many.
-    Metrics,
-    Holder,
-    /// Takes, renews or releases a name. It is served in the lane of claims.
-    Claim,
-    /// A stream that may wait for its node.
-    Watch,
-    /// The same for the stream of a program that answers queries, which notices the end of its client by itself.
-    Answerer,
-    /// Its body is streamed, and has no limit.
-    Import,
-    Other,
+pub enum Lane {
+    /// New connections until their first request is known, and probes of health.
+    Front,
+    /// The requests that take, hold or release a name.
+    Claims,
+    /// All others.
+    Bulk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub lane: Lane,
+    /// Whether only a few requests get that lane at a time. Further ones are bulk work.
+    pub is_lookup: bool,
+    /// Longest time for which a request is held while the process loads its data.
+    pub hold: Duration,
+    /// Whether the body of the request is streamed, and has no limit.
+    pub streams_body: bool,
+    /// Whether a stream of events is opened at once, and waits until the node serves it.
+    pub waits_for_node: bool,
+    /// Whether the handler notices the end of its client by itself. Only one task can do that.
+    pub watches_client: bool,
+    /// Whether a long answer is sent even while the budget of memory is exhausted.
+    pub ignores_budget: bool,
 }
 
 impl Route {
+    const OTHER: Self = Self {
+        lane: Lane::Bulk,
+        is_lookup: false,
+        // Most starts are shorter, and their clients then see no error.
+        hold: Duration::from_secs(10),
+        streams_body: false,
+        waits_for_node: false,
+        watches_client: false,
+        ignores_budget: false,
+    };
+    const HEALTH: Self = Self { lane: Lane::Front, hold: Duration::ZERO, ..Self::OTHER };
+    /// Its callers have short timeouts.
+    const READY: Self = Self { lane: Lane::Front, hold: Duration::from_millis(750), ..Self::OTHER };
+    const HOLDER: Self = Self { lane: Lane::Front, is_lookup: true, ..Self::OTHER };
+    const METRICS: Self = Self { ignores_budget: true, ..Self::HOLDER };
+    /// Takes, renews or releases a name.
+    const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::OTHER };
+    const WATCH: Self = Self { waits_for_node: true, ..Self::OTHER };
+    /// The stream of a program that answers queries.
+    const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
+    const IMPORT: Self = Self { streams_body: true, ..Self::OTHER };
+
     pub fn of(method: &Method, uri: &Uri) -> Self {
         let mut segments = uri.path().split('/');
         let root = segments.find(|segment| TREES.contains(segment));
@@ -39,16 +73,16 @@ impl Route {
             uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
         match (method, tree, last) {
             // If this is a key after all, its route applies the limits.
-            (&Method::POST, ..) if uri.path().ends_with(IMPORT) => Self::Import,
-            (_, None, "health") => Self::Health,
-            (_, None, "ready") => Self::Ready,
-            (_, None, "metrics") => Self::Metrics,
-            (&Method::PUT | &Method::DELETE, Some("claims"), _) => Self::Claim,
-            (&Method::GET, Some("claims"), _) if uri.query().is_none() => Self::Holder,
-            (&Method::GET, Some("queries"), _) => Self::Answerer,
-            (&Method::GET, None, "events") => Self::Watch,
-            (&Method::GET, ..) if is_watch => Self::Watch,
-            _ => Self::Other,
+            (&Method::POST, ..) if uri.path().ends_with(IMPORT) => Self::IMPORT,
+            (_, None, "health") => Self::HEALTH,
+            (_, None, "ready") => Self::READY,
+            (_, None, "metrics") => Self::METRICS,
+            (&Method::PUT | &Method::DELETE, Some("claims"), _) => Self::CLAIM,
+            (&Method::GET, Some("claims"), _) if uri.query().is_none() => Self::HOLDER,
+            (&Method::GET, Some("queries"), _) => Self::ANSWERER,
+            (&Method::GET, None, "events") => Self::WATCH,
+            (&Method::GET, ..) if is_watch => Self::WATCH,
+            _ => Self::OTHER,
         }
     }
 }
@@ -60,16 +94,16 @@ mod tests {
     #[test]
     fn a_route_is_the_same_below_any_path_and_no_key_is_taken_for_another_route() {
         for (request, route) in [
-            ("GET /health", Route::Health),
-            ("GET /metrics", Route::Metrics),
-            ("PUT /claims/kvs/health?ttl=1s", Route::Claim),
-            ("GET /claims/health", Route::Holder),
-            ("GET /claims/job?watch=true", Route::Watch),
-            ("GET /claims", Route::Other),
-            ("GET /queries/ready", Route::Answerer),
-            ("POST /kvs/import", Route::Import),
-            ("GET /kvs/health", Route::Other),
-            ("PUT /kvs/claims/job", Route::Other),
+            ("GET /health", Route::HEALTH),
+            ("GET /metrics", Route::METRICS),
+            ("PUT /claims/kvs/health?ttl=1s", Route::CLAIM),
+            ("GET /claims/health", Route::HOLDER),
+            ("GET /claims/job?watch=true", Route::WATCH),
+            ("GET /claims", Route::OTHER),
+            ("GET /queries/ready", Route::ANSWERER),
+            ("POST /kvs/import", Route::IMPORT),
+            ("GET /kvs/health", Route::OTHER),
+            ("PUT /kvs/claims/job", Route::OTHER),
         ] {
             let (method, path) = request.split_once(' ').unwrap();
             for prefix in ["", "/cluster", "/a/b"] {

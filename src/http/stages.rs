@@ -4,7 +4,6 @@
 #![cfg_attr(not(feature = "programs"), allow(dead_code))]
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
@@ -19,12 +18,6 @@ use super::checked_routes::{CheckedRoutes, within_changing};
 use super::route::Route;
 use super::routing::{fallback, get};
 use crate::proto::peer::Readiness;
-
-/// Longest time for which a request is held while the data is loaded. Most starts are shorter, and their
-/// clients then see no error.
-const HOLD: Duration = Duration::from_secs(10);
-/// The same time for `/ready`, whose callers have short timeouts.
-const HOLD_READY: Duration = Duration::from_millis(750);
 
 #[derive(Clone)]
 struct Stage {
@@ -48,9 +41,8 @@ impl CurrentRoutes {
 
     /// The routes for a request of this kind.
     pub(super) async fn for_route(mut self, route: Route) -> Arc<CheckedRoutes> {
-        if self.0.borrow().holds && route != Route::Health {
-            let limit = if route == Route::Ready { HOLD_READY } else { HOLD };
-            let _ = timeout(limit, self.0.wait_for(|stage| !stage.holds)).await;
+        if self.0.borrow().holds && !route.hold.is_zero() {
+            let _ = timeout(route.hold, self.0.wait_for(|stage| !stage.holds)).await;
         }
         self.now()
     }
