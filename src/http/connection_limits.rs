@@ -13,12 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::budget::{BUDGET, Charge};
 use super::lanes::Lane;
+use crate::node::MAX_CLIENTS;
 use crate::os;
 use crate::proto::base::mutex::lock;
 
-/// Maximum number of connections. Each takes a descriptor and some memory, and clients keep them
-/// open for later requests.
-const MAX_CONNECTIONS: usize = 8_192;
 /// Maximum number of requests under way in the bulk lane, including streams.
 const MAX_REQUESTS: usize = 6_656;
 /// Maximum number of those from one address, so that other addresses have room too.
@@ -32,8 +30,8 @@ const CONNECTION_BYTES: usize = 16 << 10;
 /// Lowers a limit of the HTTP API if this process may open too few files. A quarter of the descriptors stays
 /// free for the node, which would otherwise be voted dead.
 pub fn within_file_limit(limit: usize) -> usize {
-    let connections = (os::file_limit() / 4 * 3).min(MAX_CONNECTIONS);
-    limit * connections / MAX_CONNECTIONS
+    let connections = (os::file_limit() / 4 * 3).min(MAX_CLIENTS);
+    limit * connections / MAX_CLIENTS
 }
 
 /// The end of the error at such a limit. Empty unless the limit was lowered.
@@ -42,7 +40,7 @@ pub fn about_file_limit(limit: usize) -> String {
         lowered if lowered < limit => format!(
             "; the limit is {lowered} instead of {limit}, because this process may open only {} files: raise its ulimit -n or LimitNOFILE to {}",
             os::file_limit(),
-            MAX_CONNECTIONS.div_ceil(3) * 4
+            MAX_CLIENTS.div_ceil(3) * 4
         ),
         _ => String::new(),
     }
@@ -121,7 +119,7 @@ impl ConnectionLimits {
 
     fn scaled(scale: fn(usize) -> usize) -> Arc<Self> {
         Arc::new(Self {
-            most_connections: scale(MAX_CONNECTIONS),
+            most_connections: scale(MAX_CLIENTS),
             most_requests: scale(MAX_REQUESTS),
             most_per_address: scale(MAX_PER_ADDRESS),
             most_from_loopback: scale(MAX_REQUESTS + RESERVED),

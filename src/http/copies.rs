@@ -28,7 +28,7 @@ pub struct Writer {
 impl<S: Sync> FromRequestParts<S> for Writer {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let mut parameters = parameters_of(&parts.uri)?;
         let timeout = time_of(&mut parameters, "timeout")?;
         let copies = match (parameters.remove("copies").map(|text| text.parse()), timeout) {
@@ -43,7 +43,7 @@ impl<S: Sync> FromRequestParts<S> for Writer {
             copies,
             timeout: timeout.unwrap_or(TIMEOUT),
             client: parts.extensions.get().cloned(),
-            fence: Fence::from_request_parts(parts, state).await?,
+            fence: Fence::take(&mut parameters)?,
         })
     }
 }

@@ -1,23 +1,19 @@
 //! The query parameters with which a request to the store names the claim that it depends on.
 
-use axum::extract::FromRequestParts;
-use axum::http::request::Parts;
-
-use super::answer::{ApiError, bad, parameters_of};
+use super::answer::{ApiError, bad};
 use super::claims::token_of;
 use crate::node::Store;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::HeldName;
 use crate::proto::message::claims::FencingToken;
 
 /// The grant of `?claim=` and `&token=`, if the request names one.
 pub struct Fence(Option<HeldName>);
 
-impl<S: Sync> FromRequestParts<S> for Fence {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let mut parameters = parameters_of(&parts.uri)?;
-        match (parameters.remove("claim"), token_of(&mut parameters)?) {
+impl Fence {
+    /// Removes its parameters from a query.
+    pub fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
+        match (parameters.remove("claim"), token_of(parameters)?) {
             (None, None) => Ok(Self(None)),
             (Some(name), Some(token)) => {
                 Ok(Self(Some(HeldName { name: name.into(), token: FencingToken(token) })))
@@ -27,9 +23,11 @@ impl<S: Sync> FromRequestParts<S> for Fence {
             )),
         }
     }
-}
 
-impl Fence {
+    pub fn names_claim(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// The store that serves the request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does.
     pub fn around(&self, store: Store) -> Store {
         match &self.0 {

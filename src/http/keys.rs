@@ -21,6 +21,7 @@ use super::request_body::{Tree, take_field};
 use super::store_routes::StoreRoutes;
 use crate::json::{self, TTL};
 use crate::node::Store;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{MAX_EDITS, Request, StoreError};
 use crate::proto::kv::store::Listing;
@@ -43,8 +44,7 @@ enum KeysQuery {
     Watch(WatchQuery),
 }
 
-fn asked_of(uri: &Uri) -> Result<KeysQuery, ApiError> {
-    let mut parameters = parameters_of(uri)?;
+fn asked_of(mut parameters: SortedMap<String, String>) -> Result<KeysQuery, ApiError> {
     parameters.remove(METADATA);
     let mut flag = |name| flag_of(&mut parameters, name);
     let (values, watch, initial, changed) =
@@ -76,14 +76,16 @@ pub async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
-    fence: Fence,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
+    let mut parameters = parameters_of(&uri)?;
+    let fence = Fence::take(&mut parameters)?;
     let (peer, body) = (&routes.peer, brought.with_body(&body, &[METADATA])?);
-    let (listing, conflicts) = match asked_of(&uri)? {
+    let (listing, conflicts) = match asked_of(parameters)? {
         KeysQuery::List { listing, conflicts } => (listing, conflicts),
         KeysQuery::Watch(query) => {
+            fence.refuse("a watch")?;
             wait_for_past(peer, &body).await?;
             return key_watch::answer(&routes, query, &headers).await;
         }

@@ -140,11 +140,11 @@ async fn read(
     uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
-    fence: Fence,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let mut parameters = parameters_of(&uri)?;
+    let fence = Fence::take(&mut parameters)?;
     let with_versions = flag_of(&mut parameters, "versions")?;
     let is_framed = flag_of(&mut parameters, "framed")?;
     let condition = condition_of(&headers)?;
@@ -158,8 +158,7 @@ async fn read(
         fence.refuse("an export")?;
         return export(seen).await;
     }
-    let may_export =
-        wish == Some(Ordering::Equal) && seen.is_none() && !parameters.contains_key("claim");
+    let may_export = wish == Some(Ordering::Equal) && seen.is_none() && !fence.names_claim();
     let found = match fence.around(routes.peer.store()).get(key.as_str(), seen).await {
         Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,

@@ -64,9 +64,9 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum log lines per second about failed connections. Further lines are only counted.
 const LINES_A_SECOND: u32 = 500;
 
-/// Maximum number of non-link connections queued on a shared port. It matches the HTTP server's
-/// connection limit.
-const MAX_OTHERS: usize = 8_192;
+/// Maximum number of connections of HTTP clients. Each takes a descriptor and some memory, and clients keep them open for
+/// later requests. A shared port queues as many, so that a burst loses none that the server would take.
+pub(crate) const MAX_CLIENTS: usize = 8_192;
 
 /// The maximum numbers of connections that a node accepts. A probe is always accepted. It only
 /// checks whether this process runs, and ends with the answer.
@@ -147,7 +147,7 @@ impl Port {
     /// A port for links and another protocol, which are distinguished by their first bytes. The
     /// receiver returns the connections that are not links.
     pub fn shared(listener: TcpListener) -> (Self, mpsc::Receiver<TcpStream>) {
-        let (other, streams) = mpsc::channel(MAX_OTHERS);
+        let (other, streams) = mpsc::channel(MAX_CLIENTS);
         (Self { other: Some(other), ..Self::from(listener) }, streams)
     }
 

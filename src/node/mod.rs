@@ -68,6 +68,8 @@ pub use event_log::{EventLog, Logged};
 pub(crate) use handle::Loaded;
 pub use handle::{Handle, Node, StartError, Stopped};
 pub(crate) use inbox::Hosted;
+#[cfg(feature = "http")]
+pub(crate) use listener::MAX_CLIENTS;
 pub use listener::Port;
 pub(crate) use log::{Log, NodeLog};
 pub use members::{Member, Members};
