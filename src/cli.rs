@@ -25,7 +25,7 @@ use crate::config::{
 use crate::http::{Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::net::secure::NetworkKey;
-use crate::node::own_entry::Memory;
+use crate::node::host::own_entry::Memory;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::storage::{Directory, has_secret, open_secret, secret_file};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) use self::launch::Launch;
 #[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
-use crate::node::own_entry::{Memory, find_myself};
+use crate::node::host::own_entry::{Memory, find_myself};
 use crate::node::{
     Belongings, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
 };

@@ -10,7 +10,7 @@ use crate::config::{SeedOptions, read_seeds};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
-use crate::node::own_entry::{self, ListedTwice, Memory};
+use crate::node::host::own_entry::{self, ListedTwice, Memory};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::message::Role;

@@ -1,5 +1,9 @@
 //! JSON responses, errors as `{"error": "..."}`, and the parameters of a request.
 
+pub(super) mod accept;
+pub(super) mod sse;
+pub(super) mod text;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +15,9 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::budget::{BUDGET, Charge, Overload};
+use self::text::Text;
+use super::guards::budget::{BUDGET, Charge, Overload};
 use super::openapi;
-use super::text::Text;
 use crate::node::{Handle, Hosted, PeerHandle, Stopped};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;

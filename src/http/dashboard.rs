@@ -12,8 +12,8 @@ use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 
 use super::answer::{ApiError, Served, path_of, prefix_of};
-use super::request_body::as_documented;
-use super::routing::get;
+use super::guards::request_body::as_documented;
+use super::routes::routing::get;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;
 

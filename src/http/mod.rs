@@ -20,82 +20,32 @@
 
 // | module | job |
 // | --- | --- |
-// | `server`, `connection_limits` | accept connections, and bound their number |
-// | `lanes`, `long_requests`, `inquiries` | keep room for the node, for locks and for probes of health |
-// | `budget`, `text`, `open_views` | bound the memory of all clients |
-// | `client_stream`, `client_socket`, `sent_body` | read and write one connection |
-// | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
-// | `stages` | the answers of a process that is starting |
-// | `routing` | one type for all handlers |
-// | `request_body` | the body of a request, and the checks against the description |
-// | `answer`, `openapi` | JSON answers and errors; the description of the API |
-// | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
-// | `store`, `keys`, `key_watch`, `dump`, `export`, `import` | the key-value store |
-// | `claims` | names that one member holds at a time |
-// | `metadata`, `condition`, `fence` | causal metadata; conditional requests; requests of a holder |
-// | `sse`, `event_stream` | the log, and any other stream of events |
+// | `server` | accepts connections, and takes each request to its route |
+// | `route` | the lane, the waits and the streaming of each route |
+// | `guards` | access, and the limits on memory and work |
+// | `routes`, `store`, `dashboard` | the handlers |
+// | `answer`, `openapi` | JSON answers, errors and streams of events; the description of the API |
 
-mod accept;
 mod answer;
-mod answerers;
-mod auth;
-mod budget;
-mod checked_routes;
-mod claims;
-mod client_socket;
-mod client_stream;
-mod condition;
-mod connection_limits;
-mod copies;
-mod cors;
-mod cross_site;
 mod dashboard;
-mod dump;
-mod event_stream;
-mod export;
-mod fence;
-mod gossip;
-mod import;
-mod import_lines;
-mod inquiries;
-mod key_watch;
-mod keys;
-mod lanes;
-mod lasting_streams;
-mod long_requests;
-mod member_feed;
-mod members;
-mod metadata;
-mod metrics;
-mod open_views;
+mod guards;
 mod openapi;
-mod peer;
-mod queries;
-mod request_body;
 mod route;
-mod routing;
-mod seed;
-mod sent_body;
+mod routes;
 mod server;
-mod spread;
-mod sse;
-mod stages;
 mod store;
-mod store_routes;
-mod tags;
-mod text;
 
 pub use answer::{OverLimit, over_limits_of};
-pub use auth::Gate;
-pub use checked_routes::within;
-pub use cors::{NoOrigin, Origin, Origins};
+pub use guards::auth::Gate;
+pub use guards::cors::{NoOrigin, Origin, Origins};
 pub use openapi::description;
-pub use peer::routes as peer_routes;
-pub use seed::routes as seed_routes;
+pub use routes::peer::routes as peer_routes;
+pub use routes::seed::routes as seed_routes;
+pub use server::checked_routes::within;
 pub use server::{Source, serve};
 #[cfg(feature = "programs")]
 pub(crate) use {
-    lanes::Lanes,
+    server::lanes::Lanes,
     server::serve_stages,
-    stages::{LOADING, Stages},
+    server::stages::{LOADING, Stages},
 };

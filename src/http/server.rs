@@ -1,5 +1,13 @@
 //! Accepts HTTP connections, and serves each one until it ends, times out, or the node stops.
 
+pub(super) mod checked_routes;
+pub(super) mod client_socket;
+pub(super) mod client_stream;
+pub(super) mod lanes;
+pub(super) mod lasting_streams;
+pub(super) mod sent_body;
+pub(super) mod stages;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +24,16 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::checked_routes::{CheckedRoutes, TooManyRequests};
+use self::client_socket::ClientSocket;
+use self::client_stream::ClientStream;
+use self::lanes::{Connection, Lane, Lanes, WantedLane};
+use self::lasting_streams::MAX_WAITING_STREAMS;
+use self::sent_body::SentBody;
+use self::stages::CurrentRoutes;
 use super::answer::OverLimit;
-use super::auth::Gate;
-use super::checked_routes::{CheckedRoutes, TooManyRequests};
-use super::client_socket::ClientSocket;
-use super::client_stream::ClientStream;
-use super::connection_limits::{ConnectionLimits, ConnectionSlot};
-use super::lanes::{Connection, Lane, Lanes, WantedLane};
-use super::lasting_streams::{self, MAX_WAITING_STREAMS};
-use super::sent_body::SentBody;
-use super::stages::CurrentRoutes;
+use super::guards::auth::Gate;
+use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot};
 use crate::proto::base::limits::Limit;
 
 /// Time that a client has to send the head of a request.

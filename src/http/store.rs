@@ -1,5 +1,17 @@
 //! The routes of a single key.
 
+pub(super) mod condition;
+pub(super) mod copies;
+pub(super) mod dump;
+pub(super) mod export;
+pub(super) mod fence;
+pub(super) mod import;
+pub(super) mod import_lines;
+pub(super) mod key_watch;
+pub(super) mod keys;
+pub(super) mod metadata;
+pub(super) mod store_routes;
+
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -13,22 +25,22 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use self::condition::condition_of;
+use self::copies::Writer;
+use self::export::{EXPORT, export};
+use self::fence::Fence;
+use self::metadata::{
+    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, with_metadata,
+};
+use self::store_routes::StoreRoutes;
+use super::answer::accept;
+use super::answer::text::Text;
 use super::answer::{
     ApiError, IMPORT, LINES, Served, bad, etag, flag_of, is_import, is_of_key, ok, parameters_of,
     path_of, text_of, wrong_method,
 };
-use super::condition::condition_of;
-use super::copies::Writer;
-use super::export::{EXPORT, export};
-use super::fence::Fence;
-use super::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, with_metadata,
-};
-use super::request_body::{as_documented, discard, take_field};
-use super::routing::{delete, get, post, put};
-use super::store_routes::StoreRoutes;
-use super::text::Text;
-use super::{accept, dump, import, keys};
+use super::guards::request_body::{as_documented, discard, take_field};
+use super::routes::routing::{delete, get, post, put};
 use crate::json::{self, TTL};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
@@ -47,7 +59,7 @@ type KeyPath = Result<Path<String>, PathRejection>;
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
 pub fn routes() -> Router<Arc<StoreRoutes>> {
-    let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(import));
+    let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(post_to_key));
     Router::new()
         .route("/kvs", get(keys::read).merge(post(keys::write)))
         .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
@@ -187,7 +199,7 @@ async fn read(
 
 /// Imports a backup. Among key paths, only `/kvs/import` accepts POST. For other methods, `import`
 /// is an ordinary key.
-async fn import(
+async fn post_to_key(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     brought: RequestMetadata,

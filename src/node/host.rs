@@ -6,7 +6,21 @@
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
+pub(super) mod connection;
+pub(super) mod connection_limits;
+pub(super) mod connections;
+pub(super) mod disk;
+pub(super) mod inbox;
+pub(super) mod keeper;
+pub(super) mod kept_files;
 mod key_changes;
+pub(super) mod listener;
+pub(super) mod log;
+pub(super) mod named_contacts;
+pub(crate) mod own_entry;
+pub(super) mod place;
+pub(super) mod platform;
+pub(super) mod queue;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,14 +32,14 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, timeout};
 
-use super::connection::Flushed;
-use super::connections::Conns;
-use super::disk::{DiskWriter, Finished, Heir};
-use super::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
-use super::keeper::{Keeper, KeptFile};
-use super::listener::{self, Port};
-use super::log::{HostLog, NodeLog};
-use super::platform::Platform;
+use self::connection::Flushed;
+use self::connections::Conns;
+use self::disk::{DiskWriter, Finished, Heir};
+use self::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
+use self::keeper::{Keeper, KeptFile};
+use self::listener::Port;
+use self::log::{HostLog, NodeLog};
+use self::platform::Platform;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;

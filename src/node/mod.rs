@@ -1,57 +1,18 @@
 //! The tokio hosts that run a machine, and the library's handles for them.
 //!
-//! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
-//! ones. Programs use a [`Peer`] or a [`Seed`].
+//! Programs use a [`Peer`] or a [`Seed`].
 
-// These come first, so that rustdoc lists `start` before the other methods.
-mod peer;
-mod seed;
+// | folder | job |
+// | --- | --- |
+// | `host` | runs either machine, with its connections, its disk and its log |
+// | `library` | the types that an application uses |
+// | `callers` | the callers that wait for answers, and the queues of subscribers |
 
-mod backlog;
-mod claim;
-mod claim_waiters;
-mod connection;
-mod connection_limits;
-mod connections;
-mod disk;
-mod event_log;
-mod handle;
-mod history;
-mod host;
-mod in_flight;
-mod inbox;
-mod keeper;
-mod kept_files;
-mod latest;
-mod listener;
-mod log;
-mod members;
-#[cfg(feature = "http")]
-pub(crate) mod message_feed;
-mod metrics;
-mod named_contacts;
-pub(crate) mod own_entry;
-mod peer_status;
-mod peer_subscriptions;
-mod place;
-mod platform;
-mod publisher;
-mod queue;
-#[cfg(feature = "http")]
-mod read_marks;
-mod recent;
-mod reconfigure;
-mod request_queue;
-mod requests;
-mod store;
-mod subscription;
-pub(crate) mod tag_keeper;
+pub(crate) mod callers;
+pub(crate) mod host;
+mod library;
 #[cfg(test)]
 mod tests;
-mod typed;
-mod waiters;
-#[cfg(feature = "http")]
-pub(crate) mod wakers;
 
 use std::io;
 use std::net::SocketAddr;
@@ -60,38 +21,38 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::net::{TcpListener, TcpSocket};
 
-pub use backlog::Received;
-pub use claim::Claim;
+pub use callers::backlog::Received;
+#[cfg(feature = "http")]
+pub(crate) use callers::recent::Recent;
+pub use callers::recent::{Follower, Missed, News};
+pub use callers::request_queue::Reply;
 #[cfg(feature = "durable")]
-pub(crate) use disk::Disk;
-pub use event_log::{EventLog, Logged};
-pub(crate) use handle::Loaded;
-pub use handle::{Handle, Node, StartError, Stopped};
-pub(crate) use inbox::Hosted;
+pub(crate) use host::disk::Disk;
+pub(crate) use host::inbox::Hosted;
 #[cfg(feature = "http")]
-pub(crate) use listener::MAX_CLIENTS;
-pub use listener::Port;
-pub(crate) use log::{Log, NodeLog};
-pub use members::{Member, Members};
-pub use metrics::{Metric, MetricKind};
-pub(crate) use peer::Belongings;
-pub use peer::{Peer, PeerHandle};
-pub use peer_status::PeerStatus;
+pub(crate) use host::listener::MAX_CLIENTS;
+pub use host::listener::Port;
+pub(crate) use host::log::{Log, NodeLog};
+pub(crate) use host::place::{Place, PlaceGuard};
+pub(crate) use host::platform::Platform;
+pub use library::claim::Claim;
+pub use library::event_log::{EventLog, Logged};
+pub(crate) use library::handle::Loaded;
+pub use library::handle::{Handle, Node, StartError, Stopped};
+pub use library::members::{Member, Members};
+pub use library::metrics::{Metric, MetricKind};
+pub(crate) use library::peer::Belongings;
+pub use library::peer::{Peer, PeerHandle};
+pub use library::peer_status::PeerStatus;
 #[cfg(feature = "http")]
-pub(crate) use peer_subscriptions::MemberDiffs;
-pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
-pub(crate) use place::{Place, PlaceGuard};
-pub(crate) use platform::Platform;
-pub use publisher::Publisher;
-#[cfg(feature = "http")]
-pub(crate) use recent::Recent;
-pub use recent::{Follower, Missed, News};
-pub use reconfigure::ChangeError;
-pub use request_queue::Reply;
-pub use requests::{Request, RequestError, Requests};
-pub use seed::{Seed, SeedHandle, SeedStatus};
-pub use store::{Found, Store, Written};
-pub use typed::Values;
+pub(crate) use library::peer_subscriptions::MemberDiffs;
+pub use library::peer_subscriptions::{MemberEvents, Messages, TagChanges};
+pub use library::publisher::Publisher;
+pub use library::reconfigure::ChangeError;
+pub use library::requests::{Request, RequestError, Requests};
+pub use library::seed::{Seed, SeedHandle, SeedStatus};
+pub use library::store::{Found, Store, Written};
+pub use library::typed::Values;
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4_096;

@@ -147,12 +147,12 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
             f.write_str("FailsAtLast")
         }
     }
-    impl<C> disk::DiskWriter<C> for FailsAtLast {
+    impl<C> host::disk::DiskWriter<C> for FailsAtLast {
         fn write(&self, _: Vec<Batch<C>>) {}
 
-        fn finish(self: Box<Self>) -> super::disk::Finished {
+        fn finish(self: Box<Self>) -> super::host::disk::Finished {
             self.0("no space left".to_owned());
-            super::disk::Finished::default()
+            super::host::disk::Finished::default()
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Setup, refused};
 use crate::logging::{LogCrate, Sink};
-use crate::node::own_entry::wait_for_name;
+use crate::node::host::own_entry::wait_for_name;
 use crate::node::{Log, NodeLog, Port, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;

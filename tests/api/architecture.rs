@@ -31,7 +31,11 @@ fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let lines = text.lines().filter(|line| !is_compat_export(line));
     let uncommented = lines.map(|line| line.split("//").next().unwrap());
-    uncommented.collect::<Vec<_>>().join("\n").replace("pub(in super::super) ", "pub ")
+    uncommented
+        .collect::<Vec<_>>()
+        .join("\n")
+        .replace("pub(in super::super) ", "pub ")
+        .replace("pub(in crate::", "pub(in ")
 }
 
 /// `a::{b, c::{d, e}}` as `a::b`, `a::c::d`, `a::c::e`.
@@ -261,7 +265,7 @@ fn advice_that_names_a_part_of_the_programs_has_words_for_the_library_too() {
     // The others are the texts of public errors and of metrics, which no log translates.
     let expected = [
         "net::secure::keys",
-        "node::metrics",
+        "node::library::metrics",
         "proto::base::advice",
         "proto::kv::request",
         "proto::machine::network::listed",
@@ -302,8 +306,8 @@ const COSTLY: [(&str, &[&str]); 7] = [
     (
         "BTree",
         &[
-            "node::members",
-            "node::typed",
+            "node::library::members",
+            "node::library::typed",
             "proto::membership::seed_list",
             "proto::membership::tags",
         ],
@@ -312,7 +316,7 @@ const COSTLY: [(&str, &[&str]); 7] = [
     ("tokio::task::spawn", &["task"]),
     ("runtime.spawn", &[]),
     ("JoinSet", &["task"]),
-    ("axum::routing::{", &["http::routing"]),
+    ("axum::routing::{", &["http::routes::routing"]),
     ("axum::routing::get", &[]),
 ];
 

@@ -14,7 +14,7 @@ use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::machine::commands::{Delivery, MemberEvent, ToHost};
+use rumormill::proto::machine::commands::{Delivery, ToHost};
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::OpenFailure;
 use rumormill::proto::machine::{Conn, OpenError};

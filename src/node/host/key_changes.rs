@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::Host;
 use crate::net::secure::Security;
-use crate::node::inbox::{Hosted, Inbound};
+use crate::node::host::inbox::{Hosted, Inbound};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::Envelope;

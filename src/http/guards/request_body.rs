@@ -1,0 +1,270 @@
+//! Reads the body of a request within the limits and the budget, and parses it.
+//!
+//! A request with an undocumented body, parameter or field gets an error and changes nothing
+//! (docs/reference/http.md).
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request};
+use axum::http::{StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use serde::de::IgnoredAny;
+use serde_json::Value;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_stream::StreamExt;
+
+use super::budget::{BUDGET, Charge};
+use crate::http::answer::{
+    ApiError, BodyCharge, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of,
+    reserve,
+};
+use crate::http::openapi;
+use crate::http::route::Route;
+use crate::http::server::lanes::{Lane, MAX_URGENT_BODY, WantedLane};
+use crate::json::{self, NotExactly, Structure, Taken};
+use crate::proto::base::limits::Limit;
+
+/// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
+pub const MAX_BODY: usize = 1 << 20;
+/// Further bytes of a valid body, for the key, the metadata and the other fields around a value of the greatest size.
+const AROUND_VALUE: usize = 16 << 10;
+/// Bytes of a body that are read at most.
+const MAX_READ_BODY: usize = MAX_BODY + AROUND_VALUE;
+/// Byte and time limits for draining an oversized body before the error is sent.
+const MAX_DRAINED: usize = 32 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a client has to send the body of its request. Each `SLOWEST_RATE` bytes that arrive add a second.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOWEST_RATE: f64 = 4_096.0;
+/// Number of copies of its body that a request holds once that is whole: the body, and its value or payload.
+const BODY_COPIES: usize = 2;
+/// Maximum number of objects in a request outside of its values, and bytes of its structure. An object takes 600 bytes
+/// in a tree, and no field but the metadata has one. The metadata of 10,000 replicas has half of those bytes.
+const MAX_STRUCTURE: (usize, usize) = (16, 128 << 10);
+/// Bytes that a tree of JSON and its copies may take for each byte of its structure.
+const TREE_BYTES: usize = 200;
+
+pub fn too_long() -> ApiError {
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
+}
+
+/// Buffers the whole request body as [`split_body`] does, except for imports. It is charged until the second result is
+/// dropped.
+pub async fn with_whole_body(
+    over_limit: &OverLimit,
+    request: Request,
+) -> Result<(Request, BodyCharge), ApiError> {
+    let mut charge = BodyCharge::default();
+    if Route::of(request.method(), request.uri()).streams_body {
+        return Ok((request, charge));
+    }
+    let split = read_body(request, &mut charge).await;
+    if split.as_ref().is_err_and(|failure| failure.status() == StatusCode::PAYLOAD_TOO_LARGE) {
+        over_limit(Limit::Body);
+    }
+    let (request, body) = split?;
+    if body.len() > BodyCharge::SHORT {
+        charge.cover(BODY_COPIES * body.len(), 0).await?;
+    }
+    Ok((request, charge))
+}
+
+/// Returns the request and a copy of its body.
+///
+/// # Errors
+///
+/// If the body is too long, ends too early or arrives too slowly.
+pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
+    read_body(request, &mut BodyCharge::default()).await
+}
+
+async fn read_body(
+    request: Request,
+    charge: &mut BodyCharge,
+) -> Result<(Request, Bytes), ApiError> {
+    if request.body().is_end_stream() {
+        return Ok((request, Bytes::new()));
+    }
+    let (parts, body) = request.into_parts();
+    let declared = parts.headers.get(header::CONTENT_LENGTH);
+    let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
+        return Err(too_long());
+    }
+    let length = body.size_hint().exact().map(|length| length.min(MAX_READ_BODY as u64) as usize);
+    let mut body = body.into_data_stream();
+    // A client that waits for `100 Continue` is refused before it sends its body.
+    if parts.headers.contains_key(header::EXPECT)
+        && length > Some(BodyCharge::SHORT)
+        && BUDGET.is_short()
+    {
+        reserve(0).await?;
+    }
+    match read_parts(&mut body, length, parts.extensions.get(), charge).await {
+        Ok(bytes) => Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes)),
+        Err(failure) => {
+            *charge = BodyCharge::default();
+            if failure.status() != StatusCode::REQUEST_TIMEOUT {
+                discard(&mut body).await;
+            }
+            Err(failure)
+        }
+    }
+}
+
+/// Reads a body, whose `length` may be known. A request that is outside the bulk lane has a `lane`.
+async fn read_parts(
+    body: &mut BodyDataStream,
+    length: Option<usize>,
+    lane: Option<&Arc<WantedLane>>,
+    charge: &mut BodyCharge,
+) -> Result<Bytes, ApiError> {
+    let (mut bytes, mut deadline) = (Vec::new(), Instant::now() + BODY_TIMEOUT);
+    let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come");
+    while let Some(part) = timeout_at(deadline, body.next()).await.map_err(late)? {
+        let part = part.map_err(|_| bad("the body ends too early"))?;
+        let (arrived, paused) = (bytes.len() + part.len(), Instant::now());
+        if arrived > MAX_READ_BODY {
+            return Err(too_long());
+        }
+        if bytes.is_empty() && Some(arrived) == length && body.is_end_stream() {
+            return Ok(part);
+        }
+        if let Some(lane) = lane.filter(|_| arrived as u64 > MAX_URGENT_BODY) {
+            lane.enter(Lane::Bulk).await;
+        }
+        charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
+        deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
+        // The pages that no byte has reached take no memory.
+        bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes.into())
+}
+
+/// Discards the rest of a body, up to a limit. Many clients read the answer only after they have sent
+/// the whole body.
+pub async fn discard(body: &mut BodyDataStream) {
+    let read = async {
+        let mut left = MAX_DRAINED;
+        while let Some(Ok(part)) = body.next().await
+            && let Some(less) = left.checked_sub(part.len())
+        {
+            left = less;
+        }
+    };
+    let _ = timeout(DRAIN_TIMEOUT, read).await;
+}
+
+/// Refuses parameters and bodies that a path does not take. An unknown name is most likely
+/// misspelt. If it were ignored, the request would do something other than what the client
+/// intended.
+pub async fn as_documented(request: Request, next: Next) -> Response {
+    match without_unknown(request).await {
+        Ok(request) => next.run(request).await,
+        Err(failure) => failure.into_response(),
+    }
+}
+
+async fn without_unknown(request: Request) -> Result<Request, ApiError> {
+    let route = request.extensions().get::<MatchedPath>();
+    let route = route.and_then(|route| route.as_str().strip_prefix(prefix_of(&request)));
+    let takes = route.and_then(|route| openapi::takes(request.method(), route));
+    // The export and the import share the route of keys, and have parameters of their own.
+    let own = openapi::takes(request.method(), request.uri().path());
+    let parameters = parameters_of(request.uri())?;
+    let is_known = |name: &String| takes.iter().chain(&own).any(|input| input.query.contains(name));
+    if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
+        return Err(bad(format!("unknown query parameter {name:?}")));
+    }
+    // The handler checks the fields of the body.
+    if takes.is_some_and(|takes| takes.body) || is_import(&request) {
+        return Ok(request);
+    }
+    let (request, body) = split_body(request).await?;
+    body_of(&body, &[])?;
+    Ok(request)
+}
+
+/// Removes the byte order mark that some editors and programs add.
+pub fn without_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+}
+
+/// Parses a body as JSON. An empty body is null.
+///
+/// # Errors
+///
+/// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
+pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+    let text = without_mark(bytes);
+    if text.is_empty() {
+        return Ok(Tree::NULL);
+    }
+    // The names come first, because a misspelt `value` may have any structure.
+    check_syntax(text)?;
+    match json::fields(text).find(|(name, _)| !known.contains(&name.as_str())) {
+        Some((name, _)) => Err(bad(format!("unknown field {name:?}"))),
+        None => Tree::of(text, "the body"),
+    }
+}
+
+fn check_syntax(body: &[u8]) -> Result<(), ApiError> {
+    let not_json = |error| bad(format!("the body {}", NotExactly::NotJson(error)));
+    serde_json::from_slice::<IgnoredAny>(body).map(drop).map_err(not_json)
+}
+
+/// A tree of JSON that is charged to the budget.
+#[derive(Debug)]
+pub struct Tree {
+    pub json: Value,
+    _charge: Option<Charge>,
+}
+
+impl Tree {
+    /// Parses JSON as [`json::exactly`] does. `what` names the text in an error.
+    pub fn of(text: &[u8], what: &str) -> Result<Self, ApiError> {
+        let _charge = Self::charge(text, what)?;
+        let json = json::exactly(text).map_err(|error| bad(format!("{what} {error}")))?;
+        Ok(Self { json, _charge })
+    }
+
+    /// Charges the tree of a text that is about to be parsed.
+    pub fn charge(text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
+        let Structure { objects, bytes } = Structure::of(text);
+        if objects > MAX_STRUCTURE.0 || bytes > MAX_STRUCTURE.1 {
+            return Err(bad(format!("{what} has too many objects or items outside of a value")));
+        }
+        match TREE_BYTES * bytes {
+            ..=BodyCharge::SHORT => Ok(None),
+            bytes => BUDGET.try_charge(bytes).map(Some).ok_or_else(out_of_memory),
+        }
+    }
+
+    pub const NULL: Self = Self { json: Value::Null, _charge: None };
+}
+
+impl Deref for Tree {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        &self.json
+    }
+}
+
+/// Takes a field out of a body, so that no tree is built of it. Returns its text, and the body with null in its place.
+///
+/// # Errors
+///
+/// 400 if the body is not JSON.
+pub fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError> {
+    let body = without_mark(body);
+    if !body.is_empty() {
+        check_syntax(body)?;
+    }
+    Ok(json::take_field(body, name))
+}

@@ -1,0 +1,222 @@
+//! Server-sent events for clients that follow the log, the store or members. Events are numbered, so that a
+//! client can resume after it lost its connection.
+//!
+//! A connection may break after any event. So an id is sent only once the client has all before it, or
+//! was told of the gap.
+//!
+//! A slow client delays neither the node nor other clients.
+
+use axum::Router;
+use axum::http::{HeaderMap, Uri};
+use axum::middleware::from_fn;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use super::routing::get;
+use crate::http::answer::sse::{Ended, Event, EventSender, Form, KEEP_ALIVE, WRITE_BYTES};
+use crate::http::answer::text::Text;
+use crate::http::answer::{Served, bad, parameters_of};
+use crate::http::guards::long_requests::LongRequests;
+use crate::http::guards::request_body::as_documented;
+use crate::json::rfc3339;
+use crate::node::callers::wakers::{MAX_PASSED, Wakeup};
+use crate::node::{EventLog, Follower, Logged, Missed, News};
+use crate::proto::message::Role;
+
+/// The id with which a client of the log requests all lines that are kept. It reports no gap.
+const FROM_START: u64 = 1;
+
+/// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
+/// matches no event, like an id from another run.
+pub fn last_of(headers: &HeaderMap) -> Option<u64> {
+    Some(last_id_of(headers)?.parse().unwrap_or(u64::MAX))
+}
+
+/// The `Last-Event-ID` of a resuming client. Empty if it is no text.
+pub fn last_id_of(headers: &HeaderMap) -> Option<&str> {
+    let id = headers.get("last-event-id").filter(|id| !id.is_empty())?;
+    Some(id.to_str().unwrap_or_default())
+}
+
+/// The `missed` event for a gap, if there is one. Its count is null if that is unknown.
+pub fn missed_event_of(missed: Missed) -> Option<Event> {
+    let count = match missed {
+        Missed::Nothing => return None,
+        Missed::Some(count) => Some(count),
+        Missed::Unknown => None,
+    };
+    Some(Event::default().event("missed").data(&json!({ "missed": count })))
+}
+
+/// The id with which a client resumes at the item `next`.
+pub fn id_before(next: u64) -> u64 {
+    next - 1
+}
+
+/// The first event of a stream, with which a client can resume before the first item. None if the
+/// client has to be told of a gap first.
+pub fn opening<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
+    (!follower.is_lost()).then(|| client.position(id_before(follower.number())))
+}
+
+/// Selects and formats the items of a stream.
+pub trait Show<T> {
+    /// The data of an item's event. None leaves the item out.
+    fn show(&mut self, item: &T) -> Option<Text>;
+    /// Called when items were missed.
+    fn gap(&mut self) {}
+}
+
+impl<T, F: Fn(&T) -> Option<Text>> Show<T> for F {
+    fn show(&mut self, item: &T) -> Option<Text> {
+        self(item)
+    }
+}
+
+pub fn numbered(number: u64, data: &Value) -> Event {
+    Event::default().id(number).data(data)
+}
+
+/// Sends a follower's gaps and items to a client, until that is gone. With a
+/// `wakeup`, the stream sleeps through the items that are not for it.
+pub async fn pass_on<T>(
+    mut follower: Follower<T>,
+    mut wakeup: Option<Wakeup>,
+    mut filter: impl Show<T>,
+    client: EventSender,
+) -> Ended {
+    // The first item that the client's last id does not cover, and the bytes of the items since then.
+    let (mut resumes_at, mut left_out_bytes) = (follower.number(), 0);
+    let mut position_due = Instant::now() + KEEP_ALIVE;
+    loop {
+        let is_quiet = |wakeup: &&mut Wakeup| {
+            !follower.is_lost() && wakeup.skip_from(follower.number()).is_some()
+        };
+        let has_news = match wakeup.as_mut().filter(is_quiet) {
+            Some(wakeup) => timeout_at(position_due, wakeup.wait()).await,
+            None => timeout_at(position_due, follower.wait()).await,
+        };
+        if has_news == Ok(false) {
+            return Ok(());
+        }
+        // Items are taken only when they can be sent, so that a client that waits holds none.
+        let room = client.room().await?;
+        let skipped = wakeup
+            .as_ref()
+            .filter(|_| !follower.is_lost())
+            .and_then(|wakeup| wakeup.skip_from(follower.number()));
+        if let Some(next) = skipped {
+            follower.skip_to(next);
+        }
+        let (News { missed, items }, bytes) = follower.take(WRITE_BYTES);
+        let mut events = Event::default();
+        if let Some(gap) = missed_event_of(missed) {
+            resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
+            events = gap.then(client.position(id_before(resumes_at)));
+            filter.gap();
+        }
+        left_out_bytes += bytes;
+        for (number, item) in items {
+            if let Some(data) = filter.show(&item) {
+                events = events.then(Event::default().id(number).text(data));
+                resumes_at = number + 1;
+            }
+        }
+        let left_out = follower.number() - resumes_at;
+        let is_far =
+            skipped.is_some() || left_out >= MAX_PASSED.0 || left_out_bytes >= MAX_PASSED.1;
+        if left_out > 0 && (is_far || position_due <= Instant::now()) {
+            resumes_at = follower.number();
+            events = events.then(client.position(id_before(resumes_at)));
+        }
+        if resumes_at == follower.number() {
+            (left_out_bytes, position_due) = (0, Instant::now() + KEEP_ALIVE);
+        }
+        room.send(events);
+    }
+}
+
+/// Returns the route of the log.
+pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
+    let events = move |uri, headers| events(log, long_requests.of_process(), uri, headers);
+    Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
+}
+
+/// Follows the log.
+async fn events(
+    log: EventLog,
+    long_requests: LongRequests,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Served {
+    let earlier = parameters_of(&uri)?.remove("last").map(|many| many.parse::<u64>());
+    let earlier = earlier.transpose().map_err(|_| bad("last is a number of lines"))?;
+    // Subscribe before responding, so that the client gets every line logged after the response.
+    let follower = match (last_of(&headers), earlier) {
+        (None, Some(many)) => log.follow_newest(many),
+        (Some(FROM_START), _) => log.follow_newest(u64::MAX),
+        (last, _) => log.follow(last),
+    };
+    long_requests.stream(Form::of(&headers), |client| async move {
+        client.send_all(opening(&follower, &client)).await?;
+        pass_on(follower, None, |line: &Logged| Some(to_json(line).to_string().into()), client)
+            .await
+    })
+}
+
+/// Formats a line of the log as JSON: the event and each of its fields.
+fn to_json(logged: &Logged) -> Value {
+    let Logged { at, role, me, event } = logged;
+    let mut line = json!({
+        "time": rfc3339(at.micros()),
+        "level": format!("{:?}", event.severity()).to_uppercase(),
+        "who": if *role == Role::Seed { "seed" } else { "peer" },
+        "address": me.to_string(),
+        "event": event.words(),
+    });
+    for (key, value) in event.fields() {
+        line[key] = value.text().into();
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::base::time::Time;
+    use crate::proto::machine::event::{Event, Severity};
+
+    fn logged(role: Role, event: Event) -> Logged {
+        Logged { at: Time::from_micros(1), role, me: ([127, 0, 0, 1], 5000).into(), event }
+    }
+
+    #[test]
+    fn a_log_line_becomes_an_event_with_fields() {
+        let event = Event::Note {
+            severity: Severity::Warn,
+            what: "link refused",
+            keys: vec![
+                ("from", "127.0.0.1:1".to_owned()),
+                ("reason", "it says \"a=b\" twice".to_owned()),
+                ("n", "1".to_owned()),
+            ],
+        };
+        let json = to_json(&logged(Role::Seed, event));
+        assert_eq!(json["event"], "link refused");
+        assert_eq!(json["reason"], "it says \"a=b\" twice");
+        assert_eq!((json["n"].as_str(), json["who"].as_str()), (Some("1"), Some("seed")));
+        assert_eq!(json["level"], "WARN");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_field_value_arrives_unchanged(value in "[\\PC\u{0}-\u{1f}\u{7f}-\u{9f}\"\\\\ =\u{200b}\u{202e}]{0,20}") {
+            let keys = vec![("key", value.clone()), ("next", "1".to_owned())];
+            let event = Event::Note { severity: Severity::Info, what: "two words", keys };
+            let json = to_json(&logged(Role::Peer, event));
+            proptest::prop_assert_eq!(json["key"].as_str(), Some(value.as_str()));
+            proptest::prop_assert_eq!(&json["next"], "1");
+            proptest::prop_assert_eq!(&json["event"], "two words");
+        }
+    }
+}

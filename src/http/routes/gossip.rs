@@ -1,0 +1,248 @@
+//! `/gossip`: publishes a message, lists those that the peer holds, and streams new ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::middleware::from_fn;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::event_stream::{last_id_of, missed_event_of};
+use super::routing::{get, post};
+use crate::http::answer::sse::{Event, Form, KEEP_ALIVE};
+use crate::http::answer::{
+    ApiError, Served, bad, flag_of, json_of, ordered_as_asked, out_of_memory, parameters_of,
+    reserve,
+};
+use crate::http::guards::budget::BUDGET;
+use crate::http::guards::long_requests::LongRequests;
+use crate::http::guards::request_body::{as_documented, body_of};
+use crate::http::store::dump::{in_pieces, joined, plain};
+use crate::json;
+use crate::node::callers::message_feed::{Batch, Cursor, MessageFeed, Start};
+use crate::node::{PeerHandle, Stopped};
+use crate::proto::base::time::Time;
+use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::gossip::list::HeldMessage;
+use crate::proto::machine::commands::{PublishError, TopicError};
+use crate::proto::machine::delivery::Incomplete;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::{MAX_TOPIC, with_topic};
+use crate::proto::peer::PeerMachine;
+use crate::views::{self, MessageView};
+
+/// Maximum number of payloads in one request.
+const MAX_PAYLOADS: usize = 10_000;
+/// Bytes that each payload of a list takes beside its text and its topic, mostly for its id.
+const PAYLOAD_BYTES: usize = 256;
+/// Time for which a list waits for room for its next payload.
+const ROOM_WAIT: Duration = Duration::from_secs(5);
+
+/// The streams that may read messages at a time. Their text is charged only once it is made.
+static READING: Semaphore = Semaphore::const_new(32);
+
+pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+    let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
+    Router::new()
+        .route("/gossip", get(messages).merge(post(publish)))
+        .route_layer(from_fn(as_documented))
+}
+
+async fn messages(
+    State(peer): State<PeerHandle>,
+    long_requests: LongRequests,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Served {
+    let mut parameters = parameters_of(&uri)?;
+    let (is_watch, has_old) =
+        (flag_of(&mut parameters, "watch")?, flag_of(&mut parameters, "old")?);
+    let may_repeat = flag_of(&mut parameters, "repeats")?;
+    let topic = parameters.remove("topic");
+    if topic.as_ref().is_some_and(|topic| !(1..=MAX_TOPIC).contains(&topic.len())) {
+        return Err(bad(TopicError::Length.to_string()));
+    }
+    let most = match parameters.remove("last") {
+        None => usize::MAX,
+        Some(_) if is_watch => return Err(bad("last does not go with watch=true; old=true does")),
+        Some(last) => last.parse().map_err(|_| bad("last is a number of messages"))?,
+    };
+    if is_watch {
+        let start = match last_id_of(&headers) {
+            Some(id) => {
+                let cursor = id.parse::<Cursor>().ok();
+                Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
+            }
+            None if has_old => Start::Oldest,
+            None => Start::Now,
+        };
+        return watch(
+            &long_requests,
+            Form::of(&headers),
+            MessageFeed::open(peer, start, topic.map(Arc::from)).await?,
+        );
+    }
+    let held = peer.look(|machine| machine.rumors().list().len()).await?;
+    let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
+    let mut newest =
+        peer.look(move |machine| views::marked_messages(machine, topic.as_deref(), most)).await?;
+    drop(copies);
+    // The peer may drop the messages while the client reads. All readers share the long payloads.
+    let mut copied = newest.len() * size_of::<MessageView>();
+    for (MessageView { payload, .. }, _) in &mut newest {
+        match payload.is_unique() {
+            true => copied += payload.len(),
+            false => *payload = BUDGET.share_source(payload),
+        }
+    }
+    let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
+    let newest = joined(newest.into_iter(), |text, (message, mark)| {
+        text.json(&with_mark(json::message(message), *mark));
+    });
+    Ok(in_pieces(
+        "application/json",
+        plain("{\"messages\":[").chain(newest).chain(plain("]}\n")),
+        charge,
+    ))
+}
+
+fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Served {
+    let copy = |machine: &PeerMachine, message: HeldMessage<'_>, mark| {
+        (MessageView::of(machine, message), message.published(), mark)
+    };
+    long_requests.stream(form, |client| async move {
+        let position = |cursor: &Cursor| client.position(cursor);
+        // With this id a client can resume even if it disconnects before the first message.
+        client.send_all(feed.cursor().map(position)).await?;
+        loop {
+            match timeout(KEEP_ALIVE, feed.wait()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(Stopped)) => break,
+                Err(_) => {
+                    if feed.skip() {
+                        client.send_all(feed.cursor().map(position)).await?;
+                    }
+                    continue;
+                }
+            }
+            let room = client.room().await?;
+            let _turn = READING.acquire().await;
+            BUDGET.wait_for_room().await;
+            let before = feed.cursor().cloned();
+            let Ok(Batch { missed, messages }) = feed.take(copy).await else { break };
+            let mut events = missed_event_of(missed).unwrap_or_default();
+            if messages.is_empty()
+                && let Some(cursor) =
+                    feed.cursor().filter(|cursor| Some(*cursor) != before.as_ref())
+            {
+                events = events.then(position(cursor));
+            }
+            for (cursor, (message, published, mark)) in messages {
+                let message = with_mark(whole(&message, published), mark);
+                events = events.then(Event::default().id(&cursor).data(&message));
+            }
+            room.send(events);
+        }
+        Ok(())
+    })
+}
+
+/// Adds the mark of an incomplete message, and its reason.
+fn with_mark(message: Value, mark: Option<Incomplete>) -> Value {
+    let Some(mark) = mark else { return message };
+    let mut message = json::marked(message, true);
+    message["reason"] = match mark {
+        Incomplete::Writes => "writes",
+        Incomplete::OutOfTurn => "turn",
+        Incomplete::Old => "old",
+    }
+    .into();
+    message
+}
+
+/// Formats a message for the stream. A payload that is no text is also given in Base64.
+fn whole(message: &MessageView, published: Time) -> Value {
+    let mut shown = json::message(message);
+    shown["published"] = json::rfc3339(published.micros()).into();
+    if str::from_utf8(&message.payload).is_err() {
+        shown["base64"] = BASE64_STANDARD.encode(&message.payload).into();
+    }
+    shown
+}
+
+async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
+    let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
+    let body = body_of(&body, &["payload", "payloads", "topic"])?;
+    let topic = match body.get("topic") {
+        None | Some(Value::Null) => None,
+        Some(topic) => Some(topic.as_str().ok_or_else(|| bad("topic has to be a text"))?),
+    };
+    let payload = match (body.get("payload"), body.get("payloads")) {
+        (None, Some(payloads)) => return publish_all(&peer, topic, payloads).await,
+        (Some(_), Some(_)) => return Err(bad("give either payload or payloads")),
+        (Some(Value::String(payload)), None) => payload,
+        _ => return Err(bad("payload has to be a text")),
+    };
+    let published = match topic {
+        None => peer.publisher().publish(payload.to_owned()).await.map_err(TopicError::from),
+        Some(topic) => peer.publisher().publish_to(topic, payload).await,
+    };
+    match published {
+        Ok(id) => Ok(json_of(StatusCode::ACCEPTED, &json!({ "id": id.to_string() }))),
+        Err(error @ (TopicError::Length | TopicError::Publish(PublishError::TooLong(_)))) => {
+            Err(bad(error.to_string()))
+        }
+        Err(error) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
+    }
+}
+
+/// Publishes a list. A mistake in any of its payloads publishes none.
+async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -> Served {
+    let texts = payloads.as_array().ok_or_else(|| bad("payloads has to be a list of texts"))?;
+    if texts.len() > MAX_PAYLOADS {
+        return Err(bad(format!(
+            "too many payloads: {}, at most {MAX_PAYLOADS} in one request",
+            texts.len()
+        )));
+    }
+    let payload_of = |(index, text): (usize, &Value)| {
+        let text =
+            text.as_str().ok_or_else(|| bad(format!("payloads[{index}] has to be a text")))?;
+        let payload = match topic {
+            None => Bytes::copy_from_slice(text.as_bytes()),
+            Some(topic) => with_topic(topic, text.as_bytes())
+                .ok_or_else(|| bad(TopicError::Length.to_string()))?,
+        };
+        match payload.len() {
+            ..=MAX_PAYLOAD => Ok(payload),
+            length => Err(bad(format!("payloads[{index}]: {}", PublishError::TooLong(length)))),
+        }
+    };
+    let _copies = reserve(texts.len() * (topic.map_or(0, str::len) + PAYLOAD_BYTES)).await?;
+    let payloads = texts.iter().enumerate().map(payload_of).collect::<Result<Vec<_>, _>>()?;
+    let (ids, rest) = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
+    let (accepted, ids) = (ids.len(), ids.iter().map(MessageId::to_string).collect::<Value>());
+    let error = match rest {
+        Ok(()) => {
+            return Ok(json_of(StatusCode::ACCEPTED, &json!({ "accepted": accepted, "ids": ids })));
+        }
+        Err(error) if accepted == 0 => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        }
+        // A 503 would say that nothing has changed.
+        Err(error) => ApiError::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            format!(
+                "only the first {accepted} of {} payloads were accepted: {error}",
+                payloads.len()
+            ),
+        ),
+    };
+    Err(error.with("accepted", accepted).with("ids", ids))
+}

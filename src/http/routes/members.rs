@@ -1,0 +1,195 @@
+//! `GET /members` at a peer: the list, its stream of changes, and the targets for Prometheus.
+
+use std::net::SocketAddr;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::middleware::from_fn;
+use serde_json::{Map, Value, json};
+
+use super::event_stream::{last_of, missed_event_of, numbered};
+use super::member_feed::MemberFeed;
+use super::routing::get;
+use super::tags::TagFilter;
+use crate::http::answer::sse::Form;
+use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, reserve};
+use crate::http::guards::budget::Charge;
+use crate::http::guards::long_requests::LongRequests;
+use crate::http::guards::request_body::as_documented;
+use crate::json;
+use crate::node::{Missed, News, PeerHandle, Stopped};
+use crate::proto::membership::registry::Status;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::peer::PeerMachine;
+use crate::views::{self, MemberView};
+
+/// The start of the label of each tag, for Prometheus.
+const LABEL_PREFIX: &str = "__meta_rumormill_";
+
+/// Approximate bytes of a member while a list is made of it: its copy, its tree of JSON and its text.
+const MEMBER_BYTES: usize = 1 << 10;
+/// Number of members up to which the charge of a connection covers their list.
+const FEW_MEMBERS: usize = 8;
+
+pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+    let feed = MemberFeed::default();
+    let members = move |peer, uri, headers| members(peer, long_requests, feed, uri, headers);
+    Router::new().route("/members", get(members)).route_layer(from_fn(as_documented))
+}
+
+/// Answers 503 while the peer's list is incomplete. A load balancer would drop the missing members.
+pub async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
+    let why =
+        |machine: &PeerMachine| (!machine.knows_members()).then(|| machine.readiness().reason);
+    let Some(why) = peer.look(why).await? else { return Ok(()) };
+    let what = format!("the members are not known yet: {why}; try again, or ask another peer");
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+}
+
+/// The members that a client wants.
+#[derive(Clone)]
+pub struct Selection {
+    pub tags: TagFilter,
+    /// Whether members that have left or died are listed too.
+    pub former: bool,
+}
+
+impl Selection {
+    pub async fn members(&self, peer: &PeerHandle) -> Result<Vec<MemberView>, Stopped> {
+        let mut members = peer.look(views::members).await?;
+        members.retain(|member| self.has(member));
+        Ok(members)
+    }
+
+    fn has(&self, member: &MemberView) -> bool {
+        (self.former || member.record.status == Status::Alive) && self.tags.matches(&member.tags)
+    }
+}
+
+async fn members(
+    State(peer): State<PeerHandle>,
+    long_requests: LongRequests,
+    feed: MemberFeed,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Served {
+    let (mut parameters, tags) = (parameters_of(&uri)?, TagFilter::of(&uri)?);
+    let is_watch = flag_of(&mut parameters, "watch")?;
+    let is_for_prometheus = match parameters.remove("format").as_deref() {
+        None | Some("json") => false,
+        Some("prometheus") if !is_watch => true,
+        Some(_) => return Err(bad("format is json, or prometheus without watch=true")),
+    };
+    let port = parameters.remove("port");
+    if port.is_some() && !is_for_prometheus {
+        return Err(bad("port goes only with format=prometheus"));
+    }
+    // A client that selects members wants to send them work.
+    let by_default = tags.is_empty() && !is_for_prometheus;
+    let former = if parameters.contains_key("former") {
+        flag_of(&mut parameters, "former")?
+    } else {
+        by_default
+    };
+    let selection = Selection { tags, former };
+    require_members(&peer).await?;
+    if is_watch {
+        return watch(peer, &long_requests, &feed, selection, &headers).await;
+    }
+    let _charge = reserve_list(&peer).await?;
+    let members = selection.members(&peer).await?;
+    if is_for_prometheus {
+        return Ok(ok(&members
+            .iter()
+            .filter_map(|member| target(member, port.as_deref()))
+            .collect()));
+    }
+    let mut list = list(&members);
+    let links = peer.look(views::links).await?;
+    let listed =
+        links.iter().filter(|link| members.iter().any(|member| member.address == link.address));
+    let round_trips = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
+    list["round_trips_us"] = Value::Object(round_trips.collect());
+    Ok(ok(&list))
+}
+
+/// Charges a copy of the member list, until its text is made.
+pub async fn reserve_list(peer: &PeerHandle) -> Result<Option<Charge>, ApiError> {
+    match peer.look(|machine| machine.members().len()).await? {
+        ..=FEW_MEMBERS => Ok(None),
+        members => reserve(members * MEMBER_BYTES).await.map(Some),
+    }
+}
+
+fn list(members: &[MemberView]) -> Value {
+    let neighbours = members.iter().filter(|member| member.neighbour).map(|member| member.address);
+    let neighbours: Vec<_> = neighbours.collect();
+    json!({ "members": members.iter().map(json::member).collect::<Value>(), "neighbours": neighbours })
+}
+
+/// Formats a member for Prometheus's HTTP service discovery. None if it has no port in the tag `port`.
+fn target(member: &MemberView, port: Option<&str>) -> Option<Value> {
+    let port = match port {
+        Some(tag) => member.tags.get(tag)?.parse().ok().filter(|port| *port > 0)?,
+        None => member.address.port(),
+    };
+    let target = SocketAddr::new(member.address.ip(), port);
+    Some(json!({ "targets": [target], "labels": labels(&member.tags) }))
+}
+
+/// A label for each tag. Of several tags with the same label the last one keeps it, and the others are numbered.
+fn labels(tags: &TagMap) -> Map<String, Value> {
+    let label = |name: &str| {
+        LABEL_PREFIX.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+    };
+    let mut labels = Map::new();
+    let displaced = tags
+        .iter()
+        .filter_map(|(name, value)| Some((label(name), labels.insert(label(name), json!(value))?)));
+    for (label, value) in displaced.collect::<Vec<_>>() {
+        let free =
+            (2..).map(|number| format!("{label}_{number}")).find(|free| !labels.contains_key(free));
+        labels.extend(free.map(|free| (free, value)));
+    }
+    labels
+}
+
+/// Answers with the list and then with each change. A client that has missed changes gets the list again.
+async fn watch(
+    peer: PeerHandle,
+    long_requests: &LongRequests,
+    feed: &MemberFeed,
+    selection: Selection,
+    headers: &HeaderMap,
+) -> Served {
+    let last = last_of(headers);
+    let changes = feed.changes(&peer).await?.clone();
+    let mut follower = changes.follow(last);
+    long_requests.stream(Form::of(headers), |client| async move {
+        let mut needs_list = last.is_none();
+        loop {
+            if std::mem::take(&mut needs_list) {
+                let room = client.room().await?;
+                let Ok(_charge) = reserve_list(&peer).await else { return Ok(()) };
+                // The list has all changes before this follower's first.
+                follower = changes.follow(None);
+                let Ok(members) = selection.members(&peer).await else { return Ok(()) };
+                room.send(numbered(follower.number() - 1, &list(&members)).event("list"));
+            }
+            let Some(News { missed, items }) = follower.next().await else { return Ok(()) };
+            needs_list = missed != Missed::Nothing;
+            if let Some(event) = missed_event_of(missed) {
+                client.send(event).await?;
+                continue;
+            }
+            for (index, (number, change)) in items.iter().enumerate() {
+                if change.sides().any(|side| selection.has(side)) {
+                    client.send(numbered(*number, &change.to_json())).await?;
+                } else if index + 1 == items.len() {
+                    client.send(client.position(number)).await?;
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,15 @@
+//! The routes of the two programs, except those of the store and the dashboard. `peer` and `seed` put them together.
+
+pub(super) mod answerers;
+pub(super) mod claims;
+pub(super) mod event_stream;
+pub(super) mod gossip;
+pub(super) mod member_feed;
+pub(super) mod members;
+pub(super) mod metrics;
+pub(super) mod peer;
+pub(super) mod queries;
+pub(super) mod routing;
+pub(super) mod seed;
+pub(super) mod spread;
+pub(super) mod tags;

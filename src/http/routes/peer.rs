@@ -1,0 +1,203 @@
+//! The routes of a peer, and the handlers of those that have no file of their own.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::middleware::from_fn;
+use serde_json::{Value, json};
+
+use super::claims;
+use super::event_stream;
+use super::gossip;
+use super::members;
+use super::members::require_members;
+use super::metrics;
+use super::queries;
+use super::routing::{delete, get, post, put};
+use super::spread;
+use super::tags;
+use crate::http::answer::text::Text;
+use crate::http::answer::{
+    ApiError, Served, bad, describe, fingerprints, health, json_of, ok, path_of, readiness, text_of,
+};
+use crate::http::dashboard;
+use crate::http::guards::inquiries::few_at_a_time;
+use crate::http::guards::long_requests::LongRequests;
+use crate::http::guards::open_views::OpenViews;
+use crate::http::guards::request_body::{as_documented, body_of};
+use crate::http::store;
+use crate::http::store::metadata::METADATA;
+use crate::http::store::store_routes::StoreRoutes;
+use crate::node::{EventLog, PeerHandle};
+use crate::proto::base::address::Addr;
+use crate::proto::machine::operator::{Holding, OperatorCommand, OperatorReply, Topic};
+use crate::proto::message::Role;
+use crate::proto::peer::PeerMachine;
+use crate::views::LinkView;
+use crate::{json, views};
+
+type PathOf<T> = Result<Path<T>, PathRejection>;
+
+/// Returns all routes of a peer. A program may `nest` them below a path of its own.
+///
+/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
+/// server, each client and each web page can use them, unless the program guards them.
+pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
+    let (peer, long_requests) = (peer.for_bulk_work(), LongRequests::new(&peer));
+    let store = StoreRoutes {
+        peer: peer.clone(),
+        long_requests: long_requests.clone(),
+        views: OpenViews::default(),
+    };
+    let page = dashboard::routes(Role::Peer, &peer.address());
+    let view = get(view).merge(put(admit)).merge(delete(remove));
+    Router::new()
+        .route("/gossip/{id}/spread", get(spread::answer))
+        .route("/view/{address}", get(writes_of))
+        .route("/view/{address}/kvs", get(keys_of))
+        .route("/view/{address}/kvs/{*key}", get(versions_of))
+        .route("/sync", post(sync))
+        .route_layer(from_fn(few_at_a_time))
+        .route("/openapi.json", get(|request| describe(Role::Peer, request)))
+        .route("/ready", get(ready))
+        .route("/metrics", get(measure))
+        .route("/seeds", get(seeds))
+        .route("/fingerprints", get(fingerprints))
+        .route("/links", get(links))
+        .route("/view", view)
+        .route_layer(from_fn(as_documented))
+        .route("/health", get(health))
+        .merge(members::routes(long_requests.clone()))
+        .merge(tags::routes())
+        .merge(gossip::routes(long_requests.clone()))
+        .merge(queries::routes(long_requests.clone()))
+        .merge(claims::routes(long_requests.clone(), LongRequests::of_claims(&peer)))
+        .with_state(peer)
+        .merge(store::routes().with_state(Arc::new(store)))
+        .merge(event_stream::routes(log, long_requests))
+        .merge(page)
+}
+
+async fn ready(State(peer): State<PeerHandle>) -> Served {
+    Ok(readiness(&peer.for_urgent_work().readiness().await?))
+}
+
+async fn measure(State(peer): State<PeerHandle>) -> Served {
+    Ok(metrics::answer(peer.for_urgent_work().metrics().await?))
+}
+
+async fn seeds(State(peer): State<PeerHandle>) -> Served {
+    Ok(ok(&json::seeds(&peer.look(views::seeds_of_peer).await?)))
+}
+
+async fn links(State(peer): State<PeerHandle>) -> Served {
+    let (links, waiting) = (peer.look(views::links).await?, peer.waiting().await?);
+    let link = |link: &LinkView| json::link(link, waiting.get(&link.conn).copied().unwrap_or(0));
+    Ok(ok(&json!({ "links": links.iter().map(link).collect::<Value>() })))
+}
+
+async fn view(State(peer): State<PeerHandle>) -> Served {
+    // Without seeds the view begins as the list in the settings, and operators edit it from there.
+    if peer.look(PeerMachine::has_seeds).await? {
+        require_members(&peer).await?;
+    }
+    let view: Vec<Addr> = peer
+        .look(|machine| machine.members().members().map(|(address, _)| *address).collect())
+        .await?;
+    Ok(ok(&json!({ "view": view })))
+}
+
+/// Parses the address of a replica in a request.
+fn replica_of(body: Bytes) -> Result<Addr, ApiError> {
+    let body = body_of(&body, &["socket-address"])?;
+    let address = body.get("socket-address").and_then(Value::as_str);
+    let address = address.and_then(|text| text.trim().parse::<Addr>().ok());
+    let address = address.filter(Addr::is_for_peers);
+    address.ok_or_else(|| bad("socket-address has to be an IP:PORT"))
+}
+
+/// Requests the data of another peer, or of this one.
+async fn holding_of(peer: &PeerHandle, address: String, topic: Topic) -> Result<Holding, ApiError> {
+    let Ok(asked) = address.parse() else { return Err(bad("that is no IP:PORT")) };
+    match peer.operate(OperatorCommand::Ask { peer: asked, topic }).await? {
+        OperatorReply::Asked(Ok(holding)) => Ok(holding),
+        OperatorReply::Asked(Err(why)) => {
+            Err(ApiError::new(StatusCode::BAD_GATEWAY, format!("it was not answered: {why}")))
+        }
+        other => Err(bad(format!("unexpected answer: {other:?}"))),
+    }
+}
+
+async fn writes_of(State(peer): State<PeerHandle>, address: PathOf<String>) -> Served {
+    match holding_of(&peer, path_of(address)?, Topic::Writes).await? {
+        Holding::Writes(seen) => Ok(ok(&json!({ METADATA: json::clock(&seen) }))),
+        _ => Err(bad("unexpected answer")),
+    }
+}
+
+async fn keys_of(State(peer): State<PeerHandle>, address: PathOf<String>) -> Served {
+    match holding_of(&peer, path_of(address)?, Topic::Keys).await? {
+        Holding::Keys(keys) => Ok(ok(&json!({ "keys": keys }))),
+        _ => Err(bad("unexpected answer")),
+    }
+}
+
+async fn versions_of(State(peer): State<PeerHandle>, path: PathOf<(String, String)>) -> Served {
+    let (address, key) = path_of(path)?;
+    match holding_of(&peer, address, Topic::Key(key.into())).await? {
+        Holding::Versions(versions) if !versions.is_empty() => {
+            let mut text = Text::default();
+            text.push("{").name("versions").versions(&versions).push("}");
+            Ok(text_of(StatusCode::OK, text))
+        }
+        _ => Err(ApiError::new(StatusCode::NOT_FOUND, "Key does not exist")),
+    }
+}
+
+/// Starts a round of anti-entropy.
+async fn sync(State(peer): State<PeerHandle>) -> Served {
+    match peer.operate(OperatorCommand::Sync).await? {
+        OperatorReply::Synced(peers) => Ok(ok(&json!({ "peers": peers }))),
+        other => Err(bad(format!("unexpected answer: {other:?}"))),
+    }
+}
+
+async fn order(peer: &PeerHandle, order: OperatorCommand) -> Served {
+    let done = |status, what: &str| Ok(json_of(status, &json!({ "result": what })));
+    match peer.operate(order).await? {
+        OperatorReply::Admitted => done(StatusCode::CREATED, "added"),
+        OperatorReply::AlreadyMember => done(StatusCode::OK, "already present"),
+        OperatorReply::Removed => done(StatusCode::OK, "deleted"),
+        OperatorReply::NoMember => {
+            Err(ApiError::new(StatusCode::NOT_FOUND, "View has no such replica"))
+        }
+        _ => Err(seeds_decide()),
+    }
+}
+
+async fn admit(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+    refuse_where_seeds_decide(&peer).await?;
+    order(&peer, OperatorCommand::Admit(replica_of(body)?)).await
+}
+
+async fn remove(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+    refuse_where_seeds_decide(&peer).await?;
+    order(&peer, OperatorCommand::Remove(replica_of(body)?)).await
+}
+
+fn seeds_decide() -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, "seeds decide about membership in this network")
+}
+
+/// Refuses to change the view where seeds decide about membership. This comes first, because no
+/// correction of the request would help.
+async fn refuse_where_seeds_decide(peer: &PeerHandle) -> Result<(), ApiError> {
+    match peer.look(PeerMachine::has_seeds).await? {
+        true => Err(seeds_decide()),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,169 @@
+//! The routes of a seed. All of them only read.
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, Uri, header};
+use axum::middleware::from_fn;
+use axum::response::IntoResponse;
+use serde_json::{Value, json};
+
+use super::event_stream;
+use super::metrics;
+use super::routing::get;
+use crate::http::answer::text::Text;
+use crate::http::answer::{
+    ApiError, Served, bad, describe, fingerprints, health, ok, parameters_of, path_of, readiness,
+};
+use crate::http::dashboard;
+use crate::http::guards::long_requests::LongRequests;
+use crate::http::guards::request_body::as_documented;
+use crate::node::{EventLog, SeedHandle};
+use crate::proto::base::address::Addr;
+use crate::proto::base::hex::Hex;
+use crate::proto::base::signature::Signature;
+use crate::proto::membership::change::Decision;
+use crate::proto::message::Role;
+use crate::proto::seed::SeedMachine;
+use crate::{json, views};
+
+/// Returns all routes of a seed. A program may `nest` them below a path of its own.
+///
+/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
+/// server, each client and each web page can use them, unless the program guards them.
+pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
+    let long_requests = LongRequests::new(&seed);
+    let page = dashboard::routes(Role::Seed, &seed.address());
+    Router::new()
+        .route("/openapi.json", get(|request| describe(Role::Seed, request)))
+        .route("/ready", get(ready))
+        .route("/metrics", get(measure))
+        .route("/members", get(members))
+        .route("/members/{address}", get(member))
+        .route("/topology", get(topology))
+        .route("/votes", get(votes))
+        .route("/seeds", get(seeds))
+        .route("/fingerprints", get(fingerprints))
+        .route_layer(from_fn(as_documented))
+        .route("/health", get(health))
+        .with_state(seed.for_bulk_work())
+        .merge(event_stream::routes(log, long_requests))
+        .merge(page)
+}
+
+async fn ready(State(seed): State<SeedHandle>) -> Served {
+    Ok(readiness(&seed.for_urgent_work().readiness().await?))
+}
+
+async fn measure(State(seed): State<SeedHandle>) -> Served {
+    Ok(metrics::answer(seed.for_urgent_work().metrics().await?))
+}
+
+async fn seeds(State(seed): State<SeedHandle>) -> Served {
+    Ok(ok(&json::seeds(&seed.look(views::seeds_of_seed).await?)))
+}
+
+/// Answers 503 while the registry may lack members, as after a start with an empty disk. A seed
+/// votes once it has them all.
+async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
+    let what = "the members are not known yet: this seed has not compared its registry with \
+                enough other seeds; try again, or ask another seed";
+    let is_voting = seed.look(SeedMachine::is_voting).await?;
+    is_voting.then_some(()).ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+}
+
+async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
+    let parameters = parameters_of(&uri)?;
+    if parameters.contains_key("tag") {
+        return Err(bad("seeds do not know the tags of members; ask a peer"));
+    }
+    if let Some(name) = parameters.keys().next() {
+        return Err(bad(format!("a seed takes no {name} for its members; ask a peer")));
+    }
+    require_members(&seed).await?;
+    let members = seed.look(views::registry).await?;
+    let members: Vec<Value> = members.iter().map(json::member).collect();
+    Ok(ok(&json!({ "members": members })))
+}
+
+async fn member(
+    State(seed): State<SeedHandle>,
+    address: Result<Path<String>, PathRejection>,
+) -> Served {
+    let Ok(address) = path_of(address)?.parse::<Addr>() else {
+        return Err(bad("that is no IP:PORT"));
+    };
+    require_members(&seed).await?;
+    match seed.look(move |machine| views::history(machine, &address)).await? {
+        Some(views::HistoryView { member, identity, votes, history, since }) => {
+            let mut member = json::member(&member);
+            member["identity"] = identity.map(|identity| identity.to_string()).into();
+            let vote = |(seed, signature): &(Addr, Option<Signature>)| json!({ "seed": seed.to_string(), "signature": signature.map(|s| s.to_string()) });
+            member["votes"] = votes.iter().map(vote).collect();
+            member["history"] = history.iter().map(decision_json).collect();
+            member["since"] = json::rfc3339(since.micros()).into();
+            Ok(ok(&member))
+        }
+        None => Err(ApiError::new(StatusCode::NOT_FOUND, "no such member")),
+    }
+}
+
+/// Answers with the state of each registry, this seed's open proposals, and the last decisions.
+async fn votes(State(seed): State<SeedHandle>) -> Served {
+    let views::VotesView { held, open, decisions } = seed.look(views::votes).await?;
+    let about = |decision: &Decision, mut json: Value| {
+        json["peer"] = decision.change.peer.to_string().into();
+        json
+    };
+    let held = held.iter().map(|(seed, (records, digest))| {
+        json!({ "address": seed.to_string(), "records": records, "digest": Hex(digest).to_string() })
+    });
+    let open = open.iter().map(|of| about(of, proposal_json(of)));
+    let decisions = decisions.iter().map(|of| about(of, decision_json(of)));
+    Ok(ok(&json!({
+        "registries": held.collect::<Value>(),
+        "open": open.collect::<Value>(),
+        "decisions": decisions.collect::<Value>(),
+    })))
+}
+
+fn decision_json(decision: &Decision) -> Value {
+    let mut json = proposal_json(decision);
+    json["committed"] = decision.committed.into();
+    json["time"] = json::rfc3339(decision.decided.saturating_mul(1_000)).into();
+    json
+}
+
+fn proposal_json(decision: &Decision) -> Value {
+    let votes: Vec<Value> = decision
+        .votes
+        .iter()
+        .map(|vote| json!({ "seed": vote.seed.to_string(), "accept": vote.accept, "reason": vote.reason }))
+        .collect();
+    json!({
+        "change": decision.change.kind.words(),
+        "incarnation": decision.change.incarnation,
+        "proposer": decision.proposer.to_string(),
+        "reporters": decision.change.reporters.iter().map(Addr::to_string).collect::<Vec<_>>(),
+        "votes": votes,
+    })
+}
+
+async fn topology(State(seed): State<SeedHandle>, uri: Uri) -> Served {
+    let format = parameters_of(&uri)?.remove("format");
+    let topology = seed.look(SeedMachine::topology).await?;
+    match format.as_deref() {
+        None | Some("json") => Ok((
+            [(header::CONTENT_TYPE, "application/json")],
+            Body::from(Text::from(topology.to_json())),
+        )
+            .into_response()),
+        Some("dot") => Ok((
+            [(header::CONTENT_TYPE, "text/vnd.graphviz")],
+            Body::from(Text::from(topology.to_dot())),
+        )
+            .into_response()),
+        Some(_) => Err(bad("format is json or dot")),
+    }
+}

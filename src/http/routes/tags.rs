@@ -1,0 +1,117 @@
+//! The routes of this peer's own tags, and the query parameter that selects members by theirs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::middleware::from_fn;
+use serde_json::{Map, Value, json};
+
+use super::routing::{get, patch, put};
+use crate::http::answer::{
+    ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of,
+};
+use crate::http::guards::request_body::{Tree, as_documented, without_mark};
+use crate::json;
+use crate::node::PeerHandle;
+use crate::node::callers::tag_keeper::{TagEdit, TagError};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::membership::tags::{TagMap, check_name};
+
+/// Longest time to live of a tag.
+const MAX_TAG_TTL: Duration = Duration::from_secs(30 * 86_400);
+
+/// The tags that a member must all have.
+#[derive(Clone, Debug)]
+pub struct TagFilter(Vec<(String, String)>);
+
+impl TagFilter {
+    /// Reads each `tag=NAME=VALUE` of a query.
+    pub fn of(uri: &Uri) -> Result<Self, ApiError> {
+        let tags = pairs_of(uri)?.into_iter().filter(|(name, _)| name == TAG).map(|(_, tag)| {
+            let (name, value) = tag.split_once('=').ok_or_else(|| bad("tag is NAME=VALUE"))?;
+            Ok((name.to_owned(), value.to_owned()))
+        });
+        tags.collect::<Result<_, _>>().map(Self)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn matches(&self, tags: &TagMap) -> bool {
+        self.0
+            .iter()
+            .all(|(name, value)| tags.get(name.as_str()).is_some_and(|set| **set == **value))
+    }
+}
+
+pub fn routes() -> Router<PeerHandle> {
+    Router::new()
+        .route("/tags", get(show).merge(put(replace)).merge(patch(merge)))
+        .route_layer(from_fn(as_documented))
+}
+
+fn answer(tags: &TagMap) -> Served {
+    Ok(ok(&json!({ "tags": json::tags(tags) })))
+}
+
+async fn show(State(peer): State<PeerHandle>) -> Served {
+    answer(&peer.tags_of(peer.address()).await?)
+}
+
+async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
+    let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
+    let _charge = Tree::charge(&body, "the body")?;
+    let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
+    edit(&peer, &uri, TagEdit::Replace(new)).await
+}
+
+/// Applies a JSON merge patch (RFC 7396): a text sets a tag, and null removes it.
+async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
+    let wrong = || {
+        bad(
+            "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
+        )
+    };
+    let _charge = Tree::charge(&body, "the body")?;
+    let fields: Map<String, Value> =
+        serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();
+    for (name, value) in fields {
+        patch.insert(name.into(), serde_json::from_value(value).map_err(|_| wrong())?);
+    }
+    patch.iter().try_for_each(|(name, value)| check(name, value.as_deref()))?;
+    let ttl = parameters_of(&uri)?.remove("ttl").map(|text| {
+        let ttl =
+            json::parse_duration(&text).ok().filter(|ttl| !ttl.is_zero() && *ttl <= MAX_TAG_TTL);
+        ttl.ok_or_else(|| bad("ttl is a time of up to 30 days, such as 10s"))
+    });
+    edit(&peer, &uri, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await
+}
+
+/// A tag with control characters can still be removed, because earlier releases have stored such tags.
+fn check(name: &str, value: Option<&str>) -> Result<(), ApiError> {
+    check_name(name).map_err(bad)?;
+    match value.is_some_and(|value| [name, value].concat().contains(char::is_control)) {
+        true => Err(bad(format!("the tag {name:?} has a control character; leave it out"))),
+        false => Ok(()),
+    }
+}
+
+async fn edit(peer: &PeerHandle, uri: &Uri, edit: TagEdit) -> Served {
+    let peer = ordered_as_asked(peer, &mut parameters_of(uri)?)?;
+    let tags = peer.edit_tags(edit).await.map_err(|error| match error {
+        TagError::Invalid(_) => bad(error.to_string()),
+        TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+        TagError::Stalled => {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()).uncertain()
+        }
+        TagError::Stopped(stopped) => stopped.into(),
+    })?;
+    answer(&tags)
+}

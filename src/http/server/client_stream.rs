@@ -1,0 +1,328 @@
+//! The bytes of one client's connection: their time limits, and a JSON body for hyper's own errors.
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::lanes::{Lane, WantedLane};
+use crate::http::guards::budget::{BUDGET, Charge, Overload};
+
+/// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the connection for good.
+const MAX_READ: usize = (8 << 10) - 1;
+/// Bytes that each byte of a head takes if that is longer than one read: in its buffer, and in copies of its parts.
+const HEAD_COPIES: usize = 3;
+/// The answer to a long head for which the budget has had no room in time. It ends with the connection.
+const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
+    content-type: application/json\r\n\r\n{\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
+/// Time for which a client may read nothing of its answer while other clients wait for memory.
+const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
+
+/// How much of a request's head has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestHead {
+    /// Nothing since the last answer.
+    Idle,
+    /// A part. The number is the length of its last line so far.
+    Coming(usize),
+    /// All of it. The request is being answered.
+    Read,
+}
+
+/// The memory for long heads. hyper keeps its buffer until the connection ends.
+#[derive(Default)]
+struct LongHead {
+    charged: Option<Charge>,
+    /// The wait for a greater charge.
+    awaited: Option<Pin<Box<dyn Future<Output = Charge> + Send>>>,
+}
+
+/// A connection to a client, with three things that hyper lacks.
+///
+/// - hyper answers an unreadable request itself, without a body. This type adds the JSON that every
+///   error of the API has.
+/// - hyper has one time limit for idle connections and for incomplete requests. This type has two.
+///   Idle connections may last, because clients reuse them. Incomplete requests may not, because a
+///   client could block all connections with them.
+/// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
+///   may contain the whole store. This type closes such a connection while other clients wait for memory.
+pub struct ClientStream<S> {
+    stream: S,
+    head: RequestHead,
+    head_timeout: Duration,
+    deadline: Pin<Box<Sleep>>,
+    /// Bytes of the present head.
+    head_bytes: usize,
+    long_head: LongHead,
+    lane: Arc<WantedLane>,
+    /// The timer of the next check, while the client reads nothing.
+    unread: Option<Pin<Box<Sleep>>>,
+    /// The rest of an answer that replaces one of hyper's.
+    answer: Bytes,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
+    /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and the
+    /// first one within `head_timeout` of the connection.
+    pub fn new(stream: S, head_timeout: Duration) -> Self {
+        let deadline = Box::pin(sleep(head_timeout));
+        let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
+        let (head_bytes, long_head, lane, unread) = (0, LongHead::default(), Arc::default(), None);
+        Self { stream, head, head_timeout, deadline, head_bytes, long_head, lane, unread, answer }
+    }
+
+    /// Lets a long head move the connection to the bulk lane.
+    pub fn in_lane(self, lane: Arc<WantedLane>) -> Self {
+        Self { lane, ..self }
+    }
+
+    fn record_read(&mut self, bytes: &[u8]) {
+        if self.head == RequestHead::Idle && !bytes.is_empty() {
+            let deadline = Instant::now() + self.head_timeout;
+            self.deadline.as_mut().reset(deadline);
+            (self.head, self.head_bytes) = (RequestHead::Coming(0), 0);
+        }
+        let RequestHead::Coming(mut line) = self.head else { return };
+        self.head_bytes += bytes.len();
+        for byte in bytes {
+            match byte {
+                b'\r' => {}
+                b'\n' if line == 0 => {
+                    self.head = RequestHead::Read;
+                    return;
+                }
+                b'\n' => line = 0,
+                _ => line += 1,
+            }
+        }
+        self.head = RequestHead::Coming(line);
+    }
+
+    /// Waits until more of a long head may be read: in the bulk lane, and with room in the budget.
+    fn poll_long_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !matches!(self.head, RequestHead::Coming(_)) || self.head_bytes < MAX_READ {
+            return Poll::Ready(Ok(()));
+        }
+        if self.lane.set(Lane::Bulk) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let LongHead { charged, awaited } = &mut self.long_head;
+        let bytes = HEAD_COPIES * self.head_bytes;
+        if charged.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
+            let room = awaited.get_or_insert_with(|| Box::pin(BUDGET.reserve(bytes)));
+            let Poll::Ready(charge) = room.as_mut().poll(cx) else {
+                ready!(self.deadline.as_mut().poll(cx));
+                BUDGET.count_refusal(Overload::Memory);
+                // hyper answers no request that it has not read.
+                let _ = Pin::new(&mut self.stream).poll_write(cx, NO_ROOM_FOR_HEAD.as_bytes());
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            };
+            (*charged, *awaited) = (Some(charge), None);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Measures how long the client has read nothing, and disconnects it if others need its memory. The holder of a name
+    /// stays, because its answers are short.
+    fn limit_unread<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        done: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if done.is_ready() {
+            self.unread = None;
+            return done;
+        }
+        let check = self.unread.get_or_insert_with(|| Box::pin(sleep(UNREAD_WHEN_SHORT)));
+        loop {
+            ready!(check.as_mut().poll(cx));
+            if BUDGET.is_short() && self.lane.get() != Lane::Claims {
+                BUDGET.count_refusal(Overload::Stalled);
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            }
+            check.as_mut().reset(Instant::now() + UNREAD_WHEN_SHORT / 2);
+        }
+    }
+
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.answer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.answer))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.answer.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Replaces `bytes` if they are an answer that hyper wrote itself. Returns whether they were.
+    fn replace_own_answer(&mut self, bytes: &[u8]) -> bool {
+        if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
+            self.head = RequestHead::Idle;
+        }
+        let is_in_first_line = self.head == RequestHead::Coming(self.head_bytes);
+        self.answer = with_body(bytes, is_in_first_line).unwrap_or_default();
+        !self.answer.is_empty()
+    }
+}
+
+/// Adds a body to an error without one, which is an answer of hyper's own. `is_in_first_line` is set if the request has
+/// not got beyond its path.
+fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
+    const EMPTY: &str = "content-length: 0\r\n";
+    if !bytes.starts_with(b"HTTP/1.1 4") || !bytes.ends_with(b"\r\n\r\n") {
+        return None;
+    }
+    let head = std::str::from_utf8(bytes).ok()?;
+    if !head.contains(EMPTY) || head.contains("content-type:") {
+        return None;
+    }
+    let head = match is_in_first_line {
+        true => head.replacen("431 Request Header Fields Too Large", "414 URI Too Long", 1),
+        false => head.to_owned(),
+    };
+    let what = match head.get(9..12)? {
+        "414" => "the path is too long",
+        "431" => "the headers are too many or too long",
+        _ => "that is no request of HTTP/1.1",
+    };
+    let body = json!({ "error": what }).to_string();
+    let length = format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
+    Some((head.replacen(EMPTY, &length, 1) + &body).into())
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.poll_long_head(cx))?;
+        // The bytes are copied, because zeroing hyper's buffer would make all its pages resident.
+        let mut bytes = [MaybeUninit::uninit(); MAX_READ];
+        let mut part = ReadBuf::uninit(&mut bytes[..buffer.remaining().min(MAX_READ)]);
+        let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);
+        match read {
+            Poll::Ready(Ok(())) => {
+                self.record_read(part.filled());
+                buffer.put_slice(part.filled());
+            }
+            Poll::Pending if matches!(self.head, RequestHead::Coming(_)) => {
+                ready!(self.deadline.as_mut().poll(cx));
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            _ => {}
+        }
+        read
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_answer(cx))?;
+        if self.replace_own_answer(bytes) {
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.limit_unread(cx, written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_answer(cx))?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_answer(cx))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_answer(cx))?;
+        // An answer of hyper's own is one piece, because it has only a head.
+        match pieces.first() {
+            Some(first) if self.replace_own_answer(first) => Poll::Ready(Ok(first.len())),
+            _ => {
+                let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+                self.limit_unread(cx, written)
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(20);
+
+    #[tokio::test]
+    async fn an_idle_connection_outlasts_a_partial_request() {
+        let (mut near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT);
+        let mut bytes = [0; 64];
+        near.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        assert_eq!(client.read(&mut bytes).await.unwrap(), 27);
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let idle = tokio::time::timeout(10 * TIMEOUT, client.read(&mut bytes)).await;
+        assert!(idle.is_err(), "it was hung up on: {idle:?}");
+        near.write_all(b"GET / HT").await.unwrap();
+        let begun = Instant::now();
+        assert_eq!(client.read(&mut bytes).await.unwrap(), 8);
+        assert_eq!(client.read(&mut bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(begun.elapsed() >= TIMEOUT);
+        let (_near, far) = duplex(1_024);
+        let never = ClientStream::new(far, TIMEOUT).read(&mut bytes).await;
+        assert!(never.is_err(), "one that never begins");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_pause_for_any_time_while_nobody_needs_its_memory() {
+        let (mut near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT);
+        let read = async {
+            sleep(Duration::from_secs(3_600)).await;
+            near.read_exact(&mut [0; 4_096]).await
+        };
+        tokio::try_join!(client.write_all(&[1; 4_096]), read).unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_protocol_errors_get_a_json_body_added() {
+        let (mut near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT);
+        let fine =
+            "HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";
+        client.write_all(fine.as_bytes()).await.unwrap();
+        let own = "HTTP/1.1 431 X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+        client.write_all(own.as_bytes()).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut all = String::new();
+        near.read_to_string(&mut all).await.unwrap();
+        let own = all.strip_prefix(fine).unwrap();
+        let (head, body) = own.split_once("\r\n\r\n").unwrap();
+        assert_eq!(body, r#"{"error":"the headers are too many or too long"}"#);
+        assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
+    }
+}

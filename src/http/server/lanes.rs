@@ -1,0 +1,130 @@
+//! Keeps the work of clients away from the node, from locks, and from probes of health.
+//!
+//! A runtime runs its tasks in turn. Behind a thousand clients that each get a megabyte, the renewal of a lease would
+//! wait for a second. So the programs serve HTTP on threads of their own, in three *lanes*. The system then shares the
+//! processors between the node and the lanes, however many clients there are.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::Poll;
+
+use axum::body::HttpBody;
+use axum::http::Request;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+pub use crate::http::route::Lane;
+use crate::http::route::Route;
+use crate::task;
+
+/// Maximum bytes of the body of a request outside the bulk lane, such as `{}`. A body without a length moves
+/// there once it exceeds them.
+pub const MAX_URGENT_BODY: u64 = 64;
+/// Maximum number of lookups of a holder or of the metrics in the front lane. `lock` looks up its name before its
+/// command, but so may a thousand clients that want the leader. Further ones are bulk work.
+const MAX_URGENT_LOOKUPS: usize = 64;
+static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
+
+impl Lane {
+    const ALL: [Self; 3] = [Self::Front, Self::Claims, Self::Bulk];
+
+    /// The lane of a request. The permit of a lookup has to be kept until its answer.
+    pub fn of(request: &Request<impl HttpBody>) -> (Self, Option<SemaphorePermit<'static>>) {
+        if request.body().size_hint().lower() > MAX_URGENT_BODY {
+            return (Self::Bulk, None);
+        }
+        let route = Route::of(request.method(), request.uri());
+        if !route.is_lookup {
+            return (route.lane, None);
+        }
+        let permit = URGENT_LOOKUPS.try_acquire().ok();
+        (if permit.is_some() { route.lane } else { Self::Bulk }, permit)
+    }
+}
+
+/// The lane of a connection's last request, or the front lane before its first one.
+#[derive(Debug, Default)]
+pub struct WantedLane(AtomicU8);
+
+impl WantedLane {
+    pub fn get(&self) -> Lane {
+        Lane::ALL[usize::from(self.0.load(Ordering::Relaxed))]
+    }
+
+    /// Moves the connection as soon as its task has to wait. Returns whether the lane is another one.
+    pub fn set(&self, lane: Lane) -> bool {
+        self.0.swap(lane as u8, Ordering::Relaxed) != lane as u8
+    }
+
+    /// Returns once the connection, whose task calls this, runs in that lane. Outside the bulk lane it always gives way
+    /// once, so that a client with many requests in a row gets no more turns than others.
+    pub async fn enter(&self, lane: Lane) {
+        if self.set(lane) || lane != Lane::Bulk {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// The runtime of each lane, in their order.
+#[derive(Clone, Debug)]
+pub struct Lanes(pub [Handle; 3]);
+
+/// A connection that is being served.
+pub struct Connection {
+    pub future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    pub wanted: Arc<WantedLane>,
+    /// Called in each new lane.
+    pub arrive: Box<dyn Fn() + Send>,
+}
+
+impl Lanes {
+    /// All lanes on the current runtime.
+    pub fn current() -> Self {
+        Self(Lane::ALL.map(|_| Handle::current()))
+    }
+
+    /// Runs a connection to its end, always in the lane that it wants.
+    pub fn run(self, mut connection: Connection) {
+        let lane = connection.wanted.get();
+        task::spawn_on(&self.0[lane as usize].clone(), async move {
+            (connection.arrive)();
+            let has_to_move = poll_fn(|cx| match connection.future.as_mut().poll(cx) {
+                Poll::Ready(()) => Poll::Ready(false),
+                Poll::Pending if connection.wanted.get() != lane => Poll::Ready(true),
+                Poll::Pending => Poll::Pending,
+            });
+            if has_to_move.await {
+                self.run(connection);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    #[test]
+    fn a_connection_follows_its_requests_from_lane_to_lane() {
+        let runtime = |lane| {
+            Builder::new_multi_thread().worker_threads(1).thread_name(format!("{lane:?}")).build()
+        };
+        let runtimes = Lane::ALL.map(|lane| runtime(lane).unwrap());
+        let lanes = Lanes(runtimes.each_ref().map(|runtime| runtime.handle().clone()));
+        let (wanted, (threads, seen)) =
+            (Arc::new(WantedLane::default()), std::sync::mpsc::channel());
+        let own = Arc::clone(&wanted);
+        let future = Box::pin(async move {
+            for lane in [Lane::Front, Lane::Bulk, Lane::Bulk, Lane::Claims] {
+                own.enter(lane).await;
+                threads.send(std::thread::current().name().unwrap().to_owned()).unwrap();
+            }
+        });
+        lanes.run(Connection { future, wanted, arrive: Box::new(|| {}) });
+        assert_eq!(seen.iter().collect::<Vec<_>>(), ["Front", "Bulk", "Bulk", "Claims"]);
+    }
+}

@@ -1,0 +1,118 @@
+//! The routes of a process before its node runs, and the change to those of the node.
+
+// Only the programs have stages.
+#![cfg_attr(not(feature = "programs"), allow(dead_code))]
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::any;
+use tokio::io::DuplexStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::checked_routes::{CheckedRoutes, within_changing};
+use crate::http::answer::{ApiError, OverLimit, health, readiness};
+use crate::http::guards::auth::Gate;
+use crate::http::route::Route;
+use crate::http::routes::routing::{fallback, get};
+use crate::proto::peer::Readiness;
+
+#[derive(Clone)]
+struct Stage {
+    routes: Arc<CheckedRoutes>,
+    /// Whether the next stage comes by itself, so that requests wait for it.
+    holds: bool,
+}
+
+/// The routes that a server uses at present.
+#[derive(Clone)]
+pub(crate) struct CurrentRoutes(watch::Receiver<Stage>);
+
+impl CurrentRoutes {
+    pub(super) fn fixed(routes: Arc<CheckedRoutes>) -> Self {
+        Self(watch::channel(Stage { routes, holds: false }).1)
+    }
+
+    pub(in crate::http) fn now(&self) -> Arc<CheckedRoutes> {
+        Arc::clone(&self.0.borrow().routes)
+    }
+
+    /// The routes for a request of this kind.
+    pub(super) async fn for_route(mut self, route: Route) -> Arc<CheckedRoutes> {
+        if self.0.borrow().holds && !route.hold.is_zero() {
+            let _ = timeout(route.hold, self.0.wait_for(|stage| !stage.holds)).await;
+        }
+        self.now()
+    }
+}
+
+/// The reason why a process that does not wait is not ready yet.
+pub(crate) const LOADING: &str = "loading its data";
+
+/// Changes the routes of a server. It begins with those of [`Stages::loads`].
+pub(crate) struct Stages {
+    stage: watch::Sender<Stage>,
+    /// The routes of the last node, without the gate.
+    own: watch::Sender<Arc<CheckedRoutes>>,
+    gate: Gate,
+    /// The number of seeds, for `/ready`.
+    seeds: usize,
+}
+
+impl Stages {
+    pub fn new(gate: Gate, seeds: usize) -> Self {
+        let routes = starting(&gate, seeds, LOADING);
+        let own = watch::Sender::new(Arc::clone(&routes));
+        Self { stage: watch::Sender::new(Stage { routes, holds: true }), own, gate, seeds }
+    }
+
+    pub fn current(&self) -> CurrentRoutes {
+        CurrentRoutes(self.stage.subscribe())
+    }
+
+    /// Refuses requests at once, with this reason.
+    pub fn waits(&self, why: &str) {
+        let routes = starting(&self.gate, self.seeds, why);
+        self.stage.send_replace(Stage { routes, holds: false });
+    }
+
+    /// Holds requests until the node runs.
+    pub fn loads(&self) {
+        let routes = starting(&self.gate, self.seeds, LOADING);
+        self.stage.send_replace(Stage { routes, holds: true });
+    }
+
+    pub fn runs(&self, routes: Router, over_limit: OverLimit) {
+        self.own.send_replace(CheckedRoutes::new(routes.clone(), None, Arc::clone(&over_limit)));
+        let routes = CheckedRoutes::new(routes, Some(self.gate.clone()), over_limit);
+        self.stage.send_replace(Stage { routes, holds: false });
+    }
+
+    /// Opens connections from this process to the node that runs.
+    pub fn within(&self) -> impl Fn() -> DuplexStream + Send + Sync + use<> {
+        let own = self.own.subscribe();
+        within_changing(move || Arc::clone(&own.borrow()))
+    }
+}
+
+/// Answers `/health`, and all other requests with 503.
+fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
+    let what = format!("this process is starting: {why}");
+    let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
+    let refuse = any(fallback(move || async move { ([(header::RETRY_AFTER, "1")], error) }));
+    let why = why.to_owned();
+    let routes = Router::new()
+        .route("/health", get(health))
+        .route(
+            "/ready",
+            get(move || async move {
+                readiness(&Readiness { ready: false, reason: why, seeds_reachable: 0, of: seeds })
+            }),
+        )
+        .route("/", refuse.clone())
+        .route("/{*path}", refuse);
+    // There is no node yet that could count what a limit keeps out.
+    CheckedRoutes::new(routes, Some(gate.clone()), Arc::new(|_| {}))
+}

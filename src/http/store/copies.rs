@@ -1,0 +1,64 @@
+//! The query parameters with which a write waits for further replicas.
+
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+
+use super::fence::Fence;
+use super::store_routes::StoreRoutes;
+use crate::http::answer::{ApiError, bad, parameters_of, time_of};
+use crate::http::server::client_socket::ClientSocket;
+use crate::node::Store;
+
+/// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has at least
+/// two of them by default.
+const MAX_COPIES: usize = 3;
+/// Time for which a write waits for its copies by default.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`, and its claim.
+pub struct Writer {
+    copies: usize,
+    timeout: Duration,
+    client: Option<ClientSocket>,
+    fence: Fence,
+}
+
+impl<S: Sync> FromRequestParts<S> for Writer {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let mut parameters = parameters_of(&parts.uri)?;
+        let timeout = time_of(&mut parameters, "timeout")?;
+        let copies = match (parameters.remove("copies").map(|text| text.parse()), timeout) {
+            (None, None) => 1,
+            (None, Some(_)) => {
+                return Err(bad("timeout is the time to wait for copies; add copies=2"));
+            }
+            (Some(Ok(copies @ 1..=MAX_COPIES)), _) => copies,
+            (Some(_), _) => return Err(bad(format!("copies is a number from 1 to {MAX_COPIES}"))),
+        };
+        Ok(Self {
+            copies,
+            timeout: timeout.unwrap_or(TIMEOUT),
+            client: parts.extensions.get().cloned(),
+            fence: Fence::take(&mut parameters)?,
+        })
+    }
+}
+
+impl Writer {
+    /// Runs `write` with the store that waits for the copies. Such a wait is a long request.
+    pub async fn write<F: Future>(
+        &self,
+        routes: &StoreRoutes,
+        write: impl FnOnce(Store) -> F,
+    ) -> Result<F::Output, ApiError> {
+        let written = write(self.fence.around(routes.store()).copies(self.copies, self.timeout));
+        if self.copies == 1 {
+            return Ok(written.await);
+        }
+        Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await
+    }
+}

@@ -1,0 +1,212 @@
+//! Streams responses with many keys in chunks. Building the JSON of a large store at once would
+//! take many times the store's memory. The chunks form one JSON object, taken from a single view.
+
+use std::io;
+use std::iter::once;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use tokio_stream::Stream;
+
+use super::metadata::METADATA;
+use crate::http::answer::text::{Parts, Text};
+use crate::http::guards::budget::{BUDGET, Charge};
+use crate::http::guards::open_views::OpenView;
+use crate::json;
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::store::{Entry, Listing};
+
+/// Approximate size of a chunk in bytes.
+const PIECE: usize = 64 << 10;
+/// Maximum number of keys visited for one chunk. Many keys may add nothing to it.
+const MAX_VISITED: usize = 4_096;
+
+/// Answers `GET /kvs/sync` with a copy of the store.
+pub fn answer_all(open: Arc<OpenView>) -> Response {
+    let clock = json::clock(open.view.context());
+    let all = || open.view.entries(&Listing { values: true, ..Listing::default() });
+    let parts = plain("{\"store\":{")
+        .chain(joined(all(), value))
+        .chain(plain(format!("}},\"vector_clock\":{clock},\"versions\":{{")))
+        .chain(joined(all(), |text, (key, versions)| {
+            text.json(key).push(":").versions(versions);
+        }))
+        .chain(plain("}}"));
+    in_pieces("application/json", parts, open)
+}
+
+/// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's metadata if it is
+/// given. With `conflicts` it also names the keys that have siblings.
+pub fn answer_list(
+    open: Arc<OpenView>,
+    listing: &Listing,
+    conflicts: bool,
+    seen: Option<&Seen>,
+) -> Response {
+    let conflicts = conflicts.then(|| {
+        let entries = open.view.entries(&Listing { values: true, ..listing.clone() });
+        plain(",\"conflicts\":[").chain(joined(entries, conflict)).chain(plain("]"))
+    });
+    let (view, listing, values) = (open.view.clone(), listing.clone(), listing.values);
+    let parts =
+        list(move || view.entries(&listing), values, seen).chain(conflicts.into_iter().flatten());
+    in_pieces("application/json", parts.chain(plain("}")), open)
+}
+
+/// Like [`answer_list`], for few entries.
+pub fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -> Response {
+    let mut text = Text::default();
+    for part in list(|| entries.iter().cloned(), values, seen).chain(plain("}")) {
+        text.append(part);
+    }
+    ([(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
+}
+
+/// The parts of a list, without its last brace. Each call of `entries` begins the same one.
+fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
+    entries: F,
+    values: bool,
+    seen: Option<&Seen>,
+) -> impl Iterator<Item = Text> + use<I, F> {
+    let with_values = values.then(|| {
+        plain(",\"values\":{")
+            .chain(joined(entries(), value))
+            .chain(plain("},\"siblings\":{"))
+            .chain(joined(entries(), siblings))
+            .chain(plain("}"))
+    });
+    let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_metadata()).into());
+    plain("{\"keys\":[")
+        .chain(joined(entries(), |text, (key, _)| _ = text.json(key)))
+        .chain(plain("]"))
+        .chain(with_values.into_iter().flatten())
+        .chain(seen)
+}
+
+pub fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
+    once(Text::from(text.into()))
+}
+
+/// Writes `"key":value` with the key's first version.
+fn value(text: &mut Text, (key, versions): &Entry) {
+    if let Some(first) = versions.first() {
+        text.json(key).push(":").value(&first.value);
+    }
+}
+
+/// Writes `"key":[values]` if the key has more than one version.
+fn siblings(text: &mut Text, (key, versions): &Entry) {
+    if versions.len() > 1 {
+        text.json(key).push(":").values(versions);
+    }
+}
+
+/// Writes the key if it has more than one version.
+fn conflict(text: &mut Text, (key, versions): &Entry) {
+    if versions.len() > 1 {
+        text.json(key);
+    }
+}
+
+/// Formats the items with `write`, separated by commas. It may leave an item out.
+pub fn joined<T, I: Iterator<Item = T>>(
+    items: I,
+    write: fn(&mut Text, &T),
+) -> impl Iterator<Item = Text> + use<T, I> {
+    let mut comma = "";
+    items.map(move |item| {
+        let mut text = Text::default();
+        write(text.push(comma), &item);
+        if text.len() == comma.len() {
+            return Text::default();
+        }
+        comma = ",";
+        text
+    })
+}
+
+/// Answers with these parts as a body of this content type. They are read from `source`.
+pub fn in_pieces(
+    kind: &'static str,
+    parts: impl Iterator<Item = Text> + Send + 'static,
+    source: impl Source,
+) -> Response {
+    let pieces = Pieces {
+        parts: Box::new(parts.fuse()),
+        piece: Parts::default(),
+        pause: None,
+        source: Box::new(source),
+    };
+    ([(header::CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response()
+}
+
+/// The charged data from which a long answer is read.
+pub trait Source: Send + 'static {
+    /// Whether the answer has to be cut off, so that the data is freed.
+    fn has_to_end(&self) -> bool;
+}
+
+impl Source for Arc<OpenView> {
+    fn has_to_end(&self) -> bool {
+        OpenView::has_to_end(self)
+    }
+}
+
+/// A copy, which never grows.
+impl Source for Charge {
+    fn has_to_end(&self) -> bool {
+        false
+    }
+}
+
+/// The body of a long answer. A chunk is made only when the last one is sent, and the budget has room.
+struct Pieces {
+    parts: Box<dyn Iterator<Item = Text> + Send>,
+    piece: Parts,
+    /// The wait before the next chunk, which also lets other tasks run.
+    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    source: Box<dyn Source>,
+}
+
+impl Pieces {
+    fn next_piece(&mut self) -> Option<Text> {
+        let mut piece = self.parts.next()?;
+        for _ in 1..MAX_VISITED {
+            if piece.len() >= PIECE {
+                break;
+            }
+            let Some(part) = self.parts.next() else { break };
+            piece.append(part);
+        }
+        Some(piece)
+    }
+}
+
+impl Stream for Pieces {
+    type Item = io::Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(part) = self.piece.next() {
+                return Poll::Ready(Some(Ok(part)));
+            }
+            // The client sees that the answer is cut off, because its last chunk is missing.
+            if self.source.has_to_end() {
+                return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
+            }
+            let pause = async {
+                tokio::task::yield_now().await;
+                BUDGET.wait_for_room().await;
+            };
+            ready!(self.pause.get_or_insert_with(|| Box::pin(pause)).as_mut().poll(cx));
+            self.pause = None;
+            let Some(piece) = self.next_piece() else { return Poll::Ready(None) };
+            self.piece = piece.finish();
+        }
+    }
+}

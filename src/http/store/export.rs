@@ -1,0 +1,140 @@
+//! `GET /kvs/export`: the whole store as JSON lines.
+//!
+//! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
+//! written several values concurrently, `siblings` has all of them. `ttl` is the time that the value
+//! has left, and `expires` its deadline by the wall clock. With siblings, both are lists. Large siblings get a line each, and `add` marks
+//! all but the first. Lines are streamed, so the size of the store does not matter.
+//!
+//! A *framed* export begins and ends with a line without a key. So a cut file can be told from a
+//! whole one. It has to be requested, because readers of plain exports expect a key in each line.
+
+use std::iter::once;
+use std::time::{Duration, SystemTime};
+
+use axum::http::{HeaderName, StatusCode};
+use serde_json::{Value, json};
+
+use super::dump::in_pieces;
+use super::store_routes::StoreRoutes;
+use crate::http::answer::text::Text;
+use crate::http::answer::{ApiError, LINES, Served};
+use crate::http::guards::request_body::MAX_BODY;
+use crate::json::{self, TTL};
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::store::{Entry, Listing};
+use crate::proto::kv::write::Version;
+use crate::proto::peer::PeerMachine;
+
+/// The name of the export. It may also be that of a key. Then only a client that prefers lines gets
+/// the backup.
+pub const EXPORT: &str = "export";
+/// The field of the first line of a framed export. Like `END`, it has the number of keys.
+pub const BEGIN: &str = "begin";
+/// The field of its last line.
+pub const END: &str = "end";
+/// The field with the deadline of a value.
+pub const EXPIRES: &str = "expires";
+/// Maximum number of siblings in a line. More get a line each.
+pub const MAX_SIBLINGS: usize = 1_024;
+/// The header with the number of keys.
+const KEYS: HeaderName = HeaderName::from_static("export-keys");
+
+/// Streams all keys with their values, as they are at one moment.
+pub async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
+    let peer = &routes.peer;
+    peer.store().settle(seen).await?;
+    if !peer.look(PeerMachine::has_whole_store).await? {
+        let error = "This replica has not heard from the others yet; try again later";
+        let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
+    }
+    let open = routes.views.open(peer, None).await?;
+    let now = open.taken;
+    let keys = open.view.key_count();
+    let frame = |name: &str| {
+        is_framed.then(|| Text::from(format!("{}\n", json!({ name: { "keys": keys } }))))
+    };
+    let lines = open
+        .view
+        .entries(&Listing { values: true, ..Listing::default() })
+        .map(move |entry| lines_of(entry, now));
+    let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
+    let mut response = in_pieces(LINES, lines, open);
+    response.headers_mut().insert(KEYS, keys.into());
+    Ok(response)
+}
+
+/// The lines of a key that was read at `now`.
+fn lines_of((key, versions): Entry, now: SystemTime) -> Text {
+    let values: usize = versions.iter().map(|version| version.value.text().len()).sum();
+    let line = (values <= MAX_BODY && versions.len() <= MAX_SIBLINGS)
+        .then(|| line_of(&key, &versions, false, now));
+    line.filter(|line| line.len() <= MAX_BODY).unwrap_or_else(|| {
+        let mut lines = Text::default();
+        for (index, version) in versions.chunks(1).rev().enumerate() {
+            lines.append(line_of(&key, version, index > 0, now));
+        }
+        lines
+    })
+}
+
+fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> Text {
+    let add = if adds { "\"add\":true," } else { "" };
+    let times = |name: &str, format: &dyn Fn(Duration) -> Value| {
+        let times: Vec<_> =
+            versions.iter().map(|version| version.value.time_left().map(format)).collect();
+        match &times[..] {
+            _ if times.iter().all(Option::is_none) => String::new(),
+            [time] => format!("\"{name}\":{},", json!(time)),
+            _ => format!("\"{name}\":{},", json!(times)),
+        }
+    };
+    let expires =
+        times(EXPIRES, &|left| humantime::format_rfc3339_millis(now + left).to_string().into());
+    let ttl = times(TTL, &json::format_ttl);
+    let mut line = Text::from(format!("{{{add}{expires}\"key\":"));
+    line.json(key).push(",");
+    if versions.len() > 1 {
+        line.push("\"siblings\":").values(versions).push(",");
+    }
+    if let Some(first) = versions.first() {
+        line.push(&ttl).push("\"value\":").value(&first.value);
+    }
+    line.push("}\n");
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::base::address::Addr;
+    use crate::proto::base::time::Time;
+    use crate::proto::base::version_vector::VersionVector;
+    use crate::proto::machine::config::{Membership, PeerConfig};
+    use crate::proto::machine::network::Network;
+    use crate::proto::machine::{Effect, Input, Machine};
+    use crate::proto::message::{Members, Purpose, Role, Welcome};
+
+    #[test]
+    fn a_new_replica_waits_for_the_context_of_its_neighbour_and_not_just_for_the_link() {
+        let [me, from]: [Addr; 2] = [1, 2].map(|port| ([127, 0, 0, 1], port).into());
+        let config = PeerConfig::new(me, Network::without_seeds("test"));
+        let mut peer = PeerMachine::new(config.membership(Membership::Open(vec![from])), 1);
+        let (now, mut effects) = (Time::from_millis(1_800_000_000_000), Vec::new());
+        peer.handle(now, Input::Start, &mut effects);
+        let conn = effects.iter().find_map(|effect| match effect {
+            Effect::Open { conn, hello, .. } if hello.purpose == Purpose::Link => Some(*conn),
+            _ => None,
+        });
+        let (conn, role) = (conn.unwrap(), Role::Peer);
+        let welcome =
+            Welcome { role, from, incarnation: 7, leaving: false, clock: 0, identity: None };
+        peer.handle(now, Input::Opened { conn, welcome }, &mut effects);
+        assert!(peer.neighbours() == [from] && !peer.has_whole_store());
+        let message =
+            Members::Peers { records: Vec::new(), context: VersionVector::new(), caught_up: true }
+                .into();
+        peer.handle(now, Input::Received { conn, message }, &mut effects);
+        assert!(peer.has_whole_store());
+    }
+}

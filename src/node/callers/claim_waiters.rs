@@ -1,0 +1,128 @@
+//! The callers in this process that wait for claims or lookups, and those that hold a name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::latest;
+use crate::clock::Clock;
+use crate::node::host::log::HostLog;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder};
+use crate::proto::message::claims::{FencingToken, NamedClaim};
+
+/// The time up to which a claim is valid, with the host's clock. So any thread can compare the two.
+#[derive(Clone, Copy, Debug)]
+pub struct Validity {
+    clock: Clock,
+    until: Time,
+}
+
+impl Validity {
+    /// The time that is left now.
+    pub fn left(&self) -> Duration {
+        self.until.since(self.clock.now())
+    }
+
+    /// The host's clock.
+    pub fn clock(&self) -> Clock {
+        self.clock
+    }
+}
+
+/// The last holder of a granted name, the mark of the grant, and the writes that it has waited for.
+#[derive(Clone, Debug, Default)]
+pub struct Inherited {
+    pub last_holder: LastHolder,
+    pub is_incomplete: bool,
+    pub past: VersionVector,
+}
+
+/// The answer to a claim or a renewal.
+pub struct Grant {
+    pub token: FencingToken,
+    pub validity: latest::Receiver<Validity>,
+    pub inherited: Inherited,
+}
+
+type Found = Result<Vec<NamedClaim>, ClaimError>;
+
+/// A caller that waits for the holders of names.
+pub enum Lookup {
+    Once(oneshot::Sender<Found>),
+    Watch(mpsc::Sender<Found>),
+}
+
+/// The name that a command claims or renews, and its caller.
+type Claimant = (Arc<str>, oneshot::Sender<Result<Grant, ClaimError>>);
+
+#[derive(Default)]
+pub struct ClaimWaiters {
+    /// The callers by their request.
+    pub granted: SortedMap<RequestId, Claimant>,
+    pub lookups: SortedMap<RequestId, Lookup>,
+    /// The callers that end a claim.
+    pub ending: SortedMap<RequestId, oneshot::Sender<bool>>,
+    /// The names that this peer holds, with their tokens. Removing one notifies its holder.
+    held: SortedMap<(Arc<str>, FencingToken), latest::Sender<Validity>>,
+    /// That of the grant which comes next.
+    inherited: Inherited,
+}
+
+impl ClaimWaiters {
+    /// Passes a reply to its caller, or a notification to the holder. The log is written first.
+    pub fn on_reply(&mut self, log: &mut HostLog, clock: Clock, reply: ClaimReply) {
+        log.flush();
+        match reply {
+            ClaimReply::Claimed { request, result } => self.answer(request, result),
+            ClaimReply::Valid { name, token, until } => {
+                let validity = Validity { clock, until };
+                let held = self.held.entry((name, token));
+                held.or_insert_with(|| latest::Sender::new(validity)).set(validity);
+            }
+            ClaimReply::Inherited { last_holder, is_incomplete, past, .. } => {
+                self.inherited = Inherited { last_holder, is_incomplete, past };
+            }
+            // The name may stay taken for the time that was left.
+            ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),
+            ClaimReply::Ended { request, was_held } => {
+                let _ = self.ending.remove(&request).map(|caller| caller.send(was_held));
+            }
+            ClaimReply::Found { request, claims } => self.found(request, claims),
+        }
+    }
+
+    /// Answers the caller of a claim or a renewal.
+    fn answer(&mut self, id: RequestId, result: Result<FencingToken, ClaimError>) {
+        let inherited = std::mem::take(&mut self.inherited);
+        let Some((name, caller)) = self.granted.remove(&id) else { return };
+        let _ = caller.send(result.and_then(|token| {
+            let held = self.held.get(&(name, token)).ok_or(ClaimError::Over)?;
+            Ok(Grant { token, validity: held.subscribe(), inherited })
+        }));
+    }
+
+    /// Leaves a claim no time, because its holder has released it.
+    #[cfg(feature = "http")]
+    pub fn end(&mut self, name: &Arc<str>, token: FencingToken) {
+        if let Some(held) = self.held.remove(&(Arc::clone(name), token)) {
+            held.set(Validity { until: Time::default(), ..held.get() });
+        }
+    }
+
+    /// Passes on the result of a lookup. A watch ends if its caller does not keep up.
+    fn found(&mut self, id: RequestId, found: Found) {
+        match self.lookups.remove(&id) {
+            Some(Lookup::Once(caller)) => drop(caller.send(found)),
+            Some(Lookup::Watch(caller)) => {
+                let is_taken = caller.try_send(found).is_ok();
+                self.lookups.extend(is_taken.then_some((id, Lookup::Watch(caller))));
+            }
+            None => {}
+        }
+    }
+}

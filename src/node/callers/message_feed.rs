@@ -1,0 +1,263 @@
+//! Reads the messages of a peer in the order of their delivery, for a client that can resume.
+//!
+//! The messages stay in the peer's own list, so a reader that falls behind costs no memory. It misses
+//! those that the list has dropped meanwhile.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use super::read_marks::{ReadMarks, WasRead, hex};
+use super::recent::Missed;
+use super::wakers::Wakeup;
+use crate::node::library::handle::Stopped;
+use crate::node::library::peer::PeerHandle;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::list::HeldMessage;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
+use crate::proto::machine::delivery::{Audience, Incomplete};
+use crate::proto::message::topic::topic_of;
+use crate::proto::peer::PeerMachine;
+use std::ops::Range;
+
+/// Maximum positions and bytes that are read at once, except for a single larger message. The peer
+/// handles no input meanwhile.
+const MAX_BATCH: (u64, usize) = (4_096, 64 << 10);
+
+/// Approximate bytes that a message takes in a batch beyond its payload, mostly for its cursor.
+const EVENT_BYTES: usize = 512;
+
+/// How far a reader has come. As text it is the id of an event.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cursor {
+    /// Identifies the run of the peer, because positions begin anew at each start.
+    run: u64,
+    /// The number of the next delivery.
+    position: u64,
+    /// When the reader began. Messages that were published earlier are left out.
+    began: Time,
+    /// When the reader first reached this run of the peer.
+    reached: Time,
+    /// The messages read so far.
+    read: ReadMarks,
+    /// Those read before the reader reached this run. The peer may fetch them again.
+    read_before: ReadMarks,
+    /// Number of messages that had not reached the peer, when the reader was last told.
+    unfetched: u64,
+}
+
+impl Cursor {
+    /// For a reader that recognises messages by their ids. After a restart of the peer it gets all
+    /// messages since it began, so that it misses none that arrive out of order.
+    pub fn with_repeats(self) -> Self {
+        Self { read: ReadMarks::default(), read_before: ReadMarks::default(), ..self }
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { run, position, read, read_before, unfetched, .. } = self;
+        let [began, reached] = [self.began, self.reached].map(Time::micros);
+        write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}-{unfetched:x}")
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        // The ids of earlier releases have only the first five parts.
+        let mut parts = text.split('-');
+        let mut next = |default| parts.next().unwrap_or(default);
+        Ok(Self {
+            run: hex(next(""))?,
+            position: hex(next(""))?,
+            began: Time::from_micros(hex(next(""))?),
+            reached: Time::from_micros(hex(next(""))?),
+            read: next("").parse()?,
+            read_before: next("0").parse()?,
+            unfetched: hex(next("0"))?,
+        })
+    }
+}
+
+/// Where a reader begins.
+#[derive(Clone, Debug)]
+pub enum Start {
+    /// With the messages that are published from now on.
+    Now,
+    /// With all that the peer holds or fetches.
+    Oldest,
+    /// After an earlier event. None if its id cannot be read.
+    After(Option<Cursor>),
+}
+
+/// Messages that a reader gets at once, each with the cursor behind it.
+pub struct Batch<T> {
+    pub missed: Missed,
+    pub messages: Vec<(Cursor, T)>,
+}
+
+/// The state of one reader.
+#[derive(Clone)]
+struct Reader {
+    cursor: Cursor,
+    topic: Option<Arc<str>>,
+    /// Gaps before this position are older than the reader.
+    counts_from: u64,
+}
+
+impl Reader {
+    /// Returns the reader, and whether it has lost track of its position.
+    fn new(
+        machine: &PeerMachine,
+        now: Time,
+        start: Start,
+        topic: Option<Arc<str>>,
+    ) -> (Self, bool) {
+        let run = machine.started().micros();
+        let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
+        let oldest = Cursor {
+            run,
+            position: first,
+            unfetched: machine.rumors().missed(),
+            ..Cursor::default()
+        };
+        let fresh = Cursor { position: next, began: now, reached: now, ..oldest.clone() };
+        let (cursor, counts_from, is_lost) = match start {
+            Start::Now => (fresh, next, false),
+            Start::Oldest => (oldest, next, false),
+            Start::After(Some(last)) if last.run == run && last.position <= next => {
+                let position = last.position;
+                (last, position, false)
+            }
+            Start::After(Some(Cursor { began, read, .. })) => {
+                let (began, read_before) = (began.min(now), read.clone());
+                (Cursor { began, reached: now, read, read_before, ..oldest }, next, true)
+            }
+            Start::After(None) => (fresh, next, true),
+        };
+        (Self { cursor, topic, counts_from }, is_lost)
+    }
+
+    /// Whether the reader wants this message. Its age alone does not show that it is new, because a copy
+    /// may have waited on a link.
+    fn wants(&self, message: &HeldMessage<'_>) -> bool {
+        let Cursor { began, reached, read_before, .. } = &self.cursor;
+        let is_new = match read_before.was_read(&message.origin.tag, message.published()) {
+            WasRead::No => message.published_by_age() >= *began,
+            WasRead::Yes => false,
+            WasRead::Unknown => message.published_by_age() >= *reached,
+        };
+        let has_topic =
+            |wanted: &str| topic_of(&message.payload()).is_some_and(|(topic, _)| topic == wanted);
+        is_new && self.topic.as_deref().is_none_or(has_topic)
+    }
+
+    /// Reads on. Also returns whether the end of the list is reached.
+    fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> (Batch<T>, bool) {
+        let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
+        let Range { start, end } = deliveries.numbers();
+        let first = self.cursor.position.max(start);
+        let unfetched = machine.rumors().missed();
+        let mut missed = first.saturating_sub(self.cursor.position.max(self.counts_from))
+            + unfetched.saturating_sub(std::mem::replace(&mut self.cursor.unfetched, unfetched));
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        self.cursor.position = first;
+        for position in first..end.min(first + MAX_BATCH.0) {
+            self.cursor.position = position + 1;
+            if !deliveries.is_for(position, self.cursor.began) {
+                continue;
+            }
+            let Some((message, mark)) = deliveries.get(list, position) else {
+                missed += u64::from(position >= self.counts_from);
+                continue;
+            };
+            if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
+                // Those messages are too old to come again, and the ids get shorter.
+                self.cursor.read_before = ReadMarks::default();
+            }
+            if self.wants(&message) {
+                self.cursor.read.add(&message.origin.tag, message.published());
+                messages.push((self.cursor.clone(), copy(machine, message, mark)));
+                bytes += EVENT_BYTES + message.bytes();
+            }
+            if bytes >= MAX_BATCH.1 {
+                break;
+            }
+        }
+        let missed = if missed == 0 { Missed::Nothing } else { Missed::Some(missed) };
+        (Batch { missed, messages }, self.cursor.position >= end)
+    }
+}
+
+/// Copies the parts of a message that a client gets, with the mark of its delivery.
+type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
+
+/// The messages of a peer for one client.
+pub struct MessageFeed {
+    peer: PeerHandle,
+    reader: Reader,
+    wakeup: Wakeup,
+    /// Whether the list has to be read, whatever has arrived.
+    is_behind: bool,
+    is_lost: bool,
+    /// Set if it wants only new messages. The host counts it meanwhile.
+    _entry: Option<Arc<()>>,
+}
+
+impl MessageFeed {
+    /// Begins to read the messages with this topic, or all.
+    pub async fn open(
+        peer: PeerHandle,
+        start: Start,
+        topic: Option<Arc<str>>,
+    ) -> Result<Self, Stopped> {
+        let opened = peer.with_machine(move |machine, waiting, now| {
+            let filter = topic.clone().unwrap_or_default();
+            let wakeup = waiting.message_streams.add_stream(filter, waiting.deliveries);
+            let (reader, is_lost) = Reader::new(machine, now, start, topic);
+            let began = reader.cursor.began;
+            let entry =
+                (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
+            (reader, is_lost, wakeup, entry)
+        });
+        let (reader, is_lost, wakeup, _entry) = opened.await?;
+        Ok(Self { peer, reader, wakeup, is_behind: true, is_lost, _entry })
+    }
+
+    /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its
+    /// position.
+    pub fn cursor(&self) -> Option<&Cursor> {
+        (!self.is_lost).then_some(&self.reader.cursor)
+    }
+
+    /// Waits until there may be something to [take](Self::take). Cancel safe.
+    pub async fn wait(&mut self) -> Result<(), Stopped> {
+        if self.is_lost || self.is_behind || self.wakeup.wait().await {
+            Ok(())
+        } else {
+            Err(Stopped)
+        }
+    }
+
+    /// Moves past the messages of other topics, if no wanted one is among them. Returns whether there were any.
+    pub fn skip(&mut self) -> bool {
+        let position = &mut self.reader.cursor.position;
+        let next = self.wakeup.skip_from(*position).filter(|_| !self.is_lost && !self.is_behind);
+        next.is_some_and(|next| std::mem::replace(position, next) != next)
+    }
+
+    /// Reads the next messages. The batch may be empty.
+    pub async fn take<T: Send + 'static>(&mut self, copy: Copier<T>) -> Result<Batch<T>, Stopped> {
+        if std::mem::take(&mut self.is_lost) {
+            return Ok(Batch { missed: Missed::Unknown, messages: Vec::new() });
+        }
+        self.skip();
+        let mut reader = self.reader.clone();
+        let read = self.peer.look(move |machine| (reader.read(machine, copy), reader));
+        let ((batch, is_at_end), reader) = read.await?;
+        (self.reader, self.is_behind) = (reader, !is_at_end);
+        Ok(batch)
+    }
+}

@@ -1,0 +1,17 @@
+//! What lies between a host and the callers in its process: who waits for an answer, and the queues of the subscribers.
+
+pub(super) mod backlog;
+pub(super) mod claim_waiters;
+pub(super) mod history;
+pub(super) mod latest;
+#[cfg(feature = "http")]
+pub(crate) mod message_feed;
+#[cfg(feature = "http")]
+pub(super) mod read_marks;
+pub(super) mod recent;
+pub(super) mod request_queue;
+pub(super) mod subscription;
+pub(crate) mod tag_keeper;
+pub(super) mod waiters;
+#[cfg(feature = "http")]
+pub(crate) mod wakers;

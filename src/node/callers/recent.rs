@@ -1,0 +1,343 @@
+//! A bounded buffer of a node's recent items, such as log lines. Subscribers, called followers,
+//! read them by sequence number.
+//!
+//! Items are numbered consecutively. So a follower that resumes gets every item that is still kept,
+//! gets none twice, and can compute how many it has missed. Each run of a node starts at a
+//! different, random number. So if a follower resumes at another replica or after a restart, it is
+//! notified that it may have missed items.
+
+use crate::proto::base::mutex::lock;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+
+use super::latest;
+
+#[derive(Debug)]
+struct RecentItems<T> {
+    /// Each entry is (sequence number, size in bytes, item).
+    items: VecDeque<(u64, usize, Arc<T>)>,
+    bytes: usize,
+    most: usize,
+    most_bytes: usize,
+}
+
+/// Upper bound of the random sequence number at which each run starts. Two runs share a number only
+/// if their first numbers differ by less than a few million. All numbers stay below 2^53, so
+/// programs that read them as doubles read them exactly.
+const FIRST_NUMBER_LIMIT: u64 = 1 << 52;
+
+/// Maximum bytes of items that a follower gets at once, except for a single larger item. Larger
+/// batches would only tie up memory while a slow follower reads them.
+const MAX_BATCH_BYTES: usize = 256 << 10;
+
+impl<T> RecentItems<T> {
+    /// The items from number `first` on.
+    fn from(&self, first: u64) -> impl Iterator<Item = &(u64, usize, Arc<T>)> {
+        self.items.range(self.items.partition_point(|(number, ..)| *number < first)..)
+    }
+
+    /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is reported.
+    fn batch(&self, first: u64, most_bytes: usize) -> (Vec<(u64, Arc<T>)>, usize) {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (number, size, item) in self.from(first) {
+            let is_full = bytes + size > most_bytes;
+            if batch.last().is_some_and(|(last, _)| last + 1 < *number || is_full) {
+                break;
+            }
+            bytes += size;
+            batch.push((*number, Arc::clone(item)));
+        }
+        (batch, bytes)
+    }
+}
+
+/// The latest items. Cheap to clone.
+#[derive(Debug)]
+pub(crate) struct Recent<T> {
+    kept: Arc<Mutex<RecentItems<T>>>,
+    newest: Arc<latest::Sender<u64>>,
+    /// The number of the first item in this run of the node.
+    first: u64,
+}
+
+impl<T> Clone for Recent<T> {
+    fn clone(&self) -> Self {
+        Self { kept: self.kept.clone(), newest: self.newest.clone(), first: self.first }
+    }
+}
+
+impl<T> Recent<T> {
+    /// Keeps at most `most` items with at most `most_bytes` bytes, but always the latest one.
+    pub fn new(most: usize, most_bytes: usize) -> Self {
+        Self::numbered_by(crate::node::random_seed(), most, most_bytes)
+    }
+
+    /// As [`Recent::new`], with the random number from which the first sequence number is drawn.
+    pub fn numbered_by(random: u64, most: usize, most_bytes: usize) -> Self {
+        let before = random % FIRST_NUMBER_LIMIT;
+        let kept = RecentItems { items: VecDeque::new(), bytes: 0, most, most_bytes };
+        let newest = Arc::new(latest::Sender::new(before));
+        Self { kept: Arc::new(Mutex::new(kept)), newest, first: before + 1 }
+    }
+
+    /// Adds an item of this size.
+    pub fn add(&self, item: T, bytes: usize) {
+        let mut kept = lock(&self.kept);
+        let number = self.next();
+        kept.bytes = kept.bytes.saturating_add(bytes);
+        kept.items.push_back((number, bytes, Arc::new(item)));
+        while kept.items.len() > 1
+            && (kept.items.len() > kept.most || kept.bytes > kept.most_bytes)
+            && let Some((_, bytes, _)) = kept.items.pop_front()
+        {
+            kept.bytes -= bytes;
+        }
+        // The number is published under the lock. Otherwise the next item could get the same
+        // number, and a follower would miss one of them.
+        self.newest.set(number);
+    }
+
+    /// Skips `count` sequence numbers for items that were never stored. Followers see a gap.
+    pub fn skip(&self, count: u64) {
+        let _kept = lock(&self.kept);
+        self.newest.set(self.newest.get() + count);
+    }
+
+    /// The number of the next item.
+    pub fn next(&self) -> u64 {
+        self.newest.get() + 1
+    }
+
+    /// The items that are still kept, from this number on.
+    pub fn from(&self, first: u64) -> Vec<(u64, Arc<T>)> {
+        lock(&self.kept).from(first).map(|(number, _, item)| (*number, Arc::clone(item))).collect()
+    }
+
+    /// Follows the items from now on, or from after the one with the number `last`. If that number
+    /// is from another run of the node, the follower gets everything that is still kept.
+    pub fn follow(&self, last: Option<u64>) -> Follower<T> {
+        let now = self.next();
+        let next = last.map_or(now, |last| last.saturating_add(1));
+        let is_lost = !(self.first..=now).contains(&next);
+        self.follow_from(if is_lost { self.first } else { next }, is_lost)
+    }
+
+    /// Follows the items, starting with up to `many` of the most recent.
+    pub fn follow_newest(&self, many: u64) -> Follower<T> {
+        let kept = lock(&self.kept);
+        let now = self.next();
+        let oldest = kept.items.front().map_or(now, |(number, ..)| *number);
+        drop(kept);
+        self.follow_from(now.saturating_sub(many).max(oldest), false)
+    }
+
+    fn follow_from(&self, next: u64, is_lost: bool) -> Follower<T> {
+        let (kept, newest) = (self.kept.clone(), self.newest.subscribe());
+        Follower { kept, newest, next, is_lost, _guard: None }
+    }
+}
+
+/// The number of items that a follower has missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missed {
+    /// No item.
+    Nothing,
+    /// This many items, which are no longer kept.
+    Some(u64),
+    /// The follower resumes with a number from another run of the node, so the count is unknown.
+    Unknown,
+}
+
+/// The items that a follower gets at once.
+#[derive(Debug)]
+pub struct News<T> {
+    /// The number of items missed just before these.
+    pub missed: Missed,
+    /// Items and their numbers, in order.
+    pub items: Vec<(u64, Arc<T>)>,
+}
+
+/// A [`Stream`] of the log lines or store changes of a node, in batches.
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// let store = peer.store();
+/// let mut changes = store.changes(None).await?;
+/// store.put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+/// let batch = changes.next().await.ok_or("the peer has stopped")?;
+/// assert_eq!(batch.missed, rumormill::Missed::Nothing);
+/// assert_eq!(&*batch.items[0].1.key, "colour");
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Follower<T> {
+    kept: Arc<Mutex<RecentItems<T>>>,
+    newest: latest::Receiver<u64>,
+    next: u64,
+    is_lost: bool,
+    _guard: Option<Guard>,
+}
+
+/// A value that is dropped with a follower. The lock keeps the follower `Sync` and safe to unwind.
+type Guard = Mutex<Box<dyn std::fmt::Debug + Send>>;
+
+impl<T> Follower<T> {
+    /// The same follower, whose end drops `guard`.
+    pub(in crate::node) fn owning(self, guard: impl std::fmt::Debug + Send + 'static) -> Self {
+        Self { _guard: Some(Mutex::new(Box::new(guard))), ..self }
+    }
+
+    /// The number of the next item.
+    pub fn number(&self) -> u64 {
+        self.next
+    }
+
+    /// Whether the follower has resumed with a number from another run, and has not been told yet.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Waits for new items. None once the node has stopped. Cancel safe: dropping the future loses
+    /// nothing.
+    pub async fn next(&mut self) -> Option<News<T>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// Waits until there is something to [take](Self::take). False once the node has stopped. Cancel safe.
+    #[cfg(feature = "http")]
+    pub(crate) async fn wait(&mut self) -> bool {
+        poll_fn(|cx| self.poll_news(cx)).await
+    }
+
+    fn poll_news(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        // A follower that always finds items would keep other tasks from running.
+        let budget = ready!(tokio::task::coop::poll_proceed(cx));
+        while !self.is_lost && self.newest.get() < self.next {
+            if ready!(self.newest.poll_next(cx)).is_none() {
+                return Poll::Ready(false);
+            }
+        }
+        budget.made_progress();
+        Poll::Ready(true)
+    }
+
+    /// Leaves out the items before this number.
+    #[cfg(feature = "http")]
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        self.next = next;
+    }
+
+    /// Takes the next batch of about `most_bytes`, which may be empty. Also returns its bytes.
+    pub(crate) fn take(&mut self, most_bytes: usize) -> (News<T>, usize) {
+        let kept = lock(&self.kept);
+        let ((items, bytes), end) = (kept.batch(self.next, most_bytes), self.newest.get() + 1);
+        drop(kept);
+        let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
+        let missed = match (std::mem::take(&mut self.is_lost), gap) {
+            (true, _) => Missed::Unknown,
+            (false, 0) => Missed::Nothing,
+            (false, gap) => Missed::Some(gap),
+        };
+        self.next = items.last().map_or(end, |(last, _)| last + 1);
+        (News { missed, items }, bytes)
+    }
+}
+
+impl<T> Stream for Follower<T> {
+    type Item = News<T>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if !ready!(self.poll_news(cx)) {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(Some(self.take(MAX_BATCH_BYTES).0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn told(follower: &mut Follower<u64>) -> (Missed, Vec<u64>) {
+        let News { missed, items } = follower.next().await.unwrap();
+        (missed, items.iter().map(|(_, item)| **item).collect())
+    }
+
+    #[tokio::test]
+    async fn a_slow_follower_gets_the_number_of_missed_items() {
+        let recent = Recent::new(3, 100);
+        let mut follower = recent.follow(None);
+        (0..3).for_each(|item| recent.add(item, 0));
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![0, 1, 2]));
+        (3..10).for_each(|item| recent.add(item, 0));
+        assert_eq!(told(&mut follower).await, (Missed::Some(4), vec![7, 8, 9]));
+        recent.add(10, 60);
+        recent.add(11, 60);
+        assert_eq!(told(&mut follower).await, (Missed::Some(1), vec![11]), "bytes count, too");
+        recent.add(12, 1_000);
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![12]), "the newest is kept");
+        recent.skip(5);
+        recent.add(13, 0);
+        assert_eq!(told(&mut follower).await, (Missed::Some(5), vec![13]));
+        let number = follower.number();
+        drop(recent);
+        assert!(follower.next().await.is_none() && follower.number() == number);
+    }
+
+    #[tokio::test]
+    async fn a_gap_between_unread_items_or_after_the_last_one_is_reported() {
+        let recent = Recent::new(9, 100);
+        let mut follower = recent.follow(None);
+        for item in 0..2 {
+            recent.add(item, 0);
+            recent.skip(5);
+        }
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![0]));
+        assert_eq!(told(&mut follower).await, (Missed::Some(5), vec![1]));
+        assert_eq!(told(&mut follower).await, (Missed::Some(5), vec![]));
+        assert_eq!(follower.number(), recent.next());
+    }
+
+    #[tokio::test]
+    async fn a_follower_that_resumes_from_another_run_gets_an_unknown_gap() {
+        let recent = Recent::new(3, 100);
+        let last = recent.next();
+        (0..3).for_each(|item| recent.add(item, 0));
+        assert_eq!(told(&mut recent.follow(Some(last))).await, (Missed::Nothing, vec![1, 2]));
+        // The second value is a time in microseconds, where older versions started numbering.
+        for other in [0, 1_798_000_000_000_000, u64::MAX] {
+            let mut follower = recent.follow(Some(other));
+            assert_eq!(told(&mut follower).await, (Missed::Unknown, vec![0, 1, 2]), "{other}");
+            recent.add(0, 0);
+            assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![0]));
+            (0..3).for_each(|item| recent.add(item, 0));
+        }
+        let nothing = Recent::<u64>::new(3, 100);
+        assert_eq!(told(&mut nothing.follow(Some(1))).await, (Missed::Unknown, vec![]));
+    }
+
+    #[tokio::test]
+    async fn runs_that_start_at_the_same_time_share_no_number() {
+        let runs: Vec<Recent<u64>> = (0..100).map(|_| Recent::new(3, 100)).collect();
+        runs.iter().for_each(|run| (0..3_000).for_each(|item| run.add(item, 0)));
+        for (one, other) in runs.iter().zip(&runs[1..]) {
+            let mut follower = other.follow(Some(one.next() - 1_000));
+            assert_eq!(told(&mut follower).await.0, Missed::Unknown);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_follower_that_begins_with_the_newest_items_has_missed_nothing() {
+        let recent = Recent::new(3, 100);
+        assert!(recent.follow_newest(7).number() == recent.next());
+        (0..10).for_each(|item| recent.add(item, 0));
+        assert_eq!(told(&mut recent.follow_newest(2)).await, (Missed::Nothing, vec![8, 9]));
+        assert_eq!(told(&mut recent.follow_newest(9)).await, (Missed::Nothing, vec![7, 8, 9]));
+    }
+}

@@ -1,0 +1,214 @@
+//! The one editor of this peer's tags. It makes one change at a time. An operator's change is on disk before other
+//! members get it.
+
+// Only HTTP stores tags, or gives them a time to live.
+#![cfg_attr(not(feature = "http"), allow(dead_code))]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::node::host::DISK_STALL;
+use crate::node::library::handle::{Handle, Stopped};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
+use crate::proto::machine::config::{InvalidConfig, check_tags};
+use crate::proto::membership::tags::TagMap;
+use crate::proto::peer::PeerMachine;
+use crate::task::{AbortOnDrop, Task};
+
+/// When each tag with a time to live ends.
+type Ends = SortedMap<Arc<str>, Instant>;
+
+#[derive(Default)]
+pub struct TagKeeper {
+    /// The file of the tags, if the peer has a data directory.
+    #[cfg(feature = "durable")]
+    file: Option<crate::storage::TagsFile>,
+    /// The write of that file, until the disk has answered.
+    #[cfg(feature = "durable")]
+    writing: Option<Task<std::io::Result<crate::storage::TagsFile>>>,
+    ends: Ends,
+    /// The task that waits for the first of those ends.
+    expiry: Option<AbortOnDrop>,
+}
+
+impl TagKeeper {
+    #[cfg(feature = "durable")]
+    pub fn of(file: crate::storage::TagsFile) -> Self {
+        Self { file: Some(file), ..Self::default() }
+    }
+
+    #[cfg(feature = "durable")]
+    async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
+        // The caller of an earlier write has its answer already.
+        let _ = self.written().await;
+        if let Some((file, tags)) = self.file.clone().zip(Some(tags.clone())) {
+            self.writing = Some(crate::task::spawn_blocking(|| file.replaced(tags)));
+        }
+        self.written().await
+    }
+
+    #[cfg(feature = "durable")]
+    async fn written(&mut self) -> std::io::Result<()> {
+        let Some(writing) = &mut self.writing else { return Ok(()) };
+        let written = writing.await;
+        self.writing = None;
+        self.file = Some(written.map_err(std::io::Error::other)??);
+        Ok(())
+    }
+
+    #[cfg(not(feature = "durable"))]
+    async fn store(&mut self, _: &TagMap) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Why the tags were not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum TagError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidConfig),
+    #[error(
+        "the tags are unchanged, because they cannot be stored: {0}; free some space in the data directory"
+    )]
+    Disk(#[from] std::io::Error),
+    #[error(
+        "the tags are unchanged, because the disk does not answer; repeat or undo the change later, or the next start may apply it"
+    )]
+    Stalled,
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
+/// A change of the tags.
+pub enum TagEdit {
+    Replace(TagMap),
+    /// Sets each tag with a value, for `ttl` if there is one, and removes the others.
+    Patch {
+        patch: SortedMap<Arc<str>, Option<Arc<str>>>,
+        ttl: Option<Duration>,
+    },
+}
+
+impl TagEdit {
+    fn apply(self, tags: &mut TagMap, ends: &mut Ends) {
+        let now = Instant::now();
+        match self {
+            Self::Replace(new) => (*tags, *ends) = (new, Ends::new()),
+            Self::Patch { patch, ttl } => {
+                for (name, value) in patch {
+                    tags.remove(&name);
+                    ends.remove(&name);
+                    if let (Some(ttl), Some(_)) = (ttl, &value) {
+                        ends.insert(name.clone(), now + ttl);
+                    }
+                    tags.extend(value.map(|value| (name, value)));
+                }
+            }
+        }
+    }
+}
+
+/// A tag with a time to live: its name, its value and its end.
+#[cfg(feature = "programs")]
+pub type TimedTag = (Arc<str>, Arc<str>, Instant);
+
+/// How long a change lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum Lasting {
+    ThisRun,
+    /// Also the next start has it, except for tags with a time to live.
+    Stored,
+}
+
+impl Handle<PeerMachine> {
+    /// Makes an operator's change. Returns the new tags.
+    pub(crate) async fn edit_tags(&self, edit: TagEdit) -> Result<TagMap, TagError> {
+        self.spawn_edit(edit, Lasting::Stored).await.map_err(|_| Stopped)?
+    }
+
+    /// A caller that gives up must not leave the tags on disk and unpublished, so this is a task.
+    fn spawn_edit(&self, edit: TagEdit, lasting: Lasting) -> Task<Result<TagMap, TagError>> {
+        let peer = self.clone();
+        self.spawn(async move { peer.apply_edit(edit, lasting).await })
+    }
+
+    pub(in crate::node) async fn apply_edit(
+        &self,
+        edit: TagEdit,
+        lasting: Lasting,
+    ) -> Result<TagMap, TagError> {
+        let stalls_at = Instant::now() + DISK_STALL;
+        let keeper = self.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
+        let mut keeper = keeper.lock().await;
+        let (mut tags, mut ends) = (self.own_tags().await?, keeper.ends.clone());
+        let (now, count) = (Instant::now(), tags.len());
+        tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
+        ends.retain(|name, _| tags.contains_key(name));
+        if tags.len() < count {
+            // No program has ended these tags, so their end depends on no write.
+            self.publish_tags(tags.clone(), false).await?;
+        }
+        edit.apply(&mut tags, &mut ends);
+        check_tags(&tags)?;
+        if lasting == Lasting::Stored {
+            let mut untimed = tags.clone();
+            untimed.retain(|name, _| !ends.contains_key(name));
+            let stored = timeout_at(stalls_at, keeper.store(&untimed)).await;
+            stored.map_err(|_| TagError::Stalled)??;
+        }
+        self.publish_tags(tags.clone(), self.is_ordered).await?;
+        keeper.expiry = ends.values().min().copied().map(|end| {
+            let peer = self.clone();
+            let expire = async move {
+                sleep_until(end).await;
+                let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
+                drop(peer.spawn_edit(nothing, Lasting::ThisRun));
+            };
+            self.spawn(expire).abort_on_drop()
+        });
+        keeper.ends = ends;
+        Ok(tags)
+    }
+
+    /// The tags of this peer. A peer that is leaving counts as stopped.
+    async fn own_tags(&self) -> Result<TagMap, Stopped> {
+        let me = self.address();
+        let read = move |machine: &PeerMachine| {
+            (!machine.is_stopping()).then(|| machine.tags_of(&me).cloned().unwrap_or_default())
+        };
+        self.look(read).await?.ok_or(Stopped)
+    }
+
+    async fn publish_tags(&self, tags: TagMap, is_ordered: bool) -> Result<(), Stopped> {
+        let command = if is_ordered {
+            PeerCommand::Tag(tags).into()
+        } else {
+            ToPeerMachine::TagUnordered(tags)
+        };
+        self.tell(|_| Some(command)).await
+    }
+
+    /// The tags that have a time to live.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn timed_tags(&self) -> Result<Vec<TimedTag>, Stopped> {
+        let keeper = self.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
+        let (keeper, tags) = (keeper.lock().await, self.own_tags().await?);
+        let timed =
+            |(name, value): (Arc<str>, _)| Some((name.clone(), value, *keeper.ends.get(&name)?));
+        Ok(tags.into_iter().filter_map(timed).collect())
+    }
+
+    /// Sets the timed tags that this process had at an earlier address.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn resume_timed_tags(&self, tags: Vec<TimedTag>) {
+        for (name, value, end) in tags {
+            let ttl = Some(end.saturating_duration_since(Instant::now()));
+            let edit = TagEdit::Patch { patch: [(name, Some(value))].into(), ttl };
+            // They have fitted beside the other tags before.
+            let _ = self.apply_edit(edit, Lasting::ThisRun).await;
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! The callers in this process that wait for answers of its peer, and the subscribers to messages and
+//! events.
+//!
+//! Each answer, message or event is sent only after the log lines about it are written. A program
+//! that does not take its messages delays no other.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::backlog::{ChangeBacklog, MessageBacklog};
+use super::claim_waiters::ClaimWaiters;
+use super::history::History;
+use super::recent::Recent;
+use super::request_queue::{self, RequestQueue};
+use super::subscription::Subscribers;
+#[cfg(feature = "http")]
+use super::wakers::Wakers;
+use crate::clock::Clock;
+use crate::node::host::inbox::Hosted;
+use crate::node::host::log::HostLog;
+use crate::node::library::members::MemberValues;
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::kv::request::{KeyChange, Reply};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::calls::{CallError, CallReply};
+use crate::proto::machine::commands::{
+    LeaveReport, MemberEvent, PeerCommand, PublishError, ToHost, ToPeerMachine,
+};
+use crate::proto::machine::delivery::Delivered;
+use crate::proto::machine::members::MemberDiff;
+use crate::proto::machine::network::Network;
+use crate::proto::machine::operator::OperatorReply;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::Role;
+use crate::proto::message::call::CallKind;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::topic_of;
+use crate::proto::peer::PeerMachine;
+
+/// Interval at which posted messages are tried again. Room can arise without any input.
+pub(in crate::node) const POSTED_RETRY: Duration = Duration::from_millis(10);
+
+/// The result of publishing.
+type Published = Result<MessageId, PublishError>;
+
+/// The messages that the first payloads of a list have become, and why the others have not.
+pub type Accepted = (Vec<MessageId>, Result<(), PublishError>);
+
+/// A message that waits for room.
+pub struct Posted {
+    pub payload: Bytes,
+    pub is_ordered: bool,
+    /// The caller, if it waits for the result.
+    pub answer: Option<oneshot::Sender<Published>>,
+    /// Its share of the bound for all waiting messages.
+    pub _room: OwnedSemaphorePermit,
+}
+
+/// Callers that wait for answers of a peer, by their request, and the subscribers.
+#[derive(Default)]
+pub struct PeerWaiters {
+    requests_made: u64,
+    pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
+    pub accepted: SortedMap<RequestId, oneshot::Sender<Accepted>>,
+    pub posted: VecDeque<Posted>,
+    /// Whether the peer was told to stop, so that no message is added to `posted`.
+    pub is_stopping: bool,
+    pub left: Option<oneshot::Sender<LeaveReport>>,
+    pub copied: SortedMap<RequestId, oneshot::Sender<usize>>,
+    pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
+    pub operated: SortedMap<RequestId, oneshot::Sender<OperatorReply>>,
+    pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
+    pub claims: ClaimWaiters,
+    pub subscribers: Subscribers<MessageBacklog>,
+    pub(in crate::node) history: History,
+    /// The time at which the peer was ready for the first time.
+    pub ready_since: Option<Time>,
+    pub(in crate::node) member_values: MemberValues,
+    /// The start of each subscriber that wants only new messages. Its entry ends with the subscriber.
+    new_subscribers: Vec<(Time, Weak<()>)>,
+    /// The earliest of those times, until the machine has got it.
+    new_since: Option<Time>,
+    /// The program that takes requests of other programs.
+    calls: Option<RequestQueue>,
+    /// The part of the HTTP API that takes queries.
+    queries: Option<RequestQueue>,
+    #[cfg(feature = "http")]
+    pub of_routers: Option<Box<dyn std::any::Any + Send>>,
+    /// Wakes the streams that read messages from the peer's list.
+    #[cfg(feature = "http")]
+    pub message_streams: Wakers,
+    /// Number of deliveries of messages so far.
+    pub deliveries: u64,
+    /// Number of registrations and of changes of links so far.
+    pub own_events: u64,
+    /// Wakes the streams that read `changes`.
+    #[cfg(feature = "http")]
+    pub change_streams: Wakers,
+    pub(in crate::node) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
+    pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
+    pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
+    #[cfg(feature = "http")]
+    pub diff_watchers: Subscribers<ChangeBacklog<Arc<MemberDiff>>>,
+    /// The latest changes of the store, since it was first followed.
+    pub(in crate::node) changes: Option<Recent<KeyChange>>,
+}
+
+impl PeerWaiters {
+    /// Notes a subscriber that wants the messages from `began` on, so that it waits for no earlier ones. It counts until
+    /// the result is dropped.
+    pub fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
+        let subscriber = Arc::new(());
+        self.new_subscribers.retain(|(_, subscriber)| subscriber.strong_count() > 0);
+        self.new_subscribers.push((began, Arc::downgrade(&subscriber)));
+        self.new_since = self.new_subscribers.iter().map(|(began, _)| *began).min();
+        subscriber
+    }
+
+    /// The command to publish a message. `answer` gets the result.
+    pub fn publish(
+        &mut self,
+        payload: Bytes,
+        is_ordered: bool,
+        answer: Option<oneshot::Sender<Published>>,
+    ) -> ToPeerMachine {
+        let id @ RequestId(token) = self.next_request();
+        self.published.extend(answer.map(|answer| (id, answer)));
+        match is_ordered {
+            true => PeerCommand::Publish { token, payload }.into(),
+            false => ToPeerMachine::PublishUnordered { token, payload },
+        }
+    }
+
+    /// The queue for the direct requests of this kind.
+    pub fn queue_of(&mut self, kind: CallKind) -> &mut Option<RequestQueue> {
+        match kind {
+            CallKind::Program => &mut self.calls,
+            CallKind::Query => &mut self.queries,
+        }
+    }
+
+    /// Numbers a new request.
+    pub fn next_request(&mut self) -> RequestId {
+        self.requests_made += 1;
+        RequestId(self.requests_made)
+    }
+}
+
+/// Answers the caller that waits for this request, after the log was written.
+fn answer<T>(
+    waiting: &mut SortedMap<RequestId, oneshot::Sender<T>>,
+    log: &mut HostLog,
+    request: RequestId,
+    with: T,
+) {
+    if let Some(waiting) = waiting.remove(&request) {
+        log.flush();
+        let _ = waiting.send(with);
+    }
+}
+
+/// Sends a change of a member to each kind of subscriber.
+fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
+    diff.events().for_each(|event| waiting.watchers.send(None, &event));
+    if diff.before.tags != diff.after.tags {
+        waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
+    }
+    #[cfg(feature = "http")]
+    waiting.diff_watchers.send(None, diff);
+}
+
+impl Hosted for PeerMachine {
+    const ROLE: Role = Role::Peer;
+    type Waiters = PeerWaiters;
+
+    fn stop(waiting: &mut PeerWaiters) -> ToPeerMachine {
+        // A message whose caller still waits was not accepted.
+        waiting.posted.retain(|posted| posted.answer.is_none());
+        waiting.is_stopping = true;
+        ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
+    }
+
+    fn network(&self) -> &Network {
+        PeerMachine::network(self)
+    }
+
+    fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {
+        let retry = (!waiting.posted.is_empty()).then(|| now + POSTED_RETRY);
+        retry.into_iter().chain(waiting.member_values.wake_at()).min()
+    }
+
+    fn end_turn(&self, waiting: &mut PeerWaiters, now: Time) {
+        if waiting.ready_since.is_none() && self.is_ready() {
+            waiting.ready_since = Some(now);
+        }
+        waiting.member_values.end_turn(self, now, waiting.ready_since.is_some());
+    }
+
+    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
+        if let Some(time) = waiting.new_since.take() {
+            return Some(ToPeerMachine::NewSince(time));
+        }
+        while waiting.posted.front()?.answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
+            waiting.posted.pop_front();
+        }
+        waiting.posted.front().filter(|first| self.can_publish(now, first.payload.len()))?;
+        let Posted { payload, is_ordered, answer, .. } = waiting.posted.pop_front()?;
+        Some(waiting.publish(payload, is_ordered, answer))
+    }
+
+    fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
+        match reply {
+            ToHost::Published { token, result } => {
+                answer(&mut waiting.published, log, RequestId(token), result)
+            }
+            ToHost::Stored { token, reply } => {
+                answer(&mut waiting.stored, log, RequestId(token), reply)
+            }
+            ToHost::Operated { token, outcome } => {
+                answer(&mut waiting.operated, log, RequestId(token), outcome)
+            }
+            ToHost::Changed { changes, missed } => add_changes(waiting, log, changes, missed),
+            ToHost::Registered => notify_of_own(waiting, log, &MemberEvent::Registered),
+            ToHost::Neighbour { peer, is_up } => {
+                notify_of_own(waiting, log, &MemberEvent::of_link(peer, is_up))
+            }
+            ToHost::Claim(reply) => waiting.claims.on_reply(log, clock, reply),
+            ToHost::Call(CallReply::Ended { request, result, is_incomplete }) => {
+                let result = result.map(|payload| request_queue::Reply { payload, is_incomplete });
+                answer(&mut waiting.replied, log, request, result);
+            }
+            ToHost::Call(CallReply::Called { reply_to, from, kind, payload, is_incomplete }) => {
+                if let Some(queue) = waiting.queue_of(kind) {
+                    queue.offer(reply_to, from, payload, is_incomplete);
+                }
+            }
+            ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
+            ToHost::Accepted { request, ids, rest } => {
+                answer(&mut waiting.accepted, log, request, (ids, rest))
+            }
+            ToHost::Left(report) => {
+                if let Some(left) = waiting.left.take() {
+                    let _ = left.send(report);
+                }
+            }
+            ToHost::Delivered(delivered) => deliver(waiting, log, delivered),
+            ToHost::Member(diff) => {
+                log.flush();
+                waiting.member_values.apply(clock.now(), &diff);
+                notify_watchers(waiting, &diff);
+            }
+            ToHost::Missed(count) => {
+                #[cfg(feature = "http")]
+                waiting.message_streams.add_gap(waiting.deliveries);
+                waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
+            }
+        }
+    }
+}
+
+fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
+    let gossip = &mut delivered.message.gossip;
+    let whole = gossip.payload.clone();
+    let topic = topic_of(&whole).map(|(topic, payload)| {
+        gossip.payload = payload;
+        topic
+    });
+    waiting.deliveries += 1;
+    #[cfg(feature = "http")]
+    waiting.message_streams.add_message(topic, waiting.deliveries, whole.len());
+    if !waiting.subscribers.is_empty() {
+        log.flush();
+        waiting.subscribers.send(topic, &delivered);
+    }
+}
+
+/// Passes changes of the store to its followers.
+fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyChange>, missed: u64) {
+    let Some(kept) = &waiting.changes else { return };
+    log.flush();
+    if missed > 0 {
+        kept.skip(missed);
+        #[cfg(feature = "http")]
+        waiting.change_streams.add_gap(kept.next());
+    }
+    for change in changes {
+        let (_key, bytes) = (Arc::clone(&change.key), change.size());
+        kept.add(change, bytes);
+        #[cfg(feature = "http")]
+        waiting.change_streams.add_change(&_key, kept.next(), bytes);
+    }
+}
+
+/// Passes an event about this peer itself or its links to the subscribers.
+fn notify_of_own(waiting: &mut PeerWaiters, log: &mut HostLog, event: &MemberEvent) {
+    waiting.own_events += 1;
+    if !waiting.watchers.is_empty() {
+        log.flush();
+        waiting.watchers.send(None, event);
+    }
+}

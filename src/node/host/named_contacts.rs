@@ -1,0 +1,36 @@
+//! Looks up the host names of a peer without seeds, for as long as it runs. No event reports a new DNS
+//! record.
+
+use std::time::Duration;
+
+use crate::node::library::handle::{Handle, Stopped};
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::backoff;
+use crate::proto::machine::commands::ToPeerMachine;
+use crate::proto::machine::config::Membership;
+use crate::proto::peer::PeerMachine;
+use crate::task;
+
+/// Initial and maximum pause between two lookups. Peers that start together appear in DNS one by one.
+const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+/// Passes the addresses of each host name to the peer, until it has stopped.
+pub(in crate::node) fn follow_names(peer: &Handle<PeerMachine>, membership: &Membership) {
+    let Membership::Open(contacts) = membership else { return };
+    for name in contacts.iter().filter(|contact| contact.is_of_name()) {
+        task::spawn(follow(peer.clone(), *name));
+    }
+}
+
+async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
+    let mut round: u32 = 0;
+    loop {
+        // A name server that is down changes nothing.
+        let found = peer.platform().transport.look_up(name).await;
+        let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
+        let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
+        peer.tell(|_| resolved).await?;
+        tokio::time::sleep(backoff(LOOK_AGAIN, round)).await;
+        round = round.saturating_add(1);
+    }
+}

@@ -1,0 +1,271 @@
+//! The members with their tags as one value, for a program. The host updates it within its turns.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+use tokio::sync::oneshot;
+
+use super::handle::{Stopped, also_on_node};
+use super::peer::{Peer, PeerHandle};
+use crate::node::callers::latest;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::commands::ToPeerMachine;
+use crate::proto::machine::members::MemberDiff;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::peer::PeerMachine;
+
+/// Time for which a new member is left out while no tags of it have arrived. Its record comes from the seeds, and
+/// its tags over links that it has yet to open. A member without tags sends none.
+const TAGS_DELAY: Duration = Duration::from_secs(2);
+/// Interval at which the round trips are copied. Pings measure them about as often.
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A [`Stream`] of the members with their tags, this peer included. Cheap to clone.
+///
+/// Once the peer is [ready](crate::Peer::ready), the value has all members that the peer knows. A member that joins
+/// later appears together with the tags of its start, or after 2 s if none have arrived.
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// let mut members = peer.members().await?;
+/// peer.set_tag("role", "web").await?;
+/// while members.now().values().all(|tags| tags.is_empty()) {
+///     members.next().await.ok_or("the peer has stopped")?;
+/// }
+/// assert_eq!(&*members.now()[&peer.address()]["role"], "web");
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Members(latest::Receiver<Listed>);
+
+/// One member, as [`Members::details`] shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// It rises with each restart of the member, however quick. So a cache or a scheduler can tell that the member
+    /// has lost its memory. It also rises if the member has to refute a suspicion or its death.
+    pub incarnation: Incarnation,
+    /// Its tags.
+    pub tags: TagMap,
+    /// The time of a message to it and back, without waits in queues. It is known only for the neighbours of this
+    /// peer.
+    pub round_trip: Option<Duration>,
+}
+
+/// The same members in both forms.
+#[derive(Clone, Debug, Default)]
+struct Listed {
+    tags: Arc<BTreeMap<Addr, TagMap>>,
+    details: Arc<BTreeMap<Addr, Member>>,
+}
+
+impl Members {
+    /// The latest state. This neither waits nor copies.
+    pub fn now(&self) -> Arc<BTreeMap<Addr, TagMap>> {
+        self.0.get().tags
+    }
+
+    /// As [`now`](Self::now), with the incarnation and the round trip of each member.
+    pub fn details(&self) -> Arc<BTreeMap<Addr, Member>> {
+        self.0.get().details
+    }
+
+    /// The latest state, once a member has come, gone, restarted or changed its tags since the last call. The first
+    /// call does not wait. None once the peer has stopped. Cancel safe.
+    pub async fn next(&mut self) -> Option<Arc<BTreeMap<Addr, TagMap>>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for Members {
+    type Item = Arc<BTreeMap<Addr, TagMap>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Poll::Ready(ready!(self.0.poll_next(cx)).map(|listed| listed.tags))
+    }
+}
+
+/// Keeps each [`Members`] of a peer up to date.
+#[derive(Default)]
+pub(in crate::node) struct MemberValues {
+    /// The callers of [`Peer::members`] in this turn.
+    callers: Vec<oneshot::Sender<Members>>,
+    values: Vec<MemberValue>,
+}
+
+impl MemberValues {
+    pub fn apply(&mut self, now: Time, diff: &MemberDiff) {
+        for value in &mut self.values {
+            value.apply(now, diff);
+        }
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.values.iter().flat_map(|value| value.awaited.values()).map(|(end, _)| *end).min()
+    }
+
+    /// `was_ready` is whether the peer is ready, or has been.
+    pub fn end_turn(&mut self, machine: &PeerMachine, now: Time, was_ready: bool) {
+        self.values.retain(|value| value.listed.has_receivers());
+        let mut answers = Vec::new();
+        for caller in self.callers.drain(..) {
+            let (value, members) = MemberValue::new(machine, now);
+            self.values.push(value);
+            answers.push((caller, members));
+        }
+        for value in &mut self.values {
+            value.end_waits(now, was_ready);
+            value.copy_round_trips(machine, now);
+        }
+        for (caller, members) in answers {
+            let _ = caller.send(members);
+        }
+    }
+}
+
+/// The value of one [`Members`] and its clones.
+struct MemberValue {
+    listed: latest::Sender<Listed>,
+    /// The members whose tags may be on their way, each with the end of that wait.
+    awaited: SortedMap<Addr, (Time, Incarnation)>,
+    me: Addr,
+    /// Whether it has shown all members of a ready peer.
+    was_whole: bool,
+    round_trips: SortedMap<Addr, Duration>,
+    round_trips_due: Time,
+}
+
+impl MemberValue {
+    fn new(machine: &PeerMachine, now: Time) -> (Self, Members) {
+        let listed = latest::Sender::new(Listed::default());
+        let members = Members(listed.subscribe());
+        // The first call of `next` does not wait, also if there is no member yet.
+        listed.set(Listed::default());
+        let (awaited, round_trips) = (SortedMap::new(), SortedMap::new());
+        let mut value = Self {
+            listed,
+            awaited,
+            me: machine.address(),
+            was_whole: false,
+            round_trips,
+            round_trips_due: now,
+        };
+        for (member, record) in machine.members().members() {
+            let tags = machine.tags_of(member).cloned().unwrap_or_default();
+            value.started(now, *member, record.incarnation, tags);
+        }
+        (value, members)
+    }
+
+    fn apply(&mut self, now: Time, MemberDiff { address, before, after, .. }: &MemberDiff) {
+        let Some(incarnation) = after.alive().map(|record| record.incarnation) else {
+            return self.remove(*address);
+        };
+        // A member that had tags will probably have some in its next run too.
+        let expects_tags = before
+            .alive()
+            .is_none_or(|old| old.incarnation != incarnation && !before.tags.is_empty());
+        if expects_tags {
+            self.started(now, *address, incarnation, after.tags.clone());
+        } else if let Some((_, awaited)) = self.awaited.get_mut(address)
+            && after.tags.is_empty()
+        {
+            *awaited = incarnation;
+        } else {
+            self.show(*address, incarnation, after.tags.clone());
+        }
+    }
+
+    /// Shows a new run of a member, or waits for its tags.
+    fn started(&mut self, now: Time, member: Addr, incarnation: Incarnation, tags: TagMap) {
+        if tags.is_empty() && member != self.me {
+            self.remove(member);
+            self.awaited.insert(member, (now + TAGS_DELAY, incarnation));
+        } else {
+            self.show(member, incarnation, tags);
+        }
+    }
+
+    fn show(&mut self, address: Addr, incarnation: Incarnation, tags: TagMap) {
+        self.awaited.remove(&address);
+        let member =
+            Member { incarnation, tags, round_trip: self.round_trips.get(&address).copied() };
+        self.listed.update(|listed| {
+            let differs = listed.details.get(&address) != Some(&member);
+            if differs {
+                Arc::make_mut(&mut listed.tags).insert(address, member.tags.clone());
+                Arc::make_mut(&mut listed.details).insert(address, member);
+            }
+            differs
+        });
+    }
+
+    fn remove(&mut self, address: Addr) {
+        self.awaited.remove(&address);
+        self.listed.update(|listed| {
+            let is_listed = listed.details.contains_key(&address);
+            if is_listed {
+                Arc::make_mut(&mut listed.tags).remove(&address);
+                Arc::make_mut(&mut listed.details).remove(&address);
+            }
+            is_listed
+        });
+    }
+
+    /// Shows the members whose tags have not come in time. A peer that gets ready has fetched the tags of all.
+    fn end_waits(&mut self, now: Time, is_ready: bool) {
+        let shows_all = is_ready && !self.was_whole;
+        self.was_whole |= is_ready;
+        let over = self.awaited.iter().filter(|(_, (end, _))| shows_all || *end <= now);
+        let over: Vec<_> = over.map(|(member, (_, incarnation))| (*member, *incarnation)).collect();
+        for (member, incarnation) in over {
+            self.show(member, incarnation, TagMap::new());
+        }
+    }
+
+    /// A change of a round trip wakes nobody.
+    fn copy_round_trips(&mut self, machine: &PeerMachine, now: Time) {
+        if now < self.round_trips_due {
+            return;
+        }
+        self.round_trips_due = now + ROUND_TRIP_INTERVAL;
+        let before = std::mem::replace(&mut self.round_trips, machine.round_trips().collect());
+        if before == self.round_trips {
+            return;
+        }
+        self.listed.update(|listed| {
+            let details = Arc::make_mut(&mut listed.details);
+            for address in before.keys().chain(self.round_trips.keys()) {
+                if let Some(member) = details.get_mut(address) {
+                    member.round_trip = self.round_trips.get(address).copied();
+                }
+            }
+            false
+        });
+    }
+}
+
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// The members with their tags, as a value that stays up to date. Keep it, and call [`Members::now`] at each use.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn members(&self) -> Result<Members, Stopped> {
+            self.ask(|waiting, caller| {
+                waiting.member_values.callers.push(caller);
+                Some(ToPeerMachine::FollowMembers)
+            })
+            .await
+        }
+    }
+);

@@ -1,0 +1,320 @@
+//! Starts a peer in a program, and lets it leave.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::handle::{Handle, Node, Stopped};
+#[cfg(feature = "durable")]
+use super::handle::{Loaded, StartError};
+use crate::net::secure::Security;
+#[cfg(feature = "durable")]
+use crate::node::host::disk::Disk;
+use crate::node::host::inbox::Hosted;
+#[cfg(feature = "durable")]
+use crate::node::host::kept_files;
+use crate::node::host::listener::Port;
+use crate::node::host::named_contacts::follow_names;
+use crate::node::host::platform::Platform;
+use crate::proto::base::address::Addr;
+#[cfg(feature = "durable")]
+use crate::proto::kv::request::StoreChange;
+use crate::proto::kv::store::StoreState;
+use crate::proto::machine::commands::LeaveReport;
+use crate::proto::machine::config::{InvalidConfig, PeerConfig};
+use crate::proto::machine::network::notes::SeedNotes;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::peer::PeerMachine;
+#[cfg(feature = "durable")]
+use crate::storage::{
+    LineageFile, LoggedFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile,
+};
+
+/// A running peer.
+///
+/// It has all methods of a [`PeerHandle`], and those that end the peer. If it is dropped, the peer
+/// continues until its runtime ends.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let peer = rumormill::Setup::at("127.0.0.1:0").peer().await?;
+/// peer.ready().await?;
+/// assert!(peer.status().await?.members.contains(&peer.address()));
+/// peer.leave().await;
+/// # Ok(()) }
+/// ```
+pub type Peer = Node<PeerMachine>;
+
+/// Uses a [`Peer`] from any task. Cheap to clone.
+///
+/// It has all methods of the peer, except those that start or end it.
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// let handle = peer.handle();
+/// let task = tokio::spawn(async move { handle.publish("from another task").await });
+/// task.await??;
+/// # Ok(()) }
+/// ```
+pub type PeerHandle = Handle<PeerMachine>;
+
+/// The state that a peer without a data directory takes to another address.
+#[derive(Default)]
+pub(crate) struct Belongings {
+    store: Option<StoreState>,
+    tags: Option<TagMap>,
+    lineage: String,
+    neighbours: Vec<Addr>,
+    notes: Option<SeedNotes>,
+    /// The numbers of the messages that it has logged.
+    logged: Option<String>,
+}
+
+#[cfg(feature = "programs")]
+impl Belongings {
+    /// All but the store. They are read before the peer ends, because its tags and links end with a leave.
+    pub fn of(machine: &PeerMachine, me: Addr) -> Self {
+        Self {
+            store: None,
+            tags: machine.tags_of(&me).cloned(),
+            lineage: machine.lineage(),
+            neighbours: machine.neighbours(),
+            notes: Some(machine.network().notes()),
+            logged: Some(machine.logged_text()),
+        }
+    }
+
+    /// Adds the store of the peer that has ended, so that it has each confirmed write.
+    pub fn with_store_of(self, machine: &PeerMachine) -> Self {
+        Self { store: Some(machine.replica().store().clone()), ..self }
+    }
+}
+
+/// Makes a peer, which signs its messages if the links of this port are encrypted.
+fn machine(
+    config: PeerConfig,
+    platform: &Platform,
+    security: Option<&Security>,
+    notes: Option<SeedNotes>,
+) -> PeerMachine {
+    let has_seeds = config.network.has_seeds();
+    let (machine, mut pins) = (PeerMachine::new(config, platform.random()), Vec::new());
+    let machine = match security {
+        Some(security) => {
+            pins = security.known_seeds();
+            machine.signing(Arc::new(security.clone()))
+        }
+        None => machine,
+    };
+    if has_seeds { machine.recalling(notes, pins) } else { machine }
+}
+
+impl Peer {
+    /// Starts a peer on the current tokio runtime. `config.me` is the address that other processes
+    /// dial. It equals the listen address, unless that is a wildcard such as `0.0.0.0`.
+    ///
+    /// The usual way is [`Setup::peer`](crate::Setup::peer).
+    ///
+    /// # Errors
+    ///
+    /// If a peer cannot run with these settings.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
+        Self::start_with(port.into(), config, Belongings::default())
+    }
+
+    /// As [`Peer::start`], with the belongings of a peer that had another address.
+    pub(crate) fn start_with(
+        port: Port,
+        mut config: PeerConfig,
+        Belongings { store, tags, lineage, neighbours, notes, logged }: Belongings,
+    ) -> Result<Self, InvalidConfig> {
+        config.tags = tags.unwrap_or(config.tags);
+        config.check()?;
+        let (me, network, membership) =
+            (config.me, config.network.clone(), config.membership.clone());
+        let mut machine = machine(config, &port.platform, port.security.as_ref(), notes);
+        if let Some(store) = store {
+            machine = machine
+                .with_logged(logged.as_deref())
+                .recovered(store)
+                .with_lineage(&lineage)
+                .linked_before(neighbours);
+        }
+        let peer = Self::run(machine.logging_origins(port.log.is_of_program), port, me, network);
+        follow_names(&peer.handle, &membership);
+        Ok(peer)
+    }
+
+    /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
+    /// state. Needs the feature `durable`.
+    ///
+    /// The usual way is [`Setup::peer`](crate::Setup::peer), which does not block while it reads the disk.
+    ///
+    /// # Errors
+    ///
+    /// If a peer cannot run with these settings, or the disk writer cannot be started.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    #[cfg(feature = "durable")]
+    pub fn start_durable(
+        port: impl Into<Port>,
+        config: PeerConfig,
+        replica: OpenReplica,
+    ) -> Result<Self, StartError> {
+        let port = port.into();
+        Self::load(config, &port.platform, port.security.as_ref(), replica.into())?(port)
+    }
+
+    /// The part of a start that reads the disk, and so blocks.
+    #[cfg(feature = "durable")]
+    pub(crate) fn load(
+        mut config: PeerConfig,
+        platform: &Platform,
+        security: Option<&Security>,
+        Disk { dir, state, start_writer }: Disk<StoreState, StoreChange>,
+    ) -> Result<Loaded<PeerMachine>, StartError> {
+        config.check()?;
+        let tags = TagsFile::open(&dir, config.tags)?;
+        config.tags = tags.tags().clone();
+        config.check()?;
+        let (me, network, membership) =
+            (config.me, config.network.clone(), config.membership.clone());
+        let (notes_file, notes) = SeedNotesFile::open(&dir)?;
+        let (logged_file, logged) = LoggedFile::open(&dir);
+        let mut files = vec![kept_files::logged(logged_file)];
+        let mut machine = machine(config, platform, security, notes)
+            .with_logged(logged.as_deref())
+            .recovered(state);
+        if !network.has_seeds() {
+            let ((lineage_file, lineage), neighbours) =
+                (LineageFile::open(&dir)?, NeighboursFile::of(&dir));
+            machine = machine.with_lineage(&lineage).linked_before(neighbours.read()?);
+            files.extend([
+                kept_files::lineage(lineage_file, lineage),
+                kept_files::neighbours(neighbours),
+            ]);
+        }
+        Ok(Box::new(move |port: Port| {
+            let machine = machine.logging_origins(port.log.is_of_program);
+            let peer =
+                Self::run_durable(machine, port, me, network, (notes_file, files), start_writer)?;
+            peer.handle.post(|waiting| {
+                waiting.tag_keeper =
+                    Arc::new(crate::node::callers::tag_keeper::TagKeeper::of(tags).into());
+                None
+            });
+            follow_names(&peer.handle, &membership);
+            Ok(peer)
+        }))
+    }
+
+    /// Passes this peer's writes and messages to a member that stays, leaves the network, and stops.
+    /// Afterwards the port is free.
+    ///
+    /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on while the
+    /// transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of data that is left.
+    ///
+    /// Once this future has been polled, the peer leaves, also if the future is dropped. A [`Setup`](crate::Setup) with
+    /// the same data directory, or without one at the same address, waits for that.
+    pub async fn leave(self) {
+        let _ = self.leave_with_report().await;
+    }
+
+    /// As [`Peer::leave`], and returns how much was not passed on.
+    ///
+    /// ```
+    #[doc = include_str!("../../example_setup.txt")]
+    /// let other = start_peer().await?;
+    /// other.store().put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+    /// assert!(other.leave_with_report().await?.is_complete());
+    /// assert!(peer.store().find("colour", None).await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the peer has failed before the end of the hand-over. The log has the reason.
+    pub async fn leave_with_report(self) -> Result<LeaveReport, Stopped> {
+        let (report, ended) = self.begin_leave();
+        let _ = ended.await;
+        report.await.map_err(|_| Stopped)
+    }
+
+    /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log too.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn leave_checked(self) -> Result<(), String> {
+        self.begin_leave().1.await
+    }
+
+    /// The same for a peer that starts again at another address with its store. So it warns of no writes.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn leave_to_move(self) -> Result<(), String> {
+        self.handle.post(|_| Some(crate::proto::machine::commands::ToPeerMachine::KeepStore));
+        self.leave_checked().await
+    }
+
+    /// Returns the report of the hand-over, and the end of the peer.
+    fn begin_leave(
+        self,
+    ) -> (oneshot::Receiver<LeaveReport>, impl Future<Output = Result<(), String>>) {
+        let (left, report) = oneshot::channel();
+        self.handle.post_room().close();
+        self.handle.post(|waiting| {
+            waiting.left = Some(left);
+            Some(PeerMachine::stop(waiting))
+        });
+        (report, self.ending(async {}))
+    }
+}
+
+impl Peer {
+    /// As [`PeerHandle::unordered`].
+    pub fn unordered(&self) -> PeerHandle {
+        self.handle.unordered()
+    }
+}
+
+impl PeerHandle {
+    /// A handle whose claims, messages, requests and changes of tags have nothing to do with the store. They wait for no
+    /// writes, so a transfer of other programs does not delay them.
+    ///
+    /// - A message also passes the earlier ones of this peer.
+    /// - The reply to a request waits for no writes either.
+    /// - A claim passes on what earlier holders have written, but not the writes at this peer. It
+    ///   [is incomplete](crate::Claim::is_incomplete) while this peer may lack the former.
+    ///
+    /// ```
+    #[doc = include_str!("../../example_setup.txt")]
+    /// let prompt = peer.unordered();
+    /// prompt.set_tag("state", "drained").await?;
+    /// prompt.publish_to("alarms", "disk full").await?;
+    /// let leader = prompt.claim("leader").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn unordered(&self) -> Self {
+        self.with_order(false)
+    }
+
+    pub(crate) fn with_order(&self, is_ordered: bool) -> Self {
+        let mut handle = self.clone();
+        handle.is_ordered = is_ordered;
+        handle
+    }
+}
+
+#[cfg(feature = "programs")]
+impl PeerHandle {
+    /// Ends a hand-over at once, and waits until its warnings are logged.
+    pub(crate) async fn leave_now(self) {
+        let _ = self.tell(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
+        let _ = self.look(|_| ()).await;
+    }
+}

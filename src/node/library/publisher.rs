@@ -1,0 +1,221 @@
+//! Publishes a program's messages through its peer.
+
+use bytes::Bytes;
+use tokio::sync::TryAcquireError;
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::handle::{MAX_POSTED, also_on_node};
+use super::peer::{Peer, PeerHandle};
+use crate::node::callers::waiters::{PeerWaiters, Posted};
+use crate::node::host::inbox::Inbound;
+use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::machine::commands::{PublishError, ToPeerMachine, TopicError};
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::with_topic;
+
+/// Bytes that a posted message counts in addition to its payload. So at most 16,384 wait.
+const POSTED_BYTES: u32 = MAX_POSTED >> 14;
+
+/// Publishes messages through a peer from any task. Cheap to clone.
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// let publisher = peer.publisher();
+/// for number in 0..100 {
+///     // This waits while the network is slower than the loop.
+///     publisher.publish_to_waiting("numbers", format!("message {number}")).await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Publisher(PeerHandle);
+
+impl Publisher {
+    /// As [`Peer::publish`]. The usual way is [`Publisher::publish_to_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, or the peer is busy, is leaving or has stopped.
+    pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let publish = move |waiting: &mut PeerWaiters, answer| {
+            (!waiting.is_stopping).then(|| waiting.publish(payload, is_ordered, Some(answer)))
+        };
+        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
+    }
+
+    /// As [`Peer::publish_to`]. The usual way is [`Publisher::publish_to_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Publisher::publish`], and if the topic is empty or has more than 255 bytes.
+    pub async fn publish_to(
+        &self,
+        topic: &str,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<MessageId, TopicError> {
+        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+        Ok(self.publish(payload).await?)
+    }
+
+    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
+    /// these calls publishes as fast as the network passes the messages on. Callers are served in order.
+    /// With a topic, use [`Publisher::publish_to_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, or the peer is leaving or has stopped.
+    pub async fn publish_waiting(
+        &self,
+        payload: impl Into<Bytes>,
+    ) -> Result<MessageId, PublishError> {
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
+        let _room = room.map_err(|_| PublishError::Leaving)?;
+        let publish = move |waiting: &mut PeerWaiters, answer| {
+            if !waiting.is_stopping {
+                waiting.posted.push_back(Posted {
+                    payload,
+                    is_ordered,
+                    answer: Some(answer),
+                    _room,
+                });
+            }
+            None
+        };
+        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
+    }
+
+    /// Publishes a payload of up to 1 MiB under a topic, and returns the message's id. Subscribers get it with
+    /// [`Peer::messages_of`]. This is the usual way to publish: it waits while the network is slower than its callers,
+    /// and serves them in order.
+    ///
+    /// # Errors
+    ///
+    /// As [`Publisher::publish_waiting`], and if the topic is empty or has more than 255 bytes.
+    pub async fn publish_to_waiting(
+        &self,
+        topic: &str,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<MessageId, TopicError> {
+        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+        Ok(self.publish_waiting(payload).await?)
+    }
+
+    /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
+    /// 32 MiB of posted messages wait in their order. If the peer stops before that ends, they are lost
+    /// and it warns. It is for code that cannot wait; the usual way is [`Publisher::publish_to_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing was
+    /// published, and the caller may try again.
+    pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
+        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let room = self.0.post_room().try_acquire_many_owned(room_for(&payload)?);
+        let _room = room.map_err(|error| match error {
+            TryAcquireError::Closed => PublishError::Leaving,
+            TryAcquireError::NoPermits => PublishError::Busy,
+        })?;
+        let publish = Box::new(move |waiting: &mut PeerWaiters| {
+            waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
+            // The command to stop has overtaken this message.
+            waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
+        });
+        self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
+            TrySendError::Full(_) => PublishError::Busy,
+            TrySendError::Closed(_) => PublishError::Leaving,
+        })
+    }
+}
+
+#[cfg(feature = "http")]
+impl Publisher {
+    /// Publishes payloads in their order, and ends once the peer has had no room for `patience`. Each turn of the peer
+    /// gets one burst, so that a long list holds up no other work.
+    pub(crate) async fn publish_all(
+        &self,
+        payloads: &[Bytes],
+        patience: std::time::Duration,
+    ) -> crate::node::callers::waiters::Accepted {
+        use tokio::time::{Instant, sleep};
+
+        use crate::proto::message::burst::MAX_BURST;
+
+        let (mut ids, mut progress) = (Vec::new(), Instant::now());
+        while let Some(burst) = payloads[ids.len()..].chunks(MAX_BURST).next() {
+            let (payloads, is_ordered) = (burst.to_vec(), self.0.is_ordered);
+            let publish = move |waiting: &mut PeerWaiters, answer| {
+                let request = (!waiting.is_stopping).then(|| waiting.next_request())?;
+                waiting.accepted.insert(request, answer);
+                Some(ToPeerMachine::PublishAll { request, payloads, is_ordered })
+            };
+            let (new, rest) =
+                self.0.ask(publish).await.unwrap_or((Vec::new(), Err(PublishError::Leaving)));
+            if !new.is_empty() {
+                progress = Instant::now();
+            }
+            ids.extend(new);
+            match rest {
+                Ok(()) => {}
+                Err(PublishError::Busy) if progress.elapsed() < patience => {
+                    sleep(crate::node::callers::waiters::POSTED_RETRY).await
+                }
+                Err(error) => return (ids, Err(error)),
+            }
+        }
+        (ids, Ok(()))
+    }
+}
+
+/// The bytes that a payload takes of `MAX_POSTED`.
+fn room_for(payload: &Bytes) -> Result<u32, PublishError> {
+    match u32::try_from(payload.len()) {
+        Ok(bytes) if payload.len() <= MAX_PAYLOAD => Ok(POSTED_BYTES + bytes),
+        _ => Err(PublishError::TooLong(payload.len())),
+    }
+}
+
+impl PeerHandle {
+    /// A handle that publishes through this peer.
+    pub fn publisher(&self) -> Publisher {
+        Publisher(self.clone())
+    }
+}
+
+impl Peer {
+    /// A handle that publishes through this peer.
+    pub fn publisher(&self) -> Publisher {
+        self.handle.publisher()
+    }
+}
+
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only if it can
+        /// keep it until it has been passed on. The usual way, [`Publisher::publish_to_waiting`], waits for that.
+        ///
+        /// # Errors
+        ///
+        /// If the payload is too long, or the peer is busy, is leaving or has stopped.
+        pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
+            self.publisher().publish(payload).await
+        }
+
+        /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
+        /// receive it ([`Peer::messages_of`]). Unlike the usual way, [`Publisher::publish_to_waiting`], it fails while
+        /// the peer is busy.
+        ///
+        /// # Errors
+        ///
+        /// As [`Peer::publish`], and if the topic is empty or has more than 255 bytes.
+        pub async fn publish_to(
+            &self,
+            topic: &str,
+            payload: impl AsRef<[u8]>,
+        ) -> Result<MessageId, TopicError> {
+            self.publisher().publish_to(topic, payload).await
+        }
+    }
+);

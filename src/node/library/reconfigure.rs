@@ -1,0 +1,130 @@
+//! New seeds and keys for a running node. The programs read them from their files at SIGHUP.
+
+use super::handle::{Handle, Node, Stopped};
+#[cfg(feature = "encryption")]
+use crate::net::secure::NetworkKeys;
+use crate::net::secure::Security;
+use crate::node::host::inbox::{Hosted, Inbound};
+use crate::proto::base::identity::Identity;
+use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
+use crate::proto::machine::network::listed::parse_seed_list;
+
+/// Why a running node has not taken new seeds or keys. It keeps its present ones.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// They cannot be used or stored, for this reason.
+    #[error("{0}")]
+    Invalid(String),
+    /// The node has stopped.
+    #[error(transparent)]
+    Stopped(#[from] Stopped),
+}
+
+impl<M: Hosted> Handle<M> {
+    /// The identity of the node. None if its links are not encrypted.
+    ///
+    /// A seed that has lost its data directory has a new one. The other nodes refuse it until they get that with
+    /// [`set_seeds`](Self::set_seeds).
+    pub fn identity(&self) -> Option<Identity> {
+        self.security().map(Security::identity)
+    }
+
+    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data directory the new list outlasts a
+    /// restart, unless the list of the `Setup` has changed since. Without one, start with the new list: the seeds take
+    /// an old one for a request to undo the change.
+    ///
+    /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from them. A seed's new
+    /// identity has to be given to a quorum of the other seeds as well.
+    ///
+    /// # Errors
+    ///
+    /// If the list is empty or has a mistake, the network has no seeds, or the node has stopped.
+    pub async fn set_seeds(
+        &self,
+        seeds: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<(), ChangeError> {
+        let texts: Vec<String> = seeds.into_iter().map(|seed| seed.to_string()).collect();
+        let listed = parse_seed_list(&texts).map_err(ChangeError::Invalid)?;
+        if !self.look(|machine| machine.network().has_seeds()).await? {
+            let why = "this network has no seeds; start its nodes with seeds() to get some";
+            return Err(ChangeError::Invalid(why.to_owned()));
+        }
+        #[cfg(feature = "durable")]
+        if let Some(file) = self.given_seeds() {
+            let kept = self.unblock(move || file.keep(texts)).await?;
+            kept.map_err(|error| ChangeError::Invalid(error.to_string()))?;
+        }
+        let written = self.log().clock().wall().millis();
+        Ok(self.tell_of_seeds(AboutSeeds::listing(&listed, written)).await?)
+    }
+
+    /// Replaces the network keys. Links stay open as long as their two ends have a key in common. So give all nodes
+    /// the old and the new key first, and then the new one alone. Needs the feature `encryption`.
+    ///
+    /// # Errors
+    ///
+    /// If the node was started without keys, or has stopped.
+    #[cfg(feature = "encryption")]
+    pub fn set_keys(&self, keys: NetworkKeys) -> Result<(), ChangeError> {
+        let why = "this node was started without keys; start it again with keys()";
+        let security = self.security().ok_or_else(|| ChangeError::Invalid(why.to_owned()))?;
+        if self.inbox.is_closed() {
+            return Err(Stopped.into());
+        }
+        security.replace_keys(keys);
+        Ok(())
+    }
+
+    /// As [`set_seeds`](Self::set_seeds), with the time of a file and without identities.
+    ///
+    /// # Errors
+    ///
+    /// If the node has stopped.
+    pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
+        self.tell_of_seeds(AboutSeeds::Config { read, identities: None }).await
+    }
+
+    pub(crate) async fn tell_of_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
+        let tell = Box::new(|_: &mut M::Waiters| Some(news.into()));
+        self.inbox.send(Inbound::Ask(tell)).await.map_err(|_| Stopped)
+    }
+}
+
+impl<M: Hosted> Node<M> {
+    /// As [`Handle::identity`].
+    pub fn identity(&self) -> Option<Identity> {
+        self.handle.identity()
+    }
+
+    /// As [`Handle::set_seeds`].
+    ///
+    /// # Errors
+    ///
+    /// If the list is empty or has a mistake, the network has no seeds, or the node has stopped.
+    pub async fn set_seeds(
+        &self,
+        seeds: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<(), ChangeError> {
+        self.handle.set_seeds(seeds).await
+    }
+
+    /// As [`Handle::set_keys`]. Needs the feature `encryption`.
+    ///
+    /// # Errors
+    ///
+    /// If the node was started without keys, or has stopped.
+    #[cfg(feature = "encryption")]
+    pub fn set_keys(&self, keys: NetworkKeys) -> Result<(), ChangeError> {
+        self.handle.set_keys(keys)
+    }
+
+    /// As [`Handle::configure`].
+    ///
+    /// # Errors
+    ///
+    /// If the node has stopped.
+    pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
+        self.handle.configure(read).await
+    }
+}

@@ -1,0 +1,265 @@
+//! A running seed in a program: start it, query it, and stop it.
+//!
+//! [`Seed`] is the running node, and a [`SeedHandle`] queries it from any task. A program can
+//! inspect its seed and stop it, but cannot change what the seeds decide.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use super::handle::{Handle, Node, Stopped, also_on_node};
+#[cfg(feature = "durable")]
+use super::handle::{Loaded, StartError};
+use crate::clock::Clock;
+use crate::net::secure::Security;
+#[cfg(feature = "durable")]
+use crate::node::host::disk::Disk;
+use crate::node::host::inbox::Hosted;
+use crate::node::host::listener::Port;
+use crate::node::host::log::HostLog;
+use crate::node::host::platform::Platform;
+use crate::proto::base::address::Addr;
+#[cfg(feature = "durable")]
+use crate::proto::machine::commands::SeedWrite;
+use crate::proto::machine::commands::{SeedCommand, ToSeedMachine};
+use crate::proto::machine::config::{InvalidConfig, SeedConfig};
+use crate::proto::machine::network::Network;
+use crate::proto::machine::network::notes::SeedNotes;
+use crate::proto::machine::readiness::Readiness;
+use crate::proto::membership::change::{BootstrapStage, Decision};
+use crate::proto::membership::registry::Record;
+use crate::proto::membership::topology::Topology;
+use crate::proto::message::Role;
+use crate::proto::seed::SeedMachine;
+#[cfg(feature = "durable")]
+use crate::storage::{OpenStore, RegistryState, SeedNotesFile};
+
+/// A running seed.
+///
+/// It has all methods of a [`SeedHandle`], and those that end the seed. If it is dropped, the seed
+/// continues until its runtime ends.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use rumormill::{Network, Seed, SeedConfig, bind};
+///
+/// let listener = bind("127.0.0.1:0".parse()?).await?;
+/// let address = listener.local_addr()?.into();
+/// let network = Network::new("example", [address]);
+/// let seed = Seed::start(listener, SeedConfig::new(address, network))?;
+/// assert_eq!(seed.status().await?.members, 0);
+/// seed.stop().await;
+/// # Ok(()) }
+/// ```
+pub type Seed = Node<SeedMachine>;
+
+/// Queries a [`Seed`] from any task. Cheap to clone.
+///
+/// It has all methods of the seed, except those that start or end it.
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// let handle = seed.handle();
+/// let (record, _decisions) = handle.member(peer.address()).await?.ok_or("unknown peer")?;
+/// assert_eq!(record.status, rumormill::Status::Alive);
+/// # Ok(()) }
+/// ```
+pub type SeedHandle = Handle<SeedMachine>;
+
+/// The state of a seed at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeedStatus {
+    /// Whether it is connected to a quorum of seeds whose disks answer, itself included.
+    pub has_quorum: bool,
+    /// How far its registry can be relied on to have every confirmed change.
+    pub standing: BootstrapStage,
+    /// Whether it votes.
+    pub voting: bool,
+    /// Number of members.
+    pub members: usize,
+    /// Number of records, including those of members that are gone.
+    pub records: usize,
+}
+
+impl Hosted for SeedMachine {
+    const ROLE: Role = Role::Seed;
+    type Waiters = ();
+
+    fn stop((): &mut ()) -> ToSeedMachine {
+        SeedCommand::Stop.into()
+    }
+
+    fn network(&self) -> &Network {
+        SeedMachine::network(self)
+    }
+
+    fn on_reply((): &mut (), _: &mut HostLog, _: Clock, reply: Infallible) {
+        match reply {}
+    }
+}
+
+/// Makes a seed, which signs its votes if the links of this port are encrypted.
+fn machine(
+    config: SeedConfig,
+    platform: &Platform,
+    security: Option<&Security>,
+    notes: Option<SeedNotes>,
+) -> SeedMachine {
+    let machine = SeedMachine::new(config, platform.random());
+    match security {
+        Some(keys) => {
+            machine.signing(Arc::new(keys.clone()), []).recalling(notes, keys.known_seeds())
+        }
+        None => machine.recalling(notes, []),
+    }
+}
+
+impl Seed {
+    /// Starts a seed on the current tokio runtime. `config.me` is the address that other processes
+    /// dial, and has to be one of the network's seeds.
+    ///
+    /// The usual way is [`Setup::seed`](crate::Setup::seed).
+    ///
+    /// # Errors
+    ///
+    /// If a seed cannot run with these settings, in particular if `config.me` is not one of the
+    /// seeds.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    pub fn start(port: impl Into<Port>, config: SeedConfig) -> Result<Self, InvalidConfig> {
+        config.check()?;
+        let (me, network, port) = (config.me, config.network.clone(), port.into());
+        let machine = machine(config, &port.platform, port.security.as_ref(), None);
+        Ok(Self::run(machine, port, me, network))
+    }
+
+    /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
+    /// feature `durable`.
+    ///
+    /// The usual way is [`Setup::seed`](crate::Setup::seed), which does not block while it reads the disk.
+    ///
+    /// # Errors
+    ///
+    /// If a seed cannot run with these settings, or the disk writer cannot be started.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    #[cfg(feature = "durable")]
+    pub fn start_durable(
+        port: impl Into<Port>,
+        config: SeedConfig,
+        store: OpenStore,
+    ) -> Result<Self, StartError> {
+        let port = port.into();
+        Self::load(config, &port.platform, port.security.as_ref(), store.into())?(port)
+    }
+
+    /// The part of a start that reads the disk, and so blocks.
+    #[cfg(feature = "durable")]
+    pub(crate) fn load(
+        config: SeedConfig,
+        platform: &Platform,
+        security: Option<&Security>,
+        Disk { dir, state, start_writer }: Disk<RegistryState, SeedWrite>,
+    ) -> Result<Loaded<SeedMachine>, StartError> {
+        let RegistryState {
+            standing,
+            founders,
+            records,
+            lists,
+            claims,
+            last_holders,
+            missed_holders,
+        } = state;
+        // A seed that CONFIG no longer lists is needed to agree on its own removal.
+        let last = if config.forces_new_network { None } else { lists.lists.last() };
+        match config.check() {
+            Err(InvalidConfig::NotASeed(me)) if last.is_some_and(|list| list.contains(&me)) => {}
+            checked => checked?,
+        }
+        let (me, network) = (config.me, config.network.clone());
+        let (file, notes) = SeedNotesFile::open(&dir)?;
+        let machine = machine(config, platform, security, notes)
+            .recovered(standing, founders, records)
+            .with_claims(claims)
+            .with_last_holders(last_holders, missed_holders)
+            .with_lists(lists);
+        Ok(Box::new(move |port| {
+            Ok(Self::run_durable(machine, port, me, network, (file, Vec::new()), start_writer)?)
+        }))
+    }
+
+    /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
+    /// free.
+    pub async fn stop(self) {
+        let _ = self.end().await;
+    }
+}
+
+also_on_node!(
+    #[node(Seed)]
+    impl SeedHandle {
+        /// The present state of the seed.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn status(&self) -> Result<SeedStatus, Stopped> {
+            self.look(|machine| SeedStatus {
+                has_quorum: machine.has_quorum(),
+                standing: machine.stage(),
+                voting: machine.is_voting(),
+                members: machine.registry().size(),
+                records: machine.registry().len(),
+            })
+            .await
+        }
+
+        /// Whether the seed is ready for use, and why.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn readiness(&self) -> Result<Readiness, Stopped> {
+            Ok(self.log().worded(self.look(SeedMachine::readiness).await?))
+        }
+
+        /// All records by address, including those of members that are gone.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn records(&self) -> Result<Vec<(Addr, Record)>, Stopped> {
+            self.look(|machine| {
+                machine.registry().iter().map(|(peer, record)| (*peer, record.clone())).collect()
+            })
+            .await
+        }
+
+        /// The record of one peer, and the decisions about it since this seed was started, oldest
+        /// first. A decision has its proposer, the reporters, and each vote with its reason.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn member(&self, peer: Addr) -> Result<Option<(Record, Vec<Decision>)>, Stopped> {
+            self.look(move |machine| {
+                let record = machine.registry().get(&peer)?.clone();
+                Some((record, machine.history(&peer).cloned().collect()))
+            })
+            .await
+        }
+
+        /// The overlay as peers report it. A link counts if both of its ends report it.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn topology(&self) -> Result<Topology, Stopped> {
+            self.look(SeedMachine::topology).await
+        }
+    }
+);

@@ -1,0 +1,551 @@
+//! The handle for the key-value store at one peer. It passes requests to the machine of the peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::handle::Stopped;
+use super::peer::{Peer, PeerHandle};
+use crate::node::callers::recent::{Follower, Recent};
+use crate::node::callers::waiters::PeerWaiters;
+use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::kv::condition::{Condition, ETag};
+use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError};
+use crate::proto::kv::store::{Entry, Listing};
+use crate::proto::kv::value::Value;
+use crate::proto::kv::view::View;
+use crate::proto::kv::write::{Edit, Edited, Version};
+use crate::proto::machine::claims::HeldName;
+use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
+use crate::proto::machine::config::MAX_WAIT;
+
+/// Maximum count and total bytes of the store changes buffered for resuming followers.
+const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
+
+/// Maximum number of keys that the machine lists itself. A longer list is made from a view, so that
+/// it does not hold up the peer.
+const MAX_LISTED: usize = 1_000;
+
+/// Longest time for which the machine waits for copies without a sign that the caller still does.
+const COPIES_ROUND: Duration = Duration::from_secs(10);
+
+/// The store at one peer. Cheap to clone.
+///
+/// Each operation takes a `Seen`, the writes that the client has observed, and returns an updated
+/// one. The client passes that value to its next operation, at any peer. So it never reads an older
+/// state than before (causal consistency). `None` treats the client as having seen all of this
+/// peer's writes. If the peer has a disk, a write is durable before it is answered.
+///
+/// If the client has seen a write that has not reached this peer, the operation waits for it, at
+/// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait). Then it
+/// fails with [`StoreError::Behind`].
+///
+/// ```
+#[doc = include_str!("../../example_setup.txt")]
+/// use rumormill::Value;
+///
+/// let store = peer.store();
+/// let written = store.put("colour", Value::new(&"blue".into())?, None).await?;
+/// // With `seen`, another peer returns this value or a newer one.
+/// let other = start_peer().await?;
+/// let found = other.store().get("colour", Some(written.seen)).await?;
+/// assert_eq!(found.versions[0].value.json(), "blue");
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(in crate::node) peer: PeerHandle,
+    copies: Copies,
+    /// The grant for which the requests are made, if any.
+    holder: Option<HeldName>,
+    /// Whether a write that was applied and not confirmed fails with [`StoreError::Unconfirmed`].
+    reports_unconfirmed: bool,
+}
+
+/// The number of replicas that need a write before it is answered, and the time to wait for them.
+type Copies = Option<(usize, Duration)>;
+
+/// Ends the watch of a prefix when its follower is dropped.
+#[derive(Debug)]
+struct Watcher {
+    peer: PeerHandle,
+    prefix: Option<Arc<str>>,
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        if let Some(prefix) = self.prefix.take() {
+            self.peer.post(|_| Some(ToPeerMachine::Unwatch(prefix)));
+        }
+    }
+}
+
+/// The result of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// Whether the key did not exist before.
+    pub created: bool,
+    /// Whether the key also has values of other clients, which this client had not seen.
+    pub siblings: bool,
+    /// Identifies the version that was written. A later write can use it as a condition: it then
+    /// fails if the key has changed.
+    pub tag: ETag,
+    /// The client's updated causal context, to pass to its next operation.
+    pub seen: Seen,
+}
+
+/// The values of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// At least one version. There are several if clients wrote them concurrently. Use the first if
+    /// you need a single value.
+    pub versions: Vec<Version>,
+    /// The client's updated causal context, to pass to its next operation.
+    pub seen: Seen,
+}
+
+impl PeerHandle {
+    /// The key-value store at this peer.
+    pub fn store(&self) -> Store {
+        Store { peer: self.clone(), copies: None, holder: None, reports_unconfirmed: false }
+    }
+}
+
+impl Peer {
+    /// The key-value store at this peer.
+    pub fn store(&self) -> Store {
+        self.handle.store()
+    }
+}
+
+impl Store {
+    /// The same store, whose writes and deletes end only once `copies` replicas have them on disk, this one
+    /// included. Such a write outlasts the loss of this machine. Only neighbours confirm a write, so ask for
+    /// 2 or 3.
+    ///
+    /// After `within`, a write fails with [`StoreError::FewCopies`]. It is not taken back.
+    ///
+    /// ```
+    #[doc = include_str!("../../example_setup.txt")]
+    /// let other = start_peer().await?;
+    /// let safe = peer.store().copies(2, std::time::Duration::from_secs(5));
+    /// safe.put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+    /// assert!(other.store().find("colour", None).await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn copies(&self, copies: usize, within: Duration) -> Self {
+        Self { copies: (copies > 1).then_some((copies, within.min(MAX_WAIT))), ..self.clone() }
+    }
+
+    /// The same store, whose errors distinguish a refused write from one that may have taken effect.
+    #[cfg(feature = "http")]
+    pub(crate) fn reporting_unconfirmed(self) -> Self {
+        Self { reports_unconfirmed: true, ..self }
+    }
+
+    pub(crate) fn for_holder(self, held: HeldName) -> Self {
+        Self { holder: Some(held), ..self }
+    }
+
+    /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
+    /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
+    /// that answer needs all that its metadata requires.
+    async fn copied(&self, reply: Reply) -> Reply {
+        let Some((copies, within)) = self.copies else { return reply };
+        let (writes, seen) = match &reply {
+            Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
+                (seen.bound(), seen)
+            }
+            Ok(Done { edited, seen, .. }) => {
+                let last = edited.last().and_then(Edited::dot);
+                (last.map(|dot| (dot.replica.clone(), dot.count)).into_iter().collect(), seen)
+            }
+            Err(StoreError::NotFound(seen)) => (seen.bound(), seen),
+            Err(_) => return reply,
+        };
+        if writes.is_empty() {
+            return reply;
+        }
+        let start = Instant::now();
+        match self.count_copies(writes, copies, within).await {
+            confirmed if confirmed >= copies => reply,
+            copies => {
+                // A stop of the peer ends the wait early.
+                let waited =
+                    Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
+                Err(StoreError::FewCopies { copies, waited, seen: seen.clone() })
+            }
+        }
+    }
+
+    /// Waits until `copies` replicas have these writes, and returns their number. The machine waits in rounds, so
+    /// that it soon forgets a caller that has given up.
+    async fn count_copies(
+        &self,
+        writes: VersionVector,
+        copies: usize,
+        mut left: Duration,
+    ) -> usize {
+        loop {
+            let (writes, within, began) = (writes.clone(), left.min(COPIES_ROUND), Instant::now());
+            let ask = move |waiting: &mut PeerWaiters, answer| {
+                let request = waiting.next_request();
+                waiting.copied.insert(request, answer);
+                Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
+            };
+            let confirmed = self.peer.ask(ask).await.unwrap_or(1);
+            left -= within;
+            // A peer that stops ends the round early.
+            if confirmed >= copies || left.is_zero() || began.elapsed() < within / 2 {
+                return confirmed;
+            }
+        }
+    }
+
+    /// Executes a client request with the causal context `seen`.
+    pub(crate) async fn ask(
+        &self,
+        request: Request,
+        seen: Option<Seen>,
+    ) -> Result<Done, StoreError> {
+        let is_write = request.writes();
+        if self.holder.is_some() && seen.is_some() {
+            // The request of a holder cannot wait in the machine, because the claim may end meanwhile.
+            let nothing = Listing { limit: Some(0), ..Listing::default() };
+            self.send(None, Request::List(nothing), seen.clone()).await?;
+        }
+        let reply = self.send(self.holder.clone(), request, seen).await;
+        if is_write { self.copied(reply).await } else { reply }
+    }
+
+    async fn send(&self, holder: Option<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
+        self.exchange(request.writes(), |token| match holder {
+            Some(held) => ToPeerMachine::StoreAsHolder { held, token, request, seen },
+            None => PeerCommand::Store { token, request, seen }.into(),
+        })
+        .await
+    }
+
+    /// Sends the command that `command` makes of a request's number, and waits for the reply.
+    async fn exchange(
+        &self,
+        is_write: bool,
+        command: impl FnOnce(u64) -> ToPeerMachine + Send + 'static,
+    ) -> Reply {
+        let was_running = !self.peer.inbox.is_closed();
+        let ask = |waiting: &mut PeerWaiters, answer| {
+            let id = waiting.next_request();
+            waiting.stored.insert(id, answer);
+            Some(command(id.0))
+        };
+        let error = match self.peer.ask(ask).await {
+            Ok(Err(StoreError::Unconfirmed(error))) => *error,
+            Ok(reply) => return reply,
+            Err(Stopped) if was_running => StoreError::Stopped,
+            Err(Stopped) => return Err(StoreError::Stopped),
+        };
+        let is_reported = is_write && self.reports_unconfirmed;
+        Err(if is_reported { StoreError::Unconfirmed(Box::new(error)) } else { error })
+    }
+
+    /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.
+    #[cfg(feature = "http")]
+    pub(crate) async fn restore(
+        &self,
+        values: Vec<(Arc<str>, Value)>,
+        adds: bool,
+    ) -> Result<(), StoreError> {
+        let restore = move |token| ToPeerMachine::Restore { token, values, adds };
+        self.exchange(true, restore).await.map(drop)
+    }
+
+    /// Writes a value. It replaces all values of the key that the client has seen.
+    ///
+    /// # Errors
+    ///
+    /// If the key cannot be used, the store is full, or there are too many values or replicas. Also
+    /// if the client has seen more than the peer, or the peer has stopped.
+    pub async fn put(
+        &self,
+        key: impl Into<Arc<str>>,
+        value: Value,
+        seen: Option<Seen>,
+    ) -> Result<Written, StoreError> {
+        self.put_if(Condition::default(), key, value, seen).await
+    }
+
+    /// Writes a value like [`Store::put`], if the condition holds for the versions that the key has
+    /// at this peer. If the condition names versions, the client counts as having seen them.
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::put`], and [`StoreError::Changed`] if the condition does not hold.
+    pub async fn put_if(
+        &self,
+        condition: Condition,
+        key: impl Into<Arc<str>>,
+        value: Value,
+        seen: Option<Seen>,
+    ) -> Result<Written, StoreError> {
+        let edit = Edit { key: key.into(), value: Some(value) };
+        let done = self.ask(Request::Edit(edit, condition), seen).await?;
+        let created = matches!(done.edited.as_slice(), [Edited::Created(_)]);
+        let tag = ETag::of_dots(done.edited.iter().filter_map(Edited::dot));
+        Ok(Written { created, siblings: !done.beside.is_empty(), tag, seen: done.seen })
+    }
+
+    /// Reads a key, or returns `None` if there is no such key.
+    ///
+    /// # Errors
+    ///
+    /// If the client has seen more than the peer, or the peer has stopped.
+    pub async fn find(
+        &self,
+        key: impl Into<Arc<str>>,
+        seen: Option<Seen>,
+    ) -> Result<Option<Found>, StoreError> {
+        match self.get(key, seen).await {
+            Err(StoreError::NotFound(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Reads a key like [`Store::find`], but a missing key is an error. That error contains the
+    /// client's updated `Seen`, which covers any delete of the key.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such key, the client has seen more than the peer, or the peer has stopped.
+    pub async fn get(
+        &self,
+        key: impl Into<Arc<str>>,
+        seen: Option<Seen>,
+    ) -> Result<Found, StoreError> {
+        let Done { versions, seen, .. } = self.ask(Request::Get(key.into()), seen).await?;
+        Ok(Found { versions, seen })
+    }
+
+    /// Deletes the values of a key that the client has seen. Returns the updated `Seen`.
+    ///
+    /// # Errors
+    ///
+    /// If there is no such key, the client has seen none of its values, or there are too many
+    /// replicas. Also if the client has seen more than the peer, or the peer has stopped.
+    pub async fn delete(
+        &self,
+        key: impl Into<Arc<str>>,
+        seen: Option<Seen>,
+    ) -> Result<Seen, StoreError> {
+        self.delete_if(Condition::default(), key, seen).await
+    }
+
+    /// Deletes like [`Store::delete`], under a condition like that of [`Store::put_if`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::delete`], and [`StoreError::Changed`] if the condition does not hold.
+    pub async fn delete_if(
+        &self,
+        condition: Condition,
+        key: impl Into<Arc<str>>,
+        seen: Option<Seen>,
+    ) -> Result<Seen, StoreError> {
+        let edit = Edit { key: key.into(), value: None };
+        Ok(self.ask(Request::Edit(edit, condition), seen).await?.seen)
+    }
+
+    /// Writes and deletes several distinct keys atomically. Returns the result for each key, and
+    /// the updated `Seen`.
+    ///
+    /// Atomicity holds only for this peer and its disk. Other peers apply the writes one after
+    /// another, in this order. A peer that serves the client later has all of them.
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::put`] and [`Store::delete`], for any of the writes. Deleting a key that does not
+    /// exist is not an error here.
+    pub async fn edit_all(
+        &self,
+        edits: Vec<Edit>,
+        seen: Option<Seen>,
+    ) -> Result<(Vec<Edited>, Seen), StoreError> {
+        let Done { edited, seen, .. } = self.ask(Request::All(edits), seen).await?;
+        Ok((edited, seen))
+    }
+
+    /// Lists keys in order, with their versions if they are requested. Also returns the updated
+    /// `Seen`.
+    ///
+    /// # Errors
+    ///
+    /// If the client has seen more than the peer, or the peer has stopped.
+    pub async fn list(
+        &self,
+        listing: Listing,
+        seen: Option<Seen>,
+    ) -> Result<(Vec<Entry>, Seen), StoreError> {
+        if let Some(short) = self.short_list(&listing, seen.clone()).await? {
+            return Ok(short);
+        }
+        let view = self.view(seen.clone()).await?;
+        let list =
+            move || (view.entries(&listing).collect(), view.seen_with(&listing, seen.as_ref()));
+        self.peer.unblock(list).await.map_err(|Stopped| StoreError::Stopped)
+    }
+
+    /// Lists keys like [`Store::list`], unless they are more than `MAX_LISTED`.
+    pub(crate) async fn short_list(
+        &self,
+        listing: &Listing,
+        seen: Option<Seen>,
+    ) -> Result<Option<(Vec<Entry>, Seen)>, StoreError> {
+        let limit = Some(listing.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1));
+        let request = Request::List(Listing { limit, ..listing.clone() });
+        let Done { entries, seen, .. } = self.ask(request, seen).await?;
+        Ok((entries.len() <= MAX_LISTED).then_some((entries, seen)))
+    }
+
+    /// Waits until this replica serves clients, has everything in `seen`, and has its present state
+    /// on disk. Returns metadata that requires that state.
+    pub(crate) async fn settle(&self, seen: Option<Seen>) -> Result<Seen, StoreError> {
+        let nothing = Listing { limit: Some(0), ..Listing::default() };
+        self.ask(Request::List(nothing), seen).await.map(|done| done.seen)
+    }
+
+    /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.
+    pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
+        self.settle(seen).await?;
+        let view = self.peer.look(|peer| peer.replica().view()).await;
+        Ok(view.map_err(|Stopped| StoreError::Stopped)?.covered_by(&self.settle(None).await?))
+    }
+
+    /// The metadata of a client after it was shown a list from a view.
+    #[cfg(feature = "http")]
+    pub(crate) async fn seen_with(
+        view: &View,
+        listing: &Listing,
+        seen: Option<Seen>,
+    ) -> Result<Seen, StoreError> {
+        let (view, listing) = (view.clone(), listing.clone());
+        let seen = crate::task::spawn_blocking(move || view.seen_with(&listing, seen.as_ref()));
+        seen.await.map_err(|_| StoreError::Stopped)
+    }
+
+    /// Follows the changes of keys at this peer, including writes from other peers. It begins now,
+    /// or after the change with the number `last`.
+    ///
+    /// # Errors
+    ///
+    /// If the peer has stopped.
+    pub async fn changes(&self, last: Option<u64>) -> Result<Follower<KeyChange>, Stopped> {
+        self.changes_showing(Some("".into()), last).await
+    }
+
+    /// As [`Store::changes`], for a caller that shows its client only the keys with this prefix, or no change at all.
+    /// The next holder of a name waits for no other change (docs/design/order.md).
+    pub(crate) async fn changes_showing(
+        &self,
+        prefix: Option<Arc<str>>,
+        last: Option<u64>,
+    ) -> Result<Follower<KeyChange>, Stopped> {
+        self.follow(prefix, last, |follower, _| follower).await
+    }
+
+    /// The same for a stream, which is woken only for the keys with this prefix.
+    #[cfg(feature = "http")]
+    pub(crate) async fn changes_of(
+        &self,
+        prefix: Arc<str>,
+        last: Option<u64>,
+    ) -> Result<(Follower<KeyChange>, crate::node::callers::wakers::Wakeup), Stopped> {
+        self.follow(Some(Arc::clone(&prefix)), last, |follower, waiting| {
+            let end = waiting.changes.as_ref().map_or(0, Recent::next);
+            (follower, waiting.change_streams.add_stream(prefix, end))
+        })
+        .await
+    }
+
+    async fn follow<T: Send + 'static>(
+        &self,
+        prefix: Option<Arc<str>>,
+        last: Option<u64>,
+        finish: impl FnOnce(Follower<KeyChange>, &mut PeerWaiters) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let (random, peer) = (self.peer.platform().random(), self.peer.clone());
+        let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
+            let (most, bytes) = MAX_CHANGES;
+            let changes =
+                waiting.changes.get_or_insert_with(|| Recent::numbered_by(random, most, bytes));
+            let watcher = Watcher { peer, prefix: prefix.clone() };
+            let follower = changes.follow(last).owning(watcher);
+            let _ = answer.send(finish(follower, waiting));
+            Some(ToPeerMachine::Watch { prefix, resumes: last.is_some() })
+        };
+        self.peer.ask(follow).await
+    }
+
+    /// Applies a write or delete relayed by a replica of another implementation. `clock` is the
+    /// write's version vector at that replica.
+    ///
+    /// # Errors
+    ///
+    /// If the key cannot be used, there are too many replicas, or a write that this one depends on
+    /// is missing. Also if the peer has stopped.
+    pub async fn relay(
+        &self,
+        key: impl Into<Arc<str>>,
+        value: Option<Value>,
+        clock: VersionVector,
+    ) -> Result<(), StoreError> {
+        self.ask(Request::Relayed(key.into(), value, clock), None).await.map(|_| ())
+    }
+}
+
+#[cfg(feature = "durable")]
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::bind;
+    use crate::node::host::disk::{DiskWriter, Finished};
+    use crate::node::library::handle::Node;
+    use crate::proto::kv::request::StoreChange;
+    use crate::proto::machine::Batch;
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
+    use crate::proto::peer::PeerMachine;
+
+    /// A disk that completes its writes only when the node stops.
+    #[derive(Debug)]
+    struct Slow;
+
+    impl DiskWriter<StoreChange> for Slow {
+        fn write(&self, _: Vec<Batch<StoreChange>>) {}
+
+        fn finish(self: Box<Self>) -> Finished {
+            Finished { is_written: true, left_undone: None }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_write_that_becomes_durable_at_shutdown_is_still_answered() {
+        let port = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let me = port.local_addr().unwrap().into();
+        let network = Network::without_seeds("test");
+        let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 7);
+        let start = |_| Ok(Box::new(Slow) as _);
+        let node = Node::run_durable(machine, port.into(), me, network, None, start).unwrap();
+        let (peer, store) = (node.handle(), node.store());
+        let write = tokio::spawn(async move {
+            store.put("colour", Value::new(&"blue".into()).unwrap(), None).await
+        });
+        while peer.look(|peer| peer.replica().store().get("colour").is_empty()).await.unwrap() {
+            tokio::task::yield_now().await;
+        }
+        assert!(!write.is_finished(), "it is not on disk yet");
+        let _ = node.end().await;
+        assert!(write.await.unwrap().unwrap().created);
+    }
+}
