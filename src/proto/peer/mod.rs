@@ -550,6 +550,7 @@ impl PeerMachine {
 
     /// Asserts what has to hold between the parts at the end of a turn.
     fn assert_invariants(&self) {
+        self.data.assert_invariants();
         let cx = &self.cx;
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
         debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());

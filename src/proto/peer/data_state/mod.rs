@@ -143,6 +143,14 @@ pub(super) struct DataState {
 
 /// The outputs.
 impl DataState {
+    pub fn assert_invariants(&self) {
+        debug_assert!(
+            !(self.is_synced && self.starting.is_some()),
+            "a synced replica still starts"
+        );
+        debug_assert!(self.is_synced || !self.is_behind, "only a synced replica can fall behind");
+    }
+
     pub fn wake_at(&self) -> Option<Time> {
         self.next_check.next()
     }
