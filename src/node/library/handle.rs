@@ -430,11 +430,11 @@ impl<M: Hosted> Node<M> {
         port: Port,
         me: Addr,
         network: Network,
-        (mut notes, files): (SeedNotesFile, Vec<KeptFile<M>>),
+        (notes, files): (Option<SeedNotesFile>, Vec<KeptFile<M>>),
         start: impl FnOnce(DiskReports) -> Result<Box<dyn DiskWriter<M::Change>>, StorageError>,
     ) -> Result<Self, StorageError> {
-        let notes: KeepNotes = Box::new(move |new| notes.keep(new));
-        let (mut host, handle) = Self::prepare(machine, port, me, network, Some(notes), files);
+        let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |notes| file.keep(notes)) });
+        let (mut host, handle) = Self::prepare(machine, port, me, network, notes, files);
         let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
         let writer = start((
             Box::new(move |batch| {

@@ -203,8 +203,14 @@ impl Peer {
         }
         Ok(Box::new(move |port: Port| {
             let machine = machine.logging_origins(port.log.is_of_program);
-            let peer =
-                Self::run_durable(machine, port, me, network, (notes_file, files), start_writer)?;
+            let peer = Self::run_durable(
+                machine,
+                port,
+                me,
+                network,
+                (Some(notes_file), files),
+                start_writer,
+            )?;
             peer.handle.post(|waiting| {
                 waiting.tag_keeper =
                     Arc::new(crate::node::callers::tag_keeper::TagKeeper::of(tags).into());

@@ -188,7 +188,14 @@ impl Seed {
             .with_last_holders(last_holders, missed_holders)
             .with_lists(lists);
         Ok(Box::new(move |port| {
-            Ok(Self::run_durable(machine, port, me, network, (file, Vec::new()), start_writer)?)
+            Ok(Self::run_durable(
+                machine,
+                port,
+                me,
+                network,
+                (Some(file), Vec::new()),
+                start_writer,
+            )?)
         }))
     }
 

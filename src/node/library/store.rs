@@ -536,7 +536,8 @@ mod tests {
         let network = Network::without_seeds("test");
         let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 7);
         let start = |_| Ok(Box::new(Slow) as _);
-        let node = Node::run_durable(machine, port.into(), me, network, None, start).unwrap();
+        let node = Node::run_durable(machine, port.into(), me, network, (None, Vec::new()), start)
+            .unwrap();
         let (peer, store) = (node.handle(), node.store());
         let write = tokio::spawn(async move {
             store.put("colour", Value::new(&"blue".into()).unwrap(), None).await
