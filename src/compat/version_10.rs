@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::membership::registry::{Record, Status};
@@ -71,7 +72,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
 
 /// Like [`write()`], without a copy of a message that has the same form in both versions.
 pub(crate) fn into_message(envelope: Envelope) -> Option<Message> {
-    match envelope.without_pasts().unwrap_or(envelope) {
+    match envelope.earlier_form(VERSION_10).unwrap_or(envelope) {
         Envelope::Base(message) => Some(message),
         other => write(&other).map(Cow::into_owned),
     }

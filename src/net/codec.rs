@@ -154,14 +154,7 @@ fn put_envelope(
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    if version < VERSION_14
-        && let Some(earlier) = envelope.in_version_13()
-    {
-        return put_envelope(&earlier, version, buffer);
-    }
-    if version < VERSION_13
-        && let Some(earlier) = envelope.without_pasts()
-    {
+    if let Some(earlier) = envelope.earlier_form(version) {
         return put_envelope(&earlier, version, buffer);
     }
     buffer.extend(version.mark());

@@ -468,3 +468,16 @@ fn an_earlier_version_gets_its_own_form_of_a_message() {
         }
     }
 }
+
+/// A host of the released `Machine` would otherwise lose such a message, for example the release of a lock.
+#[test]
+fn the_released_type_of_messages_has_the_form_of_version_10_for_each_later_message() {
+    for (later, _) in with_pasts().into_iter().chain(narrowed()) {
+        let [newest, in_10] = [VERSION_14, VERSION_10].map(|version| {
+            let mut frame = Vec::new();
+            codec::encode_envelope(&later, version, &mut frame).unwrap();
+            codec::decode(&frame[HEADER..], version).unwrap()
+        });
+        assert_eq!(newest, in_10, "{later:?}");
+    }
+}

@@ -70,6 +70,7 @@ use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
 pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13, VERSION_14};
 
 /// A message over an open connection. The position of a variant is its number on the wire, so a new one
 /// is added at the end (CONTRIBUTING.md).
@@ -221,8 +222,18 @@ impl From<Ordered> for Envelope {
 }
 
 impl Envelope {
-    /// The form of this message in protocol version 13. None if that is the same, or if it has none.
-    pub(crate) fn in_version_13(&self) -> Option<Self> {
+    /// The form of this message in an earlier protocol version. None if that is the same, or if it has none.
+    pub(crate) fn earlier_form(&self, version: ProtocolVersion) -> Option<Self> {
+        let in_13 = if version < VERSION_14 { self.in_version_13() } else { None };
+        let before_13 = if version < VERSION_13 {
+            in_13.as_ref().unwrap_or(self).without_pasts()
+        } else {
+            None
+        };
+        before_13.or(in_13)
+    }
+
+    fn in_version_13(&self) -> Option<Self> {
         Some(match self {
             Self::Ordered(message) => match &**message {
                 Ordered::Unordered(gossip) => Broadcast::Gossip(gossip.clone()).into(),
@@ -251,7 +262,7 @@ impl Envelope {
     }
 
     /// This message without its pasts, for a protocol version before 13. None if it has none.
-    pub(crate) fn without_pasts(&self) -> Option<Self> {
+    fn without_pasts(&self) -> Option<Self> {
         Some(match self {
             Self::Ordered(message) => match &**message {
                 Ordered::Gossip(gossip, _) => Broadcast::Gossip(gossip.clone()).into(),
