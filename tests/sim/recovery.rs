@@ -683,7 +683,7 @@ fn several_changes_wait_for_a_quorum_with_that_config() {
 }
 
 #[test]
-fn one_seed_of_three_names_both_ways_out() {
+fn cutting_config_to_one_seed_warns_and_both_fixes_work() {
     for begins_afresh in [false, true] {
         both(|number| {
             let mut site = Site::new(number, false, &[0, 1, 2]);

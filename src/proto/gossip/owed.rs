@@ -38,7 +38,7 @@ struct OwedRange {
 
 #[derive(Debug)]
 pub(super) struct Owed {
-    /// Log positions of the messages. Those that the neighbour is known to have no longer count.
+    /// Log positions of the messages. Messages that the neighbour already has are left out.
     positions: BitWindow,
     origins: SortedMap<Tag, OwedRange>,
     /// The origin of the last offer. Origins take turns.

@@ -105,7 +105,8 @@ impl TimeLimits {
         }
     }
 
-    /// The limit of a dial. It is long now and then, if the address is silent at an unknown distance.
+    /// The time limit of a dial. If a silent address has no recent round trip, every fourth dial gets 6 s more. The node may
+    /// only be far away.
     pub fn of_dial(&self, now: Time, to: &Addr) -> Duration {
         let searches = self.paths.get(to).is_some_and(|path| {
             path.timeouts % SEARCH_EVERY == 1

@@ -182,7 +182,7 @@ fn a_restart_logs_only_the_messages_that_are_new_to_the_member() {
     for (round, signal) in ["TERM", "KILL", "TERM"].into_iter().enumerate() {
         publisher.publish("t", &format!("heard-{round}"));
         fleet.until_file("own.log", |log| log.contains(&format!("heard-{round}")));
-        // A crash repeats the lines of its last half second.
+        // After a crash, the messages of the last 500 ms may be logged again.
         std::thread::sleep(std::time::Duration::from_secs(u64::from(signal == "KILL") * 2));
         peer.process.signal(signal);
         peer.process.0.wait().unwrap();

@@ -45,8 +45,10 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 /// Time for which an empty peer waits for its contacts before a network that it does not name may take it in. Two more
 /// rounds of the search fit into the rest of [`LOOK_TIME`].
 const CONTACTS_FIRST: Duration = Duration::from_millis(400);
-/// Number of the oldest members that have to answer if no replica is synced, and the number that is asked at a time.
-const OLDEST: (usize, usize) = (16, 4);
+/// Number of the oldest members that have to answer if no replica is synced. They are the most likely to have the data.
+const MEMBERS_TO_ASK: usize = 16;
+/// Number of those members that are asked at a time, so that a fleet that starts does not flood them.
+const ASKED_AT_ONCE: usize = 4;
 /// Time for which a member leaves those questions to an older neighbour: so much for each older member, and at most so
 /// much. If a large network starts at once, the questions of all would overload the oldest members.
 const LEFT_TO_OLDER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
@@ -634,7 +636,7 @@ impl DataState {
             return false;
         }
         let (for_each, most) = LEFT_TO_OLDER;
-        let wait = (for_each * older(&cx.members, &cx.me(), OLDEST.0) as u32).min(most);
+        let wait = (for_each * older(&cx.members, &cx.me(), MEMBERS_TO_ASK) as u32).min(most);
         let since = *starting.waits_since.get_or_insert(cx.now());
         self.waits_until(cx.now(), since + wait)
     }
@@ -649,7 +651,7 @@ impl DataState {
         let (now, ranking) = (cx.now(), cx.members.ranking());
         let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
         let others = members.filter(|peer| *peer != cx.me() && cx.has_seen(peer));
-        let oldest: Vec<Addr> = others.take(OLDEST.0).collect();
+        let oldest: Vec<Addr> = others.take(MEMBERS_TO_ASK).collect();
         let silent_from =
             |peer: &Addr, asked: Time| asked + ANSWER_TIMEOUT + 2 * cx.limits.allowance(peer);
         let is_recent = |(peer, question): (&Addr, &Question)| matches!(question, Question::Open(asked) if now < silent_from(peer, *asked));
@@ -671,7 +673,7 @@ impl DataState {
                 Some(Question::Failed(at)) => !self.waits_until(now, at + ASK_AGAIN),
                 other => other.is_none(),
             };
-            if is_due && !Bound::Asked.is_reached(recent, OLDEST.1) {
+            if is_due && !Bound::Asked.is_reached(recent, ASKED_AT_ONCE) {
                 starting.questions.insert(peer, Question::Open(now));
                 self.next_check.set_earlier(silent_from(&peer, now));
                 recent += 1;
