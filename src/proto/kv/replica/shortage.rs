@@ -87,10 +87,12 @@ impl Replication {
         if added / CERTAINLY > self.durability.room_for_replicas() {
             return self.note_shortage(turn, writes, 0);
         }
-        // The neighbour's log may still have the deleted values, which a snapshot leaves out.
+        // The neighbour's log may still have the deleted values, which a snapshot leaves out. A size counts as tried
+        // only if its fetch can begin now.
         if let Some(shortage) = &mut self.shortage
             && bytes < shortage.tried_size - shortage.tried_size / 4
             && !self.jobs.is_merging()
+            && !self.transfers.is_fetching_any()
         {
             (shortage.tried_size, shortage.retry_at) = (bytes, turn.now);
             self.fetch_snapshot(turn, conn);

@@ -109,6 +109,27 @@ fn writes(count: usize) -> Vec<Arc<Write>> {
 }
 
 #[test]
+fn a_replica_without_room_fetches_a_store_that_has_shrunk_while_it_fetched_a_larger_one() {
+    let mut stage = TestReplica::new();
+    let wanted: VersionVector = [("127.0.0.1:2@7".into(), 9)].into_iter().collect();
+    let lacks_room = |stage: &mut TestReplica| {
+        let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
+        stage.replica.end_fetch(NOW);
+        stage.replica.note_shortage(turn, wanted.clone(), 8 << 20);
+    };
+    let fetches_after = |stage: &mut TestReplica, bytes| {
+        let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
+        stage.replica.on_store_size(turn, LINK, bytes, wanted.clone());
+        stage.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. })))
+    };
+    lacks_room(&mut stage);
+    assert_eq!(fetches_after(&mut stage, 8 << 20), 1);
+    assert_eq!(fetches_after(&mut stage, 1 << 10), 1, "the first fetch still runs");
+    lacks_room(&mut stage);
+    assert_eq!(fetches_after(&mut stage, 1 << 10), 2);
+}
+
+#[test]
 fn reordered_relayed_writes_are_all_applied() {
     for count in 2..5 {
         let mut stage = TestReplica::new();
