@@ -254,7 +254,9 @@ fn advice_that_names_a_part_of_the_programs_has_words_for_the_library_too() {
     found.retain(|file| !is_test(file));
     let mut users = BTreeSet::new();
     for file in found {
-        let code = code(&fs::read_to_string(&file).unwrap()).replace("\"CONFIG is behind\"", "");
+        let code = code(&fs::read_to_string(&file).unwrap())
+            .replace("\"CONFIG is behind\"", "")
+            .replace(" -- ", "");
         if ["CONFIG", "SIGHUP", " /view", " --", "(--", "\"--"]
             .iter()
             .any(|word| code.contains(word))

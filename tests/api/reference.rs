@@ -68,7 +68,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("time to send the body", Time, "BODY_TIMEOUT", ""),
     ("time without a request", Time, "IDLE_TIMEOUT", ""),
     ("time in which the client of a stream acknowledges", Time, "VANISHED_AFTER", ""),
-    ("HTTP connections", Count, "MAX_CONNECTIONS", "http/"),
+    ("HTTP connections", Count, "MAX_CLIENTS", "node/"),
     ("requests under way", Count, "MAX_REQUESTS", "http/"),
     ("requests under way from one address", Count, "MAX_PER_ADDRESS", ""),
     ("further requests from loopback", Count, "RESERVED", "http/"),

@@ -143,9 +143,11 @@ fn fits(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
 
 /// The paths of all routes in the code.
 fn routes() -> SortedSet<String> {
-    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
-    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    let files = files.filter(|file| file.is_file()).map(fs::read_to_string);
+    let list =
+        |dir: &str| fs::read_dir(format!("{}/src/{dir}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let files = ["http", "http/routes", "http/store"].into_iter().flat_map(list);
+    let files = files.map(|file| file.unwrap().path()).filter(|file| file.is_file());
+    let files = files.map(fs::read_to_string);
     let mut paths = SortedSet::new();
     for text in files.map(Result::unwrap) {
         for call in text.split(".route(").skip(1) {
