@@ -9,6 +9,7 @@ use super::large::spread;
 use super::node::NodeId;
 use super::overlay::{self, Graph};
 use super::world::World;
+use crate::support::depth::quick_or_deep;
 
 /// Average round trips between regions of IBM Cloud from 28 September to 27 October 2024, milliseconds
 /// (<https://cloud.ibm.com/docs/vpc?topic=vpc-network-latency-dashboard>): Dallas, Toronto, Washington,
@@ -136,7 +137,8 @@ fn worldwide_latency_is_within_150_percent_of_a_central_tree() {
         world.conditions.far_apart = true;
         let (_, peers) = super::large::join(&mut world, 3, 100);
         world.run_for(Duration::from_secs(20));
-        let study = study(&mut world, &peers, 40).expect("everybody has every message");
+        let study =
+            study(&mut world, &peers, quick_or_deep(15, 40)).expect("everybody has every message");
         println!("{number}: {study}");
         study.took.div_duration_f64(study.central_tree)
     });

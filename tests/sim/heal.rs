@@ -16,6 +16,7 @@ use super::node::{Kind, NodeId};
 use super::overlay;
 use super::wire::Conditions;
 use super::world::World;
+use crate::support::depth::quick_or_deep;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -139,7 +140,7 @@ fn a_partition_of_one_minute_heals_within_ten_seconds() {
 /// The rounds of anti-entropy after the last message until every peer has every message, while a
 /// fifth of all messages on the wire is lost.
 fn rounds_until_all_have_all(number: u64) -> u32 {
-    let (mut world, _, peers) = network(number, 200);
+    let (mut world, _, peers) = network(number, quick_or_deep(80, 200));
     world.checks = None;
     // A peer that does not answer handshakes is voted dead and has no links for a while. This test
     // is about comparisons, so handshakes are not lost.

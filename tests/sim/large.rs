@@ -109,7 +109,7 @@ pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
 fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
     let ratios = (0..quick_or_deep(3, 7)).map(|number| {
         let mut world = World::new(number);
-        let (_, peers) = join(&mut world, 3, 400);
+        let (_, peers) = join(&mut world, 3, quick_or_deep(120, 400));
         world.run_for(Duration::from_secs(5));
         let Reach { hops, everywhere, diameter } = reach(&mut world, &peers, 10);
         assert!(everywhere == 10 && hops >= 2.0, "{number}: {everywhere} in {hops} hops");
@@ -171,7 +171,7 @@ fn while_the_oldest_peer_hangs_others_forward_its_messages() {
 fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
     let mut world = World::new(1);
     world.watch = Some(Box::default());
-    let (_, peers) = join(&mut world, 3, quick_or_deep(200, 800));
+    let (_, peers) = join(&mut world, 3, quick_or_deep(120, 800));
     world.run_for(Duration::from_secs(5));
     world.cut(EVERY_OTHER);
     world.run_for(Duration::from_secs(30));

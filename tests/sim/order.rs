@@ -62,7 +62,7 @@ fn work(load: &mut Workload, number: u64, uses: &[Use], mut disturb: impl FnMut(
 
 #[test]
 fn without_faults_all_results_are_right_and_nothing_has_the_mark() {
-    for_all(numbers(6, 12), |number| {
+    for_all(numbers(3, 12), |number| {
         // More than 16 writers no longer fit into the past of a write.
         let peers = if number % 2 == 0 { 9 } else { 20 };
         let far =
@@ -141,8 +141,11 @@ fn the_programs_find_each_planted_defect_of_the_order() {
         let finds = |number: &u64| {
             run_with_faults(*number, &[used], flaws).iter().any(|it| it.contains(words))
         };
-        let number =
-            (0..100).find(finds).unwrap_or_else(|| panic!("{flaws:?} was not found: {words}"));
+        // The search begins at a number that has found the two rare defects, which only saves time.
+        let is_rare = matches!(flaws.1, OrderFlaw::SkipsPoll | OrderFlaw::HidesMark);
+        let number = (if is_rare { 7 } else { 0 }..100)
+            .find(finds)
+            .unwrap_or_else(|| panic!("{flaws:?} was not found: {words}"));
         println!("{flaws:?}: found with number {number}");
         assert_eq!(run_with_faults(number, &[used], NO_FLAWS), [""; 0], "number {number}");
     }

@@ -17,6 +17,7 @@ use super::forged::{ClaimedIdentity, run_with_false_reports};
 use super::node::{Kind, NodeId};
 use super::wire::Conditions;
 use super::world::World;
+use crate::support::depth::quick_or_deep;
 
 /// The number of runs within which a bug must be found.
 const WITHIN: u64 = 60;
@@ -29,7 +30,14 @@ const fn ms(millis: u64) -> Duration {
 /// broken. Without the bug the same numbers must be clean.
 fn assert_found(flaw: Flaw, invariants: &[u8], scenario: impl Fn(u64, Flaw) -> Outcome + Sync) {
     let mut others: Vec<String> = Vec::new();
-    for first in (0..WITHIN).step_by(2) {
+    // The quick suite begins near a number that has found the defect before.
+    let known = match flaw {
+        Flaw::EmptyVoter => 52,
+        Flaw::ReachableQuorum => 8,
+        Flaw::UnversionedRegistry => 6,
+        _ => 0,
+    };
+    for first in quick_or_deep(Some(known), None).into_iter().chain((0..WITHIN).step_by(2)) {
         let numbers = first..first + 2;
         let bugged = for_all(numbers.clone(), |number| scenario(number, flaw));
         for outcome in for_all(numbers, |number| scenario(number, Flaw::None)) {

@@ -19,7 +19,7 @@ use super::check::Checks;
 use super::node::{Kind, NodeId};
 use super::workload::{Workload, value};
 use super::world::World;
-use crate::support::depth::from_env;
+use crate::support::depth::{from_env, quick_or_deep};
 
 /// Peers that keep their disks.
 const STAY: u8 = 4;
@@ -137,7 +137,7 @@ fn live(number: u64, lives: u64, seal_from: usize, checked: bool) -> usize {
 
 #[test]
 fn version_vectors_stay_bounded_over_many_restarts() {
-    let lives = from_env("RUMORMILL_LIVES").unwrap_or(600);
+    let lives = from_env("RUMORMILL_LIVES").unwrap_or(quick_or_deep(450, 600));
     let longest = live(1, lives, 64, false);
     // The maximum number of entries: the replicas that run, those that ended since the search
     // before last, and one batch of ended ones.

@@ -156,8 +156,8 @@ fn the_reader_of_a_value_has_seen_what_its_writer_had_among_any_number_of_writer
 #[test]
 fn the_metadata_of_a_read_replaces_all_siblings_that_it_has_shown() {
     // Writers, and the siblings that each one adds. The last two are more than metadata can list.
-    let cases = [(3, 67), (20, 10), (5, 250), (quick_or_deep(20, 250), quick_or_deep(60, 1))];
-    for_all(0..4, |index| {
+    let cases = [(3, 67), (20, 10), (5, 250), (250, 1)];
+    for_all(0..quick_or_deep(3, 4), |index| {
         let (size, each) = cases[index as usize];
         let (mut world, peers) = writers(size);
         // All writes are made before any of them arrives. Other keys lie between them.

@@ -11,6 +11,7 @@ use super::crowd::{Crowd, Manner, request};
 use crate::harness::{ask_json, metric};
 use crate::order::cluster::{Cluster, get, put};
 use crate::store::disk::SmallVolume;
+use crate::support::depth::quick_or_deep;
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -48,7 +49,7 @@ fn the_memory_of_deleted_keys_goes_back_to_the_system() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
     let write_all = |field: &str, value: serde_json::Value| {
-        for batch in 0..100 {
+        for batch in 0..quick_or_deep(40, 100) {
             let writes: Vec<_> = (0..1_000)
                 .map(|key| json!({ "key": format!("{batch}/{key}"), field: value }))
                 .collect();

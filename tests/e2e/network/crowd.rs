@@ -3,6 +3,7 @@
 use super::joining::assert_each_committed_once;
 use crate::harness::Network;
 use crate::support::cpu::heavy_load;
+use crate::support::depth::quick_or_deep;
 use crate::support::wait::NEVER;
 
 #[test]
@@ -26,8 +27,10 @@ fn twenty_simultaneous_peers_all_register_and_receive_every_message() {
 #[test]
 fn no_line_is_torn_with_twenty_processes_on_one_log() {
     let _load = heavy_load();
-    let options = ["--gossip-interval", "5ms", "--gossip-count", "70", "--log-level", "trace"];
+    let count = quick_or_deep(15, 70);
+    let options =
+        ["--gossip-interval", "5ms", "--gossip-count", &count.to_string(), "--log-level", "trace"];
     let (mut network, peers) = Network::with_peers(17, &options);
-    network.wait_for_messages(&peers, 17 * 70);
-    assert!(network.log.len() > 17 * 17 * 70, "{} lines", network.log.len());
+    network.wait_for_messages(&peers, 17 * count);
+    assert!(network.log.len() > 17 * 17 * count, "{} lines", network.log.len());
 }

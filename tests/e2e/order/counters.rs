@@ -32,7 +32,7 @@ fn assert_each_count_is_read_once(mut read: Vec<u64>) {
 #[test]
 fn a_counter_under_a_lock_loses_no_step_over_http() {
     let _load = heavy_load();
-    let (size, steps) = quick_or_deep((4, 5), (9, 10));
+    let (size, steps) = quick_or_deep((3, 4), (9, 10));
     Cluster::on_loopback_and_hosts(size, |mut cluster| {
         let peers = cluster.start_processes(0..size);
         count(&peers, steps, |peer| {
@@ -55,7 +55,7 @@ fn a_counter_under_a_lock_loses_no_step_at_the_shell() {
         $ATTACH put --text counter $((count + 1)) > /dev/null
         echo $count";
     let _load = heavy_load();
-    let (size, steps) = quick_or_deep((4, 4), (9, 10));
+    let (size, steps) = quick_or_deep((3, 3), (9, 10));
     Cluster::on_loopback_and_hosts(size, |mut cluster| {
         let peers = cluster.start_processes(0..size);
         cluster.network.sandbox.write("report", &"x".repeat(REPORT));
@@ -72,11 +72,10 @@ fn a_counter_under_a_lock_loses_no_step_at_the_shell() {
 
 #[test]
 fn a_counter_under_a_lock_loses_no_step_in_the_library() {
-    const PEERS: usize = 10;
     let _load = heavy_load();
-    let steps = quick_or_deep(5, 30);
-    Cluster::on_loopback_and_hosts(PEERS, |mut cluster| {
-        let members = cluster.start_embedded(0..PEERS);
+    let (size, steps) = quick_or_deep((5, 4), (10, 30));
+    Cluster::on_loopback_and_hosts(size, |mut cluster| {
+        let members = cluster.start_embedded(0..size);
         let clients = members.iter().map(|member| member.peer.handle()).map(|peer| async move {
             let (store, mut read) = (peer.store(), Vec::new());
             for _ in 0..steps {

@@ -47,7 +47,7 @@ fn deliver<T: Send>(
 #[test]
 fn the_receiver_of_a_message_finds_the_write_before_it() {
     let _load = heavy_load();
-    let (size, rounds) = quick_or_deep((5, 20), (9, 100));
+    let (size, rounds) = quick_or_deep((4, 12), (9, 100));
     Cluster::on_loopback_and_hosts(size, |mut cluster| {
         let peers = cluster.start_processes(0..size);
         let send = || {
@@ -66,7 +66,7 @@ fn the_receiver_of_a_message_finds_the_write_before_it() {
 #[test]
 fn messages_of_mixed_sizes_arrive_in_the_order_of_their_publisher() {
     let _load = heavy_load();
-    let (size, count) = quick_or_deep((5, 200), (9, 400));
+    let (size, count) = quick_or_deep((4, 80), (9, 400));
     Cluster::on_loopback_and_hosts(size, |mut cluster| {
         let peers = cluster.start_processes(0..size);
         let send = || {
@@ -112,7 +112,7 @@ fn unordered_tags_and_messages_pass_an_upload() {
 fn the_observer_of_a_tag_finds_the_writes_before_it() {
     const KEYS: usize = 500;
     let _load = heavy_load();
-    let (size, rounds) = quick_or_deep((5, 2), (8, 8));
+    let (size, rounds) = quick_or_deep((3, 1), (8, 8));
     Cluster::on_loopback_and_hosts(size, |mut cluster| {
         let members = cluster.start_embedded(0..size);
         for (round, writer) in members.iter().map(|member| &member.peer).take(rounds).enumerate() {

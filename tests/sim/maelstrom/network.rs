@@ -268,9 +268,10 @@ struct Read {
 fn figures(batch: Duration) -> (f64, Duration, Duration) {
     let mut network = Network::new(25, batch, 1);
     network.run_for(ms(1_000)); // clients come when all nodes have answered
-    let operations = network.load(ms(20_000));
+    let time = ms(quick_or_deep(6_000, 20_000));
+    let operations = network.load(time);
     let under_load = network.messages;
-    network.run_for(ms(10_000));
+    network.run_for(time / 2);
     assert_eq!(network.lost(), 0);
     let quiet = network.messages - under_load;
     let (median, most) = network.latencies();
@@ -334,7 +335,7 @@ fn nemesis(many: usize, batch: Duration, number: u64, loss: f64) {
         network.load(ms(2_000));
         let sides = if cut == 0 { 2 } else { many };
         network.groups = Some((0..many).map(|_| network.rng.random_range(0..sides)).collect());
-        network.load(ms(10_000));
+        network.load(ms(quick_or_deep(4_000, 10_000)));
         network.groups = None;
         network.load(ms(2_000));
     }
