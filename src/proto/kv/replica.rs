@@ -23,8 +23,7 @@ use super::message::{FRAME, ReplicaMessage};
 use super::metadata::Form;
 use super::neighbour_limits::{Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
-use super::seal;
-use super::snapshot::{FETCH_TIMEOUT, PartOutcome, Snapshot, SnapshotTransfers};
+use super::snapshot::{FETCH_TIMEOUT, Snapshot, SnapshotTransfers};
 use super::store::{ReceiveResult, StoreState, WriteError};
 use super::value::Value;
 use super::view::View;
@@ -55,7 +54,9 @@ mod backlog;
 mod clients;
 mod expiry;
 mod feeds;
+mod fetching;
 mod progress;
+mod renaming;
 mod shortage;
 mod steps;
 pub(crate) mod upkeep;
@@ -934,166 +935,6 @@ impl Replication {
             }
         }
         self.schedule_step(turn.now);
-    }
-}
-
-impl Replication {
-    /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
-    /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
-    /// offers are ignored, because a snapshot can remove versions.
-    fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if !self.neighbours.accepts_offer(turn.now, conn)
-            || self.jobs.is_merging()
-            || self.awaits_room(turn.now)
-        {
-            return;
-        }
-        self.fetch_snapshot(turn, conn);
-    }
-
-    fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        // No need to wait until the context is durable: the request does not change the other
-        // side's store.
-        if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
-            self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
-            turn.send(conn, question);
-        }
-    }
-
-    /// Handles the request for a snapshot, or for its next part. Returns a breach if its version
-    /// vector is invalid.
-    fn on_snapshot_ask(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        round: u64,
-        seen: Option<VersionVector>,
-    ) -> Result<(), Breach> {
-        if !seen.as_ref().is_none_or(VersionVector::is_sane) {
-            return Err(Breach);
-        }
-        if seen.is_some() {
-            // The snapshot skips the writes that were anchors.
-            self.send_anchors(turn, conn);
-        }
-        if !self.transfers.request_part(&self.store, turn.now, conn, round, seen) {
-            self.decline_snapshot(turn, conn, round);
-        } else if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
-            self.durability.send_when_durable(turn, conn, part);
-        }
-        Ok(())
-    }
-
-    /// Handles a part of the snapshot being fetched: its number, its content, and whether more
-    /// follow.
-    fn on_snapshot_part(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        number: u64,
-        mut part: Snapshot,
-        more: bool,
-        paths: &OpenPaths,
-    ) -> Result<(), Breach> {
-        let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
-        for Version { value, .. } in versions {
-            value.make_readable();
-            value.import(turn.now);
-        }
-        self.last_part = turn.now;
-        if !part.is_sane() {
-            return Err(Breach);
-        }
-        self.rename_if_behind(turn, &part.context);
-        part.seals.iter().for_each(|seal| self.rename_if_ended(turn, seal));
-        if self.names_unmade_writes(&part.context) {
-            // A replica that really was behind was renamed just above, and has no writes under its
-            // new name. So a snapshot that still claims unknown writes of this replica is forged.
-            return self.refuse_snapshot(turn, "it names writes that this replica has not made");
-        }
-        match self.transfers.receive_part(&self.store, number, part, more) {
-            PartOutcome::Ignored => {}
-            PartOutcome::Ended => self.end_fetch(turn.now),
-            PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
-            PartOutcome::More(question) => {
-                self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
-                turn.send(conn, question);
-            }
-            PartOutcome::Complete(snapshot, entries) => {
-                self.timers.cancel(&ReplicaTimer::FetchTimeout);
-                return self.begin_merge(turn, snapshot, entries, paths);
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives up the snapshot being fetched, so that the neighbours offer their writes again.
-    fn end_fetch(&mut self, now: Time) {
-        self.transfers.give_up();
-        self.timers.cancel(&ReplicaTimer::FetchTimeout);
-        self.invite_offers(now);
-    }
-
-    /// Aborts the fetch of an invalid snapshot.
-    fn refuse_snapshot(&mut self, turn: &mut PeerTurn<'_>, reason: &str) -> Result<(), Breach> {
-        self.transfers.give_up();
-        self.timers.cancel(&ReplicaTimer::FetchTimeout);
-        turn.note(Severity::Warn, "snapshot refused", vec![("reason", reason.to_owned())]);
-        Err(Breach)
-    }
-}
-
-/// Maximum number of new names that a replica takes in a minute. Among honest replicas one is
-/// enough, because no other replica has seen writes under a new name yet. But a malicious peer
-/// could fake writes under each new name, and make the replica take, persist and log names without
-/// end.
-const MAX_RENAMES_PER_MINUTE: u32 = 4;
-
-impl Replication {
-    /// Renames this replica if other replicas have seen more of its writes than it has itself. Then
-    /// its disk is an old copy, and its next write would have a dot that was used before.
-    fn rename_if_behind(&mut self, turn: &mut PeerTurn<'_>, theirs: &VersionVector) {
-        let mine = self.store.name().clone();
-        let sealer = seal::seal_name(&mine);
-        self.rename_if_known(turn, theirs.get(&mine), theirs.get(&sealer));
-    }
-
-    /// Renames this replica if `known` exceeds its own write count, or `seals` its own seal count.
-    fn rename_if_known(&mut self, turn: &mut PeerTurn<'_>, known: u64, seals: u64) {
-        let mine = self.store.name().clone();
-        let sealer = seal::seal_name(&mine);
-        let is_known = known <= self.store.count(&mine) && seals <= self.store.count(&sealer);
-        if mine.is_empty()
-            || is_known
-            || !self.limits.names.allows(turn.now, MAX_RENAMES_PER_MINUTE)
-        {
-            return;
-        }
-        let base = mine.rsplit_once('@').map_or(&*mine, |(addr, _)| addr);
-        let name: Replica = format!("{base}@{}", turn.now.millis()).into();
-        let keys = vec![("was", mine.to_string()), ("number", known.to_string())];
-        turn.note(Severity::Warn, "replica renamed", keys);
-        self.rename(turn, name);
-    }
-
-    /// Whether `theirs` credits this replica with more writes or seals than it has made.
-    fn names_unmade_writes(&self, theirs: &VersionVector) -> bool {
-        let mine = self.store.name();
-        let names = [mine.clone(), seal::seal_name(mine)];
-        names.iter().any(|name| theirs.get(name) > self.store.count(name))
-    }
-
-    /// Renames this replica if a received write shows that others have seen more of its writes.
-    /// Either the write has a dot of this replica, or it is a seal that ends this replica's name.
-    fn rename_if_ended(&mut self, turn: &mut PeerTurn<'_>, write: &Write) {
-        let ended = if write.is_seal() { &write.replaces[..] } else { &[] };
-        let (mine, sealer) = (self.store.name(), seal::seal_name(self.store.name()));
-        let most = |name: &str| {
-            let known = ended.iter().chain([&write.dot]).filter(|dot| *dot.replica == *name);
-            known.map(|dot| dot.count).max().unwrap_or(0)
-        };
-        let (known, seals) = (most(mine), most(&sealer));
-        self.rename_if_known(turn, known, seals);
     }
 }
 

@@ -1,0 +1,117 @@
+//! The messages of a snapshot: its offer, the requests for its parts, and the parts. `steps` merges it.
+
+use super::{
+    Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
+};
+use crate::proto::kv::snapshot::{FETCH_TIMEOUT, PartOutcome, Snapshot};
+use crate::proto::kv::write::Version;
+
+impl Replication {
+    /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
+    /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
+    /// offers are ignored, because a snapshot can remove versions.
+    pub(super) fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if !self.neighbours.accepts_offer(turn.now, conn)
+            || self.jobs.is_merging()
+            || self.awaits_room(turn.now)
+        {
+            return;
+        }
+        self.fetch_snapshot(turn, conn);
+    }
+
+    pub(super) fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        // No need to wait until the context is durable: the request does not change the other
+        // side's store.
+        if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
+            self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
+            turn.send(conn, question);
+        }
+    }
+
+    /// Handles the request for a snapshot, or for its next part. Returns a breach if its version
+    /// vector is invalid.
+    pub(super) fn on_snapshot_ask(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        round: u64,
+        seen: Option<VersionVector>,
+    ) -> Result<(), Breach> {
+        if !seen.as_ref().is_none_or(VersionVector::is_sane) {
+            return Err(Breach);
+        }
+        if seen.is_some() {
+            // The snapshot skips the writes that were anchors.
+            self.send_anchors(turn, conn);
+        }
+        if !self.transfers.request_part(&self.store, turn.now, conn, round, seen) {
+            self.decline_snapshot(turn, conn, round);
+        } else if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
+            self.durability.send_when_durable(turn, conn, part);
+        }
+        Ok(())
+    }
+
+    /// Handles a part of the snapshot being fetched: its number, its content, and whether more
+    /// follow.
+    pub(super) fn on_snapshot_part(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        number: u64,
+        mut part: Snapshot,
+        more: bool,
+        paths: &OpenPaths,
+    ) -> Result<(), Breach> {
+        let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
+        for Version { value, .. } in versions {
+            value.make_readable();
+            value.import(turn.now);
+        }
+        self.last_part = turn.now;
+        if !part.is_sane() {
+            return Err(Breach);
+        }
+        self.rename_if_behind(turn, &part.context);
+        part.seals.iter().for_each(|seal| self.rename_if_ended(turn, seal));
+        if self.names_unmade_writes(&part.context) {
+            // A replica that really was behind was renamed just above, and has no writes under its
+            // new name. So a snapshot that still claims unknown writes of this replica is forged.
+            return self.refuse_snapshot(turn, "it names writes that this replica has not made");
+        }
+        match self.transfers.receive_part(&self.store, number, part, more) {
+            PartOutcome::Ignored => {}
+            PartOutcome::Ended => self.end_fetch(turn.now),
+            PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
+            PartOutcome::More(question) => {
+                self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
+                turn.send(conn, question);
+            }
+            PartOutcome::Complete(snapshot, entries) => {
+                self.timers.cancel(&ReplicaTimer::FetchTimeout);
+                return self.begin_merge(turn, snapshot, entries, paths);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up the snapshot being fetched, so that the neighbours offer their writes again.
+    pub(super) fn end_fetch(&mut self, now: Time) {
+        self.transfers.give_up();
+        self.timers.cancel(&ReplicaTimer::FetchTimeout);
+        self.invite_offers(now);
+    }
+
+    /// Aborts the fetch of an invalid snapshot.
+    pub(super) fn refuse_snapshot(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        reason: &str,
+    ) -> Result<(), Breach> {
+        self.transfers.give_up();
+        self.timers.cancel(&ReplicaTimer::FetchTimeout);
+        turn.note(Severity::Warn, "snapshot refused", vec![("reason", reason.to_owned())]);
+        Err(Breach)
+    }
+}
