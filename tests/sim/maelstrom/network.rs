@@ -268,10 +268,9 @@ struct Read {
 fn figures(batch: Duration) -> (f64, Duration, Duration) {
     let mut network = Network::new(25, batch, 1);
     network.run_for(ms(1_000)); // clients come when all nodes have answered
-    let time = ms(quick_or_deep(6_000, 20_000));
-    let operations = network.load(time);
+    let operations = network.load(ms(20_000));
     let under_load = network.messages;
-    network.run_for(time / 2);
+    network.run_for(ms(10_000));
     assert_eq!(network.lost(), 0);
     let quiet = network.messages - under_load;
     let (median, most) = network.latencies();
