@@ -57,6 +57,7 @@ pub(super) async fn run(
         }
     };
     args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
+    config.check().map_err(ExitReason::usage)?;
     let dir = args.common.state_dir("peer", listen.port());
     startup.known_as(config.me, dir.is_some());
     if let Some(dir) = &dir {
@@ -152,7 +153,6 @@ fn not_started(error: StartError) -> ExitReason {
         StartError::Config(InvalidConfig::Tags(_)) => {
             ExitReason::usage(format!("with those of `tag set`, {error}; {ADVICE}"))
         }
-        StartError::Config(error) => ExitReason::usage(error),
         error => error.into(),
     }
 }

@@ -128,6 +128,14 @@ fn the_option_port_starts_a_peer_on_loopback() {
 }
 
 #[test]
+fn a_tag_that_is_too_long_by_itself_is_refused_before_the_disk_is_used() {
+    let sandbox = Sandbox::new();
+    let tag = format!("a={}", "0".repeat(600));
+    let args = ["127.0.0.1", "0", "c", "--tag", &tag, "--log-level", "error"];
+    assert_refused(&sandbox.run(PEER, &args), 2, &["peer: the tags have 601 bytes"]);
+}
+
+#[test]
 fn a_seed_refuses_peer_only_options() {
     let sandbox = Sandbox::new();
     for option in ["--links", "--console", "--causal-wait", "--peers", "--maelstrom"] {

@@ -685,7 +685,10 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
                     else {
                         continue;
                     };
-                    let reason = "known in a later incarnation".to_owned();
+                    let Some(Session::Seed(by)) = voted.stage.peer.cx.connections.get(conn) else {
+                        continue;
+                    };
+                    let reason = format!("{by}: known in a later incarnation");
                     let denied = ToPeer::Denied { request, votes: 0, reason, known };
                     voted.stage.hear(conn, Message::ToPeer(denied));
                 }
@@ -695,6 +698,12 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
     };
     (0..4).for_each(|_| deny(&mut voted));
     assert_eq!(voted.stage.peer.incarnation(), start.millis());
+    let reason = voted.stage.peer.readiness().reason;
+    let refusals = reason.matches("known in a later").count();
+    assert!(
+        refusals >= 2 && reason.matches(&seed(0).ip().to_string()).count() == refusals,
+        "{reason}"
+    );
     let ahead = (NOW.micros() - start.micros()).cast_signed();
     voted.stage.give(Input::ClockSet { ahead });
     (0..4).for_each(|_| deny(&mut voted));

@@ -150,7 +150,11 @@ impl SeedClient {
                 Status::Left => Some("it has this peer as left".to_owned()),
                 Status::Dead => Some("it has this peer as dead".to_owned()),
             });
-            reasons.extend(refused.or(gone).map(|reason| format!("{seed}: {reason}")));
+            // The reason of a vote names its seed already.
+            let name = format!("{seed}: ");
+            let named =
+                |reason: String| if reason.starts_with(&name) { reason } else { name + &reason };
+            reasons.extend(refused.or(gone).map(named));
         }
         (reasons.len() >= cx.quorum()).then(|| reasons.join("; "))
     }
