@@ -9,6 +9,7 @@ use super::large::spread;
 use super::node::NodeId;
 use super::overlay::{self, Graph};
 use super::world::World;
+#[cfg(test)]
 use crate::support::depth::quick_or_deep;
 
 /// Average round trips between regions of IBM Cloud from 28 September to 27 October 2024, milliseconds
