@@ -73,7 +73,6 @@ impl TagsFile {
     }
 
     /// Stores these tags, and returns once they are on disk.
-    #[cfg(any(test, feature = "http"))]
     pub fn replaced(self, tags: TagMap) -> io::Result<Self> {
         let mut new = self.clone();
         new.kept.tags = tags;
