@@ -10,6 +10,7 @@ use crate::config::{SeedOptions, read_seeds};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
+use crate::node::StartError;
 use crate::node::host::own_entry::{self, ListedTwice, Memory};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::SeedConfig;
@@ -111,7 +112,10 @@ pub(super) async fn run(
         if looked_up.is_some() {
             startup.keep_port(&prepared.port)?;
         }
-        let mut seed = prepared.run()?;
+        let mut seed = prepared.run().map_err(|error| match error {
+            StartError::Config(error) => ExitReason::usage(error),
+            error => error.into(),
+        })?;
         let handle = seed.handle();
         signals.rereads(&args.config, &handle);
         let routes =
