@@ -231,7 +231,7 @@ impl Setup {
         })
     }
 
-    /// What the data directory has about a seed's own entry.
+    /// Reads a seed's own entry from its data directory.
     async fn read_memory(&self) -> Result<Memory, StartError> {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.data_dir.clone() {

@@ -17,7 +17,7 @@ use crate::proto::seed::SeedMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{Directory, keep_own_name};
 
-/// What a node needs beside its port and its settings.
+/// The keys and the data directory of a node that is about to start.
 #[derive(Default)]
 pub(crate) struct Launch {
     /// None if the links are plain, or if the port has the security of an earlier node of this process.

@@ -1,4 +1,4 @@
-//! What a request has to pass. `auth`, `cross_site` and `cors` decide about access. The others bound the memory, the connections
+//! The checks of a request. `auth`, `cross_site` and `cors` decide about access. The others bound the memory, the connections
 //! and the work of clients (docs/design/load.md).
 
 pub(super) mod auth;

@@ -1,4 +1,4 @@
-//! What lies between a host and the callers in its process: who waits for an answer, and the queues of the subscribers.
+//! The callers in a host's process that wait for an answer, and the queues of its subscribers.
 
 pub(super) mod backlog;
 pub(super) mod claim_waiters;

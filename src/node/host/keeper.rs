@@ -72,7 +72,10 @@ struct Progress<M: Hosted> {
 
 impl<M: Hosted> Progress<M> {
     fn next_write(&self) -> Option<Time> {
-        self.due.filter(|_| self.writing.is_none()).map(|due| due.max(self.not_before))
+        if self.writing.is_some() {
+            return None;
+        }
+        Some(self.due?.max(self.not_before))
     }
 }
 

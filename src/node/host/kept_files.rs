@@ -14,7 +14,7 @@ pub(in crate::node) use of_peer::{lineage, logged, neighbours};
 /// Stores notes, and returns once they are on disk.
 pub(in crate::node) type KeepNotes = Box<dyn FnMut(&SeedNotes) -> io::Result<()> + Send>;
 
-/// What a node has learned about its seeds. `security` keeps their identities, and `file` the rest. None without both.
+/// The notes of a node about its seeds. `security` stores their identities, and `file` the rest. None if the node has neither.
 pub(in crate::node) fn seed_notes<M: Hosted>(
     security: Option<Security>,
     mut file: Option<KeepNotes>,

@@ -343,9 +343,10 @@ impl Plumtree {
         for position in positions {
             let has_room =
                 !Bound::Answered.is_reached(sent, MAX_ANSWER_MESSAGES) && bytes < MAX_ANSWER_BYTES;
-            let link =
-                self.links.get_mut(&conn).filter(|_| has_room && !self.uplink.is_congested(conn));
-            let Some(link) = link else { break };
+            if !has_room || self.uplink.is_congested(conn) {
+                break;
+            }
+            let Some(link) = self.links.get_mut(&conn) else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
             if link.sent.get(*position) && !lost {
                 continue;

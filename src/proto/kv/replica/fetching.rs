@@ -74,7 +74,9 @@ impl Replication {
             return Err(Breach);
         }
         self.rename_if_behind(turn, &part.context);
-        part.seals.iter().for_each(|seal| self.rename_if_ended(turn, seal));
+        for seal in &part.seals {
+            self.rename_if_ended(turn, seal);
+        }
         if self.names_unmade_writes(&part.context) {
             // A replica that really was behind was renamed just above, and has no writes under its
             // new name. So a snapshot that still claims unknown writes of this replica is forged.

@@ -149,7 +149,7 @@ impl Authority {
         }
     }
 
-    /// What a starting replica knows of the others.
+    /// The facts about other members that a starting replica needs.
     pub fn surroundings(&self, cx: &Context, data: &DataState) -> Surroundings {
         let knows_others = match self {
             _ if data.is_synced() => true,
