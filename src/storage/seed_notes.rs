@@ -10,7 +10,8 @@ use crate::proto::machine::network::notes::SeedNotes;
 #[derive(Debug)]
 pub(crate) struct SeedNotesFile {
     file: SmallFile,
-    /// The text that was read or stored last.
+    /// The text that was read or stored last. The notes also hold identities, which this file lacks. So a caller
+    /// cannot tell from the notes whether the text has changed.
     text: String,
 }
 
