@@ -55,6 +55,8 @@ pub struct SeedConnections {
     seeds: SortedMap<Addr, KnownSeed>,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
+    /// The end of the last sleep of this process. A seed's silence before it proves nothing.
+    awake_since: Time,
 }
 
 impl SeedConnections {
@@ -102,9 +104,15 @@ impl SeedConnections {
         self.seeds.get(seed).map_or(Time::default(), |known| known.heard)
     }
 
-    /// When the last connection to a seed was opened.
-    pub(super) fn opened_at(&self, seed: &Addr) -> Time {
-        self.seeds.get(seed).map_or(Time::default(), |known| known.opened)
+    /// Time since which this peer could have heard a seed: its last connection is open, and this process is awake.
+    pub(super) fn listening_since(&self, seed: &Addr) -> Time {
+        self.seeds.get(seed).map_or(Time::default(), |known| known.opened).max(self.awake_since)
+    }
+
+    /// Begins each wait for an answer anew, because this process has slept. The answer may have arrived meanwhile, and a new
+    /// connection would cost a starved machine even more time.
+    pub fn mark_awake(&mut self, now: Time) {
+        self.awake_since = now;
     }
 
     pub(super) fn mark_heard(&mut self, now: Time, seed: &Addr) {
@@ -160,17 +168,20 @@ impl SeedConnections {
     pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
         let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
         let allowance = cx.limits.allowance(&seed);
-        match (known.conn, known.unanswered) {
+        let silence = known
+            .unanswered
+            .map(|(since, is_ping)| (now.since(since.max(self.awake_since)), is_ping));
+        match (known.conn, silence) {
             (None, _) => known.unanswered = None,
             (Some(_), None) => known.unanswered = Some((now, false)),
             // A seed that is not ready, or of protocol version 9, answers nothing else.
-            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 + allowance => {
+            (Some(conn), Some((silence, false))) if silence >= UNANSWERED.0 + allowance => {
                 known.unanswered = Some((now, true));
                 let ping = Message::Ping(cx.wall().micros());
                 cx.turn().send(conn, ping);
             }
-            (Some(_), Some((since, is_ping))) => {
-                return is_ping && now.since(since) >= UNANSWERED.1 + allowance;
+            (Some(_), Some((silence, is_ping))) => {
+                return is_ping && silence >= UNANSWERED.1 + allowance;
             }
         }
         false

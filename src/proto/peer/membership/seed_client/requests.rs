@@ -133,7 +133,7 @@ impl Requests {
         let open = self.open.get_mut(&id)?;
         let timeout = request_timeout(cx, &open.seed);
         // The handshake has its own limit, and may have shown that the seed is far away.
-        let end = open.started.max(self.connections.opened_at(&open.seed)) + timeout;
+        let end = open.started.max(self.connections.listening_since(&open.seed)) + timeout;
         if now < end {
             self.deadlines.set(id, end);
             return None;

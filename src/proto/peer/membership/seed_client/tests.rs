@@ -82,6 +82,30 @@ fn a_seed_that_sends_messages_gets_more_time_for_an_answer() {
 }
 
 #[test]
+fn a_peer_does_not_take_its_own_sleep_for_the_silence_of_a_seed() {
+    for has_slept in [false, true] {
+        let mut stage = Stage::new();
+        stage.connect(0);
+        stage.poll();
+        let mut is_silent_after = |seconds, wakes: bool| {
+            let now = stage.cx.now() + Duration::from_secs(seconds);
+            stage.cx.set_now(now);
+            if wakes {
+                stage.client.connections_mut().mark_awake(now);
+            }
+            let to_urgent = stage.client.connections_mut().is_silent(&mut stage.cx, seed(0));
+            (to_urgent, stage.client.requests.wake(&stage.cx).is_some())
+        };
+        // An urgent message, and then a ping.
+        assert_eq!([is_silent_after(0, false), is_silent_after(1, false)], [(false, false); 2]);
+        assert_eq!(is_silent_after(10, has_slept), (!has_slept, !has_slept));
+        if has_slept {
+            assert_eq!(is_silent_after(10, false), (true, true), "the seed does hang");
+        }
+    }
+}
+
+#[test]
 fn a_quorum_of_distinct_seeds_registers_a_peer() {
     let mut stage = Stage::new();
     stage.client.connections_mut().set_refusal(&seed(0), Some("known".to_owned()));
