@@ -36,6 +36,13 @@ def answers(url: str) -> bool:
         return False
 
 
+def freeze(process: "subprocess.Popen[str]") -> None:
+    """Returns once all threads have stopped. Just after the signal, some of them may still answer a request."""
+    process.send_signal(signal.SIGSTOP)
+    _, status = os.waitpid(process.pid, os.WUNTRACED)
+    assert os.WIFSTOPPED(status), "the process has ended"
+
+
 class Node:
     """A process that serves HTTP at its own address."""
 
@@ -58,8 +65,8 @@ class Node:
         self.process.kill()
         self.process.wait()
 
-    def freeze(self, is_frozen: bool = True) -> None:
-        self.process.send_signal(signal.SIGSTOP if is_frozen else signal.SIGCONT)
+    def freeze(self) -> None:
+        freeze(self.process)
 
     def client(self, retry_for: float = TIMEOUT) -> rumormill.Client:
         client = rumormill.Client(self.address, retry_for=retry_for)

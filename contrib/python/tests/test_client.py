@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import rumormill
-from network import NetworkCase, until
+from network import NetworkCase, freeze, until
 from rumormill import Change
 
 
@@ -133,7 +133,7 @@ class LockTest(NetworkCase):
             "    try: held.store.put('count', 1)\n"
             "    except rumormill.LockLost: print('refused', held.lost)"
         )
-        holder.send_signal(signal.SIGSTOP)
+        freeze(holder)
         with self.other.client().lock("job") as held:
             held.store.put("count", 5, copies=2)
             holder.send_signal(signal.SIGCONT)
@@ -167,7 +167,7 @@ class FleetTest(NetworkCase):
         up, down = Change("web/1", {"port": 80}, []), Change("web/1", None, [])
         with self.other.client().watch("web/") as watch:
             self.assertEqual(next(watch), up)
-            service.send_signal(signal.SIGSTOP)
+            freeze(service)
             self.assertEqual(next(watch), down)
             service.send_signal(signal.SIGCONT)
             self.assertEqual(next(watch), up)
