@@ -107,15 +107,13 @@ pub(super) async fn run(
             dir: dir.as_deref().map(Directory::from),
             ..Launch::default()
         };
-        let prepared = launch.seed(port, config.clone(), looked_up.is_some()).await?;
+        let prepared =
+            launch.seed(port, config.clone(), looked_up.is_some()).await.map_err(not_started)?;
         signals.rereads_keys(&prepared.port, &args.common, &startup.log);
         if looked_up.is_some() {
             startup.keep_port(&prepared.port)?;
         }
-        let mut seed = prepared.run().map_err(|error| match error {
-            StartError::Config(error) => ExitReason::usage(error),
-            error => error.into(),
-        })?;
+        let mut seed = prepared.run().map_err(not_started)?;
         let handle = seed.handle();
         signals.rereads(&args.config, &handle);
         let routes =
@@ -145,6 +143,13 @@ pub(super) async fn run(
         config = options.resolve().unwrap_or(config);
         config.me = name;
         startup.known_as(name, dir.is_some());
+    }
+}
+
+fn not_started(error: StartError) -> ExitReason {
+    match error {
+        StartError::Config(error) => ExitReason::usage(error),
+        error => error.into(),
     }
 }
 
