@@ -546,6 +546,31 @@ fn a_rollout_of_the_seeds_that_waits_for_readiness_costs_no_lock() {
     });
 }
 
+/// The steps of `.ci/kubernetes`, whose emulated machine stops each process for seconds at a time.
+#[test]
+fn two_more_seeds_and_two_less_cost_no_lock_on_a_starved_machine() {
+    for_all(numbers(6, 60), |number| {
+        let mut site = Site::new(number, true, &[0, 1, 2]);
+        site.use_default_timing();
+        site.world.conditions.is_orderly = true;
+        site.world.conditions.disk = (Duration::from_millis(20), Duration::from_millis(200));
+        let lock = site.hold(secs(20));
+        for seeds in [&[0, 1, 2, 3, 4][..], &[0, 1, 2]] {
+            site.request_seeds(seeds);
+            for _ in 0..12 {
+                let mut stopped = vec![0, 1, 2, 3, 4, site.peers[0]];
+                stopped.retain(|_| site.rng.random());
+                stopped.iter().for_each(|id| site.world.hang(*id));
+                site.pause(200..3_000);
+                stopped.iter().for_each(|id| site.world.resume(*id));
+                site.pause(100..1_000);
+            }
+            site.wait("an edit of CONFIG", |site| site.without_the_list());
+        }
+        site.release(lock);
+    });
+}
+
 /// Each seed with the new CONFIG proposes the next list, and an attempt takes longer than the shortest backoff.
 #[test]
 fn seeds_with_slow_disks_agree_on_a_new_list() {
