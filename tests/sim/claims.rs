@@ -217,6 +217,46 @@ fn a_holder_outlasts_an_outage_of_two_thirds_of_its_lease() {
     }
 }
 
+/// The seeds share a starved machine with the peer, and stall a little earlier.
+#[test]
+fn a_peer_does_not_take_its_own_pause_for_the_silence_of_the_seeds() {
+    for number in 0..28 {
+        let (mut world, seeds, peers) = calm_network(number, 1);
+        let holder = wait(&mut world, peers[0], LEASE * 4);
+        assert!(holds_after(&mut world, holder, LEASE + Duration::from_millis(170 * number)));
+        let conns = world.open_conns(peers[0]);
+        seeds.iter().for_each(|seed| world.hang(*seed));
+        world.run_for(Duration::from_millis(50 * number));
+        pause(&mut world, peers[0]);
+        pause(&mut world, peers[0]);
+        seeds.iter().for_each(|seed| world.resume(*seed));
+        assert!(holds_after(&mut world, holder, LEASE * 4), "number {number}");
+        assert_eq!(world.open_conns(peers[0]), conns, "number {number}");
+    }
+}
+
+#[test]
+fn a_peer_that_pauses_often_still_gives_up_the_connection_to_a_silent_seed() {
+    for number in 0..10 {
+        let (mut world, seeds, peers) = calm_network(number, 1);
+        let holder = wait(&mut world, peers[0], LEASE * 4);
+        assert!(holds_after(&mut world, holder, LEASE));
+        assert_eq!(world.open_conns(peers[0]).len(), 3);
+        world.hang(seeds[0]);
+        (0..6).for_each(|_| pause(&mut world, peers[0]));
+        assert_eq!(world.open_conns(peers[0]).len(), 2, "number {number}");
+        assert!(holds_after(&mut world, holder, LEASE), "number {number}");
+    }
+}
+
+/// Stops a process for two seconds, and then lets it run for a moment.
+fn pause(world: &mut World, id: NodeId) {
+    world.hang(id);
+    world.run_for(SECOND * 2);
+    world.resume(id);
+    world.run_for(SECOND / 10);
+}
+
 #[test]
 fn an_expired_claim_does_not_return_when_the_seeds_restart() {
     let (mut world, seeds, peers) = calm_network(0, 2);

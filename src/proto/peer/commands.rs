@@ -33,7 +33,7 @@ impl PeerMachine {
             self.replica.hold_requests();
         }
         self.needs.start(cx, self.gossip.checks_signatures());
-        self.detector.mark_awake(now);
+        cx.mark_awake();
         self.contact.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
         self.order.start(now);

@@ -83,10 +83,7 @@ impl Authority {
     /// Handles the end of a suspension of this process.
     pub fn wake_up(&mut self, cx: &mut Context) {
         match self {
-            Self::Seeds(seeds) => {
-                seeds.connections_mut().mark_awake(cx.now());
-                seeds.polling.refresh_now(cx);
-            }
+            Self::Seeds(seeds) => seeds.polling.refresh_now(cx),
             Self::Peers(seedless) => seedless.reachability.reset(cx.now()),
             Self::Nobody => {}
         }

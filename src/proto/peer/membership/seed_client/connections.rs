@@ -12,11 +12,23 @@ use crate::proto::message::{Envelope, Message, Purpose, Refused};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
-/// Silence after an urgent message at which a seed is pinged, and further silence at which the
-/// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
-const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
+/// Silence after an urgent message at which a seed is pinged.
+const PING_AFTER: Duration = Duration::from_millis(500);
+/// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of pings to a silent seed if this process sleeps after each. A new connection would cost a starved machine even
+/// more time, but a peer that sleeps often must not keep a dead one.
+const MAX_PINGS: u32 = 4;
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
+
+/// A seed's silence after an urgent message.
+#[derive(Clone, Copy, Debug)]
+struct Unanswered {
+    /// When the last ping was sent, or else the message.
+    since: Time,
+    pings: u32,
+}
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +45,7 @@ struct KnownSeed {
     heard: Time,
     /// When its last connection was opened.
     opened: Time,
-    /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
-    unanswered: Option<(Time, bool)>,
+    unanswered: Option<Unanswered>,
     /// Its reason for refusing this peer.
     refusal: Option<String>,
 }
@@ -55,8 +66,6 @@ pub struct SeedConnections {
     seeds: SortedMap<Addr, KnownSeed>,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
-    /// The end of the last sleep of this process. A seed's silence before it proves nothing.
-    awake_since: Time,
 }
 
 impl SeedConnections {
@@ -104,15 +113,9 @@ impl SeedConnections {
         self.seeds.get(seed).map_or(Time::default(), |known| known.heard)
     }
 
-    /// Time since which this peer could have heard a seed: its last connection is open, and this process is awake.
-    pub(super) fn listening_since(&self, seed: &Addr) -> Time {
-        self.seeds.get(seed).map_or(Time::default(), |known| known.opened).max(self.awake_since)
-    }
-
-    /// Begins each wait for an answer anew, because this process has slept. The answer may have arrived meanwhile, and a new
-    /// connection would cost a starved machine even more time.
-    pub fn mark_awake(&mut self, now: Time) {
-        self.awake_since = now;
+    /// When the last connection to a seed was opened.
+    pub(super) fn opened_at(&self, seed: &Addr) -> Time {
+        self.seeds.get(seed).map_or(Time::default(), |known| known.opened)
     }
 
     pub(super) fn mark_heard(&mut self, now: Time, seed: &Addr) {
@@ -167,23 +170,25 @@ impl SeedConnections {
     /// true if the ping has no answer either.
     pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
         let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
-        let allowance = cx.limits.allowance(&seed);
-        let silence = known
-            .unanswered
-            .map(|(since, is_ping)| (now.since(since.max(self.awake_since)), is_ping));
-        match (known.conn, silence) {
-            (None, _) => known.unanswered = None,
-            (Some(_), None) => known.unanswered = Some((now, false)),
-            // A seed that is not ready, or of protocol version 9, answers nothing else.
-            (Some(conn), Some((silence, false))) if silence >= UNANSWERED.0 + allowance => {
-                known.unanswered = Some((now, true));
-                let ping = Message::Ping(cx.wall().micros());
-                cx.turn().send(conn, ping);
-            }
-            (Some(_), Some((silence, is_ping))) => {
-                return is_ping && silence >= UNANSWERED.1 + allowance;
-            }
+        let Some(conn) = known.conn else {
+            known.unanswered = None;
+            return false;
+        };
+        let Unanswered { since, pings } =
+            *known.unanswered.get_or_insert(Unanswered { since: now, pings: 0 });
+        let limit = if pings == 0 { PING_AFTER } else { PING_TIMEOUT };
+        if now.since(since) < limit + cx.limits.allowance(&seed) {
+            return false;
         }
+        let has_slept = since < cx.awake_since();
+        let allowed_pings = if has_slept { MAX_PINGS } else { 1 };
+        if pings >= allowed_pings {
+            return true;
+        }
+        // A seed that is not ready, or of protocol version 9, answers nothing else.
+        known.unanswered = Some(Unanswered { since: now, pings: pings + 1 });
+        let ping = Message::Ping(cx.wall().micros());
+        cx.turn().send(conn, ping);
         false
     }
 

@@ -13,7 +13,8 @@ use crate::proto::peer::context::Context;
 
 /// Slack added to a request's timeout, on top of the time for the probe and the vote.
 const REQUEST_MARGIN: Duration = Duration::from_millis(900);
-/// Number of times that the deadline of a request is extended while the seed sends other messages.
+/// Number of times that the deadline of a request is extended, because the seed sends other messages or this
+/// process has slept.
 const MAX_EXTENSIONS: u32 = 3;
 /// Maximum number of records in one list.
 const MAX_LIST: usize = 1 << 20;
@@ -126,21 +127,22 @@ impl Requests {
 
     /// Handles the deadline that is due first. Returns the number of a request whose seed is silent, and
     /// that seed. A seed that still sends messages is only busy, so the deadline is extended. A retry would
-    /// make that seed repeat its work, which is costly in a mass join.
+    /// make that seed repeat its work, which is costly in a mass join. A sleep of this process extends the deadline too.
     pub fn wake(&mut self, cx: &Context) -> Option<(u64, Addr)> {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
         let timeout = request_timeout(cx, &open.seed);
         // The handshake has its own limit, and may have shown that the seed is far away.
-        let end = open.started.max(self.connections.listening_since(&open.seed)) + timeout;
+        let end = open.started.max(self.connections.opened_at(&open.seed)) + timeout;
         if now < end {
             self.deadlines.set(id, end);
             return None;
         }
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
-        if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
+        let silent_since = self.connections.heard(&open.seed).max(cx.awake_since());
+        if may_extend && now.since(silent_since) < timeout {
             self.deadlines.set(id, now + timeout);
             return None;
         }
