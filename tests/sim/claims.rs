@@ -219,31 +219,31 @@ fn a_holder_outlasts_an_outage_of_two_thirds_of_its_lease() {
 
 /// The seeds share a starved machine with the peer, and stall a little earlier.
 #[test]
-fn a_peer_does_not_take_its_own_pause_for_the_silence_of_the_seeds() {
+fn a_holder_outlasts_pauses_that_it_shares_with_the_seeds() {
     for number in 0..28 {
         let (mut world, seeds, peers) = calm_network(number, 1);
         let holder = wait(&mut world, peers[0], LEASE * 4);
         assert!(holds_after(&mut world, holder, LEASE + Duration::from_millis(170 * number)));
-        let conns = world.open_conns(peers[0]);
         seeds.iter().for_each(|seed| world.hang(*seed));
         world.run_for(Duration::from_millis(50 * number));
         pause(&mut world, peers[0]);
         pause(&mut world, peers[0]);
         seeds.iter().for_each(|seed| world.resume(*seed));
         assert!(holds_after(&mut world, holder, LEASE * 4), "number {number}");
-        assert_eq!(world.open_conns(peers[0]), conns, "number {number}");
     }
 }
 
+/// The connection may be dead, and the lease runs on during each pause.
 #[test]
-fn a_peer_that_pauses_often_still_gives_up_the_connection_to_a_silent_seed() {
+fn pauses_of_a_holder_do_not_extend_its_wait_for_a_silent_seed() {
     for number in 0..10 {
         let (mut world, seeds, peers) = calm_network(number, 1);
         let holder = wait(&mut world, peers[0], LEASE * 4);
         assert!(holds_after(&mut world, holder, LEASE));
         assert_eq!(world.open_conns(peers[0]).len(), 3);
         world.hang(seeds[0]);
-        (0..6).for_each(|_| pause(&mut world, peers[0]));
+        // After the first pause it sends a renewal, and after the second a ping.
+        (0..3).for_each(|_| pause(&mut world, peers[0]));
         assert_eq!(world.open_conns(peers[0]).len(), 2, "number {number}");
         assert!(holds_after(&mut world, holder, LEASE), "number {number}");
     }

@@ -33,7 +33,7 @@ impl PeerMachine {
             self.replica.hold_requests();
         }
         self.needs.start(cx, self.gossip.checks_signatures());
-        cx.mark_awake();
+        self.detector.mark_awake(now);
         self.contact.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
         self.order.start(now);

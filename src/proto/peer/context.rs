@@ -59,7 +59,6 @@ pub(super) struct Context {
     pub rng: SmallRng,
     /// The time of the present turn.
     now: Time,
-    awake_since: Time,
     /// Microseconds by which the wall clock is ahead of the machine's own time, which never goes
     /// back.
     ahead: i64,
@@ -86,7 +85,6 @@ impl Context {
             connections: Connections::default(),
             rng,
             now: Time::default(),
-            awake_since: Time::default(),
             ahead: 0,
             effects: Vec::new(),
             events: Vec::new(),
@@ -121,17 +119,6 @@ impl Context {
 
     pub fn now(&self) -> Time {
         self.now
-    }
-
-    /// Notes that this process has started or woken up.
-    pub fn mark_awake(&mut self) {
-        self.awake_since = self.now;
-    }
-
-    /// The start of this process, or the end of its last sleep. A silence that began earlier proves nothing, because the
-    /// answer may be unread.
-    pub fn awake_since(&self) -> Time {
-        self.awake_since
     }
 
     /// Microseconds by which the wall clock is ahead of [`now`](Self::now).

@@ -723,7 +723,7 @@ impl PeerMachine {
         let (mut turn, clocks) = cx.turn_with_clocks();
         turn.note(Severity::Warn, "was asleep", vec![("for", format!("{}ms", late.as_millis()))]);
         clocks.pause_after_sleep(now);
-        cx.mark_awake();
+        self.detector.mark_awake(now);
         self.order.mark_awake(now);
         self.contact.reset(now);
         self.overlay.mark_all_heard(cx);

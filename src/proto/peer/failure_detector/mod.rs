@@ -178,6 +178,11 @@ impl FailureDetector {
         }
     }
 
+    /// Notes that this process has started or woken up. Earlier timeouts prove nothing.
+    pub fn mark_awake(&mut self, now: Time) {
+        self.probes.mark_awake(now);
+    }
+
     pub fn is_suspected(&self, peer: &Addr) -> bool {
         self.suspicions.contains_key(peer)
     }

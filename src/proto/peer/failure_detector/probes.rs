@@ -143,6 +143,8 @@ pub(super) struct Probes {
     lost: SortedMap<Addr, Incarnation>,
     /// Members whose probes timed out, each with the start time of its first unanswered probe.
     unanswered: SortedMap<Addr, Time>,
+    /// Silence and failures that began before this time prove nothing, because this process slept.
+    awake_since: Time,
     timers: Timers<Timer>,
 }
 
@@ -163,6 +165,11 @@ impl Probes {
     /// Probes a member again at this time, unless a repetition is scheduled.
     pub fn repeat_at(&mut self, peer: Addr, at: Time) {
         self.timers.set_if_unset(Timer::Again(peer), at);
+    }
+
+    /// Notes that this process has started or woken up.
+    pub fn mark_awake(&mut self, now: Time) {
+        self.awake_since = now;
     }
 
     /// Probes a member. If a probe of it is already under way, the reason is added to that one.
@@ -235,7 +242,6 @@ impl Probes {
         let detection = &cx.config.detection;
         match self.failed(
             cx.now(),
-            cx.awake_since(),
             &probe,
             &error,
             detection.ping_interval,
@@ -260,7 +266,6 @@ impl Probes {
     fn failed(
         &mut self,
         now: Time,
-        awake_since: Time,
         probe: &Probe,
         error: &OpenError,
         ping_interval: Duration,
@@ -270,7 +275,7 @@ impl Probes {
         let expected = probe.is_failure_expected();
         // A time-out proves nothing if this process slept meanwhile. An unexpected refusal is
         // checked by a second probe.
-        let slept = !hard && probe.started < awake_since;
+        let slept = !hard && probe.started < self.awake_since;
         if slept || (hard && !probe.second && !expected) {
             return ProbeFailure::Repeat;
         }
@@ -377,10 +382,10 @@ mod tests {
         ];
         for (reason, second, slept, error, expected) in table {
             let mut probes = Probes::default();
-            let awake_since = if slept { start + interval } else { Time::default() };
+            probes.mark_awake(if slept { start + interval } else { Time::default() });
             let probe = probe(peer, reason, start, second);
             assert_eq!(
-                probes.failed(start, awake_since, &probe, &error, interval, timeout),
+                probes.failed(start, &probe, &error, interval, timeout),
                 expected,
                 "{probe:?}, {error:?}"
             );
@@ -409,7 +414,6 @@ mod tests {
             let probe = probe(peer, Reason::Drawn, now, false);
             match probes.failed(
                 now,
-                start,
                 &probe,
                 &OpenError::TimedOut,
                 Duration::from_secs(5),

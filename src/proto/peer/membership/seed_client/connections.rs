@@ -12,23 +12,11 @@ use crate::proto::message::{Envelope, Message, Purpose, Refused};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
-/// Silence after an urgent message at which a seed is pinged.
-const PING_AFTER: Duration = Duration::from_millis(500);
-/// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of pings to a silent seed if this process sleeps after each. A new connection would cost a starved machine even
-/// more time, but a peer that sleeps often must not keep a dead one.
-const MAX_PINGS: u32 = 4;
+/// Silence after an urgent message at which a seed is pinged, and further silence at which the
+/// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
-
-/// A seed's silence after an urgent message.
-#[derive(Clone, Copy, Debug)]
-struct Unanswered {
-    /// When the last ping was sent, or else the message.
-    since: Time,
-    pings: u32,
-}
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +33,8 @@ struct KnownSeed {
     heard: Time,
     /// When its last connection was opened.
     opened: Time,
-    unanswered: Option<Unanswered>,
+    /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
+    unanswered: Option<(Time, bool)>,
     /// Its reason for refusing this peer.
     refusal: Option<String>,
 }
@@ -170,25 +159,20 @@ impl SeedConnections {
     /// true if the ping has no answer either.
     pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
         let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
-        let Some(conn) = known.conn else {
-            known.unanswered = None;
-            return false;
-        };
-        let Unanswered { since, pings } =
-            *known.unanswered.get_or_insert(Unanswered { since: now, pings: 0 });
-        let limit = if pings == 0 { PING_AFTER } else { PING_TIMEOUT };
-        if now.since(since) < limit + cx.limits.allowance(&seed) {
-            return false;
+        let allowance = cx.limits.allowance(&seed);
+        match (known.conn, known.unanswered) {
+            (None, _) => known.unanswered = None,
+            (Some(_), None) => known.unanswered = Some((now, false)),
+            // A seed that is not ready, or of protocol version 9, answers nothing else.
+            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 + allowance => {
+                known.unanswered = Some((now, true));
+                let ping = Message::Ping(cx.wall().micros());
+                cx.turn().send(conn, ping);
+            }
+            (Some(_), Some((since, is_ping))) => {
+                return is_ping && now.since(since) >= UNANSWERED.1 + allowance;
+            }
         }
-        let has_slept = since < cx.awake_since();
-        let allowed_pings = if has_slept { MAX_PINGS } else { 1 };
-        if pings >= allowed_pings {
-            return true;
-        }
-        // A seed that is not ready, or of protocol version 9, answers nothing else.
-        known.unanswered = Some(Unanswered { since: now, pings: pings + 1 });
-        let ping = Message::Ping(cx.wall().micros());
-        cx.turn().send(conn, ping);
         false
     }
 

@@ -13,8 +13,7 @@ use crate::proto::peer::context::Context;
 
 /// Slack added to a request's timeout, on top of the time for the probe and the vote.
 const REQUEST_MARGIN: Duration = Duration::from_millis(900);
-/// Number of times that the deadline of a request is extended, because the seed sends other messages or this
-/// process has slept.
+/// Number of times that the deadline of a request is extended while the seed sends other messages.
 const MAX_EXTENSIONS: u32 = 3;
 /// Maximum number of records in one list.
 const MAX_LIST: usize = 1 << 20;
@@ -127,7 +126,7 @@ impl Requests {
 
     /// Handles the deadline that is due first. Returns the number of a request whose seed is silent, and
     /// that seed. A seed that still sends messages is only busy, so the deadline is extended. A retry would
-    /// make that seed repeat its work, which is costly in a mass join. A sleep of this process extends the deadline too.
+    /// make that seed repeat its work, which is costly in a mass join.
     pub fn wake(&mut self, cx: &Context) -> Option<(u64, Addr)> {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
@@ -141,8 +140,7 @@ impl Requests {
         }
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
-        let silent_since = self.connections.heard(&open.seed).max(cx.awake_since());
-        if may_extend && now.since(silent_since) < timeout {
+        if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
             self.deadlines.set(id, now + timeout);
             return None;
         }

@@ -82,29 +82,6 @@ fn a_seed_that_sends_messages_gets_more_time_for_an_answer() {
 }
 
 #[test]
-fn a_sleep_of_the_peer_extends_each_wait_for_a_seed_three_times() {
-    let timeouts = |sleeps: bool| {
-        let mut stage = Stage::new();
-        stage.connect(0);
-        stage.poll();
-        let mut is_silent_after = |seconds, wakes: bool| {
-            stage.cx.set_now(stage.cx.now() + Duration::from_secs(seconds));
-            if wakes {
-                stage.cx.mark_awake();
-            }
-            let to_urgent = stage.client.connections_mut().is_silent(&mut stage.cx, seed(0));
-            (to_urgent, stage.client.requests.wake(&stage.cx).is_some())
-        };
-        // An urgent message, and then a ping.
-        assert_eq!([is_silent_after(0, false), is_silent_after(1, false)], [(false, false); 2]);
-        let mut waits = (0..10).map(|extensions| (extensions, is_silent_after(10, sleeps)));
-        waits.find(|(_, is_silent)| *is_silent != (false, false))
-    };
-    assert_eq!(timeouts(false), Some((0, (true, true))));
-    assert_eq!(timeouts(true), Some((3, (true, true))));
-}
-
-#[test]
 fn a_quorum_of_distinct_seeds_registers_a_peer() {
     let mut stage = Stage::new();
     stage.client.connections_mut().set_refusal(&seed(0), Some("known".to_owned()));
