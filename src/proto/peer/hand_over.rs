@@ -43,6 +43,9 @@ const SILENCE: Duration = Duration::from_millis(1_200);
 /// Time without progress after which a peer gives up otherwise. It allows for a slow disk at the neighbour,
 /// and for several retransmissions.
 const STALL: Duration = Duration::from_secs(5);
+/// Delay of a step from which this peer counts as held up, by a long turn or a starved machine. Its questions may be
+/// unsent and the answers unread, so it waits for `SILENCE` once more. The drain timeout still applies.
+const HELD_UP: Duration = Duration::from_millis(300);
 
 /// The last question over a link.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +70,8 @@ pub(super) struct Holdings<'a> {
 #[derive(Debug)]
 pub(super) struct HandOver {
     began: Time,
+    /// The last step that was held up, or else the beginning.
+    running_since: Time,
     /// The writes of this replica at the stop, and those that members which stay have on disk.
     writes: VersionVector,
     passed_writes: VersionVector,
@@ -102,6 +107,7 @@ impl HandOver {
         next_step.set(cx.now());
         Self {
             began: cx.now(),
+            running_since: cx.now(),
             writes,
             passed_writes: VersionVector::new(),
             posted,
@@ -149,6 +155,9 @@ impl HandOver {
     /// Asks the neighbours, and looks for further ones. Reports the end of the hand-over.
     pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
         let now = cx.now();
+        if self.next_step.next().is_some_and(|due| now.since(due) >= HELD_UP) {
+            self.running_since = now;
+        }
         self.next_step.set(now + ASK_INTERVAL);
         let staying = own.states.staying(cx);
         let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
@@ -158,8 +167,9 @@ impl HandOver {
             Some(at) => (now.since(at), STALL),
             None => (now.since(self.began), SILENCE),
         };
+        let has_stalled = idle >= limit + allowance && now.since(self.running_since) >= SILENCE;
         let is_over = self.left(own).is_complete()
-            || idle >= limit + allowance
+            || has_stalled
             || now.since(self.began) >= cx.config.drain_timeout
             || staying.is_empty() && !self.may_find_member(cx);
         if is_over {

@@ -175,6 +175,37 @@ fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its
 }
 
 #[test]
+fn a_peer_that_is_held_up_in_its_stop_waits_anew_until_the_drain_timeout() {
+    const PAUSE: Duration = Duration::from_secs(2);
+    let hold_up = |stage: &mut Stage| {
+        stage.now = stage.now + PAUSE;
+        stage.give(Input::Tick);
+    };
+    let warnings = |stage: &mut Stage| {
+        stage.events(|event| matches!(event, Event::Note { what: "gossip may be lost", .. }))
+    };
+    for is_repeated in [false, true] {
+        let mut stage = Stage::new(4, 0);
+        stage.link_with_signals(1);
+        stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: "hi".into() }.into()));
+        stage.pass(Duration::from_millis(1));
+        stage.give(Input::Command(PeerCommand::Leave.into()));
+        let drained = stage.now + stage.peer.cx.config.drain_timeout;
+        hold_up(&mut stage);
+        stage.pass(Duration::from_secs(1));
+        assert_eq!(warnings(&mut stage), 0, "the answer may still arrive");
+        if is_repeated {
+            while stage.now < drained {
+                hold_up(&mut stage);
+            }
+        } else {
+            stage.pass(PAUSE);
+        }
+        assert_eq!(warnings(&mut stage), 1);
+    }
+}
+
+#[test]
 fn a_message_that_was_handed_over_is_not_sent_again_for_a_late_answer() {
     let mut stage = Stage::new(4, 0);
     let conn = stage.link_with_signals(1);
