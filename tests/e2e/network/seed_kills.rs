@@ -1,6 +1,7 @@
 //! Seeds are killed again and again, and no confirmed change is lost.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
@@ -19,7 +20,7 @@ use crate::harness::Network;
 use crate::support::cpu::heavy_load;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::stub::Stub;
-use crate::support::wait::poll;
+use crate::support::wait::{TIMEOUT, poll};
 
 /// Rounds of the first test in the quick suite and in the deep one, unless RUMORMILL_ROUNDS is set.
 const QUICK_ROUNDS: u64 = 4;
@@ -117,8 +118,22 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
     assert!(answered.len() > stubs.len() / 10, "the seeds were killed before they did anything");
 }
 
-/// A peer that joins and leaves until `end`. Returns it if it is a member then.
-async fn join_and_leave(net: Net, number: u64, end: Instant) -> Option<Peer> {
+/// The time in which seeds are killed, and peers come and go.
+struct Storm {
+    end: Instant,
+    registered: Mutex<SortedSet<Addr>>,
+}
+
+impl Storm {
+    /// On a busy machine the storm outlasts its time, until some peers have replaced others.
+    fn is_over(&self) -> bool {
+        let has_turnover = self.registered.lock().unwrap().len() > STORM_PEERS;
+        Instant::now() > if has_turnover { self.end } else { self.end + TIMEOUT }
+    }
+}
+
+/// A peer that joins and leaves until the storm is over. Returns it if it is a member then.
+async fn join_and_leave(net: Net, number: u64, storm: Arc<Storm>) -> Option<Peer> {
     let mut rng = SmallRng::seed_from_u64(number);
     loop {
         let listener = node::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
@@ -127,7 +142,10 @@ async fn join_and_leave(net: Net, number: u64, end: Instant) -> Option<Peer> {
         let peer = Peer::start(listener, config).unwrap();
         let stay = Duration::from_millis(rng.random_range(200..3_000));
         tokio::time::sleep(stay).await;
-        if Instant::now() > end {
+        if peer.status().await.unwrap().registered {
+            storm.registered.lock().unwrap().insert(peer.address());
+        }
+        if storm.is_over() {
             return Some(peer);
         }
         if rng.random_bool(0.2) {
@@ -135,7 +153,7 @@ async fn join_and_leave(net: Net, number: u64, end: Instant) -> Option<Peer> {
         } else {
             peer.leave().await;
         }
-        if Instant::now() > end {
+        if storm.is_over() {
             return None;
         }
     }
@@ -150,11 +168,12 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
     let mut rng = SmallRng::seed_from_u64(2);
     let seconds = from_env("RUMORMILL_STORM").unwrap_or(quick_or_deep(QUICK_STORM, DEEP_STORM));
     let end = Instant::now() + Duration::from_secs(seconds);
+    let storm = Arc::new(Storm { end, registered: Mutex::default() });
     let peers: Vec<_> = (0..STORM_PEERS as u64)
-        .map(|number| runtime.spawn(join_and_leave(net.clone(), number, end)))
+        .map(|number| runtime.spawn(join_and_leave(net.clone(), number, Arc::clone(&storm))))
         .collect();
     let mut kills = 0;
-    while Instant::now() < end || kills < MIN_KILLS {
+    while !storm.is_over() || kills < MIN_KILLS {
         let seed = *seeds.choose(&mut rng).unwrap();
         network.kill(seed);
         kills += 1;
