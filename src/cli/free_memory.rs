@@ -4,8 +4,10 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Least and greatest pause between two calls.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// Least pause between two calls.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// Greatest pause between two calls.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// The pause after a call, as a multiple of its duration. Other threads may wait for the allocator during a call.
 const PAUSE_FACTOR: u32 = 100;
 /// Size in bytes of the thread's stack. It needs little.
@@ -26,7 +28,7 @@ pub(super) fn start() {
         thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
             let mut took = Duration::ZERO;
             loop {
-                thread::sleep((took * PAUSE_FACTOR).clamp(PAUSE.0, PAUSE.1));
+                thread::sleep((took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE));
                 let began = Instant::now();
                 give_back();
                 took = began.elapsed();

@@ -24,8 +24,10 @@ const USUAL: Duration = Duration::from_millis(2);
 /// Maximum free bytes that the log leaves to the data, a quarter of a small volume. Warnings and errors may use half
 /// of them. Both are more than the store needs to accept writes.
 const MAX_LEFT_TO_DATA: u64 = 256 << 20;
-/// Time and bytes of lines after which the free space is measured again.
-const MEASURE_AFTER: (Duration, usize) = (Duration::from_secs(1), 64 << 10);
+/// Time after which the free space is measured again.
+const MEASURE_AFTER: Duration = Duration::from_secs(1);
+/// Bytes of lines after which the free space is measured again.
+const MEASURE_AFTER_BYTES: usize = 64 << 10;
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 128 << 10;
 
@@ -221,8 +223,8 @@ impl Space {
     fn admits(&mut self, file: &LogFile, bytes: usize) -> Admits {
         let Some(data_dir) = &self.data_dir else { return Admits::All };
         self.bytes_since += bytes;
-        if self.bytes_since >= MEASURE_AFTER.1
-            || self.measured.is_none_or(|at| at.elapsed() >= MEASURE_AFTER.0)
+        if self.bytes_since >= MEASURE_AFTER_BYTES
+            || self.measured.is_none_or(|at| at.elapsed() >= MEASURE_AFTER)
         {
             (self.measured, self.bytes_since) = (Some(Instant::now()), 0);
             let space = if os::is_on_volume_of(file.path(), data_dir) {

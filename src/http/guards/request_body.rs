@@ -42,9 +42,11 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOWEST_RATE: f64 = 4_096.0;
 /// Number of copies of its body that a request holds once that is whole: the body, and its value or payload.
 const BODY_COPIES: usize = 2;
-/// Maximum number of objects in a request outside of its values, and bytes of its structure. An object takes 600 bytes
-/// in a tree, and no field but the metadata has one. The metadata of 10,000 replicas has half of those bytes.
-const MAX_STRUCTURE: (usize, usize) = (16, 128 << 10);
+/// Maximum number of objects in a request outside of its values. An object takes 600 bytes in a tree, and no field
+/// but the metadata has one.
+const MAX_OBJECTS: usize = 16;
+/// Maximum bytes of a request outside of its values. The metadata of 10,000 replicas has half as many.
+const MAX_STRUCTURE_BYTES: usize = 128 << 10;
 /// Bytes that a tree of JSON and its copies may take for each byte of its structure.
 const TREE_BYTES: usize = 200;
 
@@ -236,7 +238,7 @@ impl Tree {
     /// Charges the tree of a text that is about to be parsed.
     pub fn charge(text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
         let Structure { objects, bytes } = Structure::of(text);
-        if objects > MAX_STRUCTURE.0 || bytes > MAX_STRUCTURE.1 {
+        if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
         }
         match TREE_BYTES * bytes {

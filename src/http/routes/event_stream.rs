@@ -19,7 +19,7 @@ use crate::http::answer::{Served, bad, parameters_of};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::json::rfc3339;
-use crate::node::callers::wakers::{MAX_PASSED, Wakeup};
+use crate::node::callers::wakers::{MAX_PASSED_BYTES, MAX_PASSED_ITEMS, Wakeup};
 use crate::node::{EventLog, Follower, Logged, Missed, News};
 use crate::proto::message::Role;
 
@@ -124,7 +124,7 @@ pub async fn pass_on<T>(
         }
         let left_out = follower.number() - resumes_at;
         let is_far =
-            skipped.is_some() || left_out >= MAX_PASSED.0 || left_out_bytes >= MAX_PASSED.1;
+            skipped.is_some() || left_out >= MAX_PASSED_ITEMS || left_out_bytes >= MAX_PASSED_BYTES;
         if left_out > 0 && (is_far || position_due <= Instant::now()) {
             resumes_at = follower.number();
             events = events.then(client.position(id_before(resumes_at)));

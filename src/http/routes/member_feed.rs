@@ -16,8 +16,10 @@ use crate::proto::membership::tags::size_of;
 use crate::views::{self, MemberView};
 use crate::{json, task};
 
-/// Maximum number and bytes of changes that are kept for clients that are slow or resume.
-const MAX_MEMBER_CHANGES: (usize, usize) = (4_096, 4 << 20);
+/// Maximum number of changes that are kept for clients that are slow or resume.
+const MAX_MEMBER_CHANGES: usize = 4_096;
+/// Maximum bytes of the changes that are kept for those clients.
+const MAX_MEMBER_CHANGE_BYTES: usize = 4 << 20;
 /// Estimated bytes that a change takes without its tags.
 const CHANGE_BYTES: usize = 256;
 /// The kind of a change that has none of its own, such as the beginning or end of a suspicion.
@@ -82,7 +84,7 @@ impl MemberFeed {
     pub async fn changes(&self, peer: &PeerHandle) -> Result<&Recent<MemberChange>, Stopped> {
         self.0
             .get_or_try_init(async || {
-                let changes = Recent::new(MAX_MEMBER_CHANGES.0, MAX_MEMBER_CHANGES.1);
+                let changes = Recent::new(MAX_MEMBER_CHANGES, MAX_MEMBER_CHANGE_BYTES);
                 task::spawn(record(peer.member_diffs().await?, changes.clone()));
                 Ok(changes)
             })

@@ -17,8 +17,10 @@ use crate::proto::base::sorted::{SortedSet, sort_by_key};
 use crate::proto::kv::request::{StoreError, check_new_key};
 use crate::proto::kv::value::Value as StoredValue;
 
-/// Number of values that are written at a time, and maximum bytes of them.
-const TOGETHER: (usize, usize) = (500, 1 << 20);
+/// Number of values that are written at a time.
+const BATCH_VALUES: usize = 500;
+/// Bytes of values at which a batch is written although it has fewer values.
+const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of refused lines that an answer lists. It counts all.
 const MAX_LISTED: usize = 100;
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
@@ -117,7 +119,7 @@ impl Import<'_> {
         self.unreplaced = (!adds && values.is_empty()).then(|| key.clone());
         for value in values {
             let batch = &self.batch;
-            let is_full = batch.values.len() >= TOGETHER.0 || batch.bytes >= TOGETHER.1;
+            let is_full = batch.values.len() >= BATCH_VALUES || batch.bytes >= BATCH_BYTES;
             if is_full || batch.adds != adds || !adds && batch.keys.contains(&key) {
                 self.flush().await?;
             }

@@ -15,9 +15,10 @@ use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Envelope, Message, StoreSync};
 
-/// Bytes of names above which a sender begins anew, and at which a receiver closes the link. One message names
-/// less than the difference.
-const MAX_NAMES: (usize, usize) = (2 * MAX_CLOCK, 12 * MAX_CLOCK);
+/// Bytes of names above which a sender begins anew.
+const MAX_SENT_NAME_BYTES: usize = 2 * MAX_CLOCK;
+/// Bytes of names at which a receiver closes the link. One message names less than the difference between the two limits.
+const MAX_RECEIVED_NAME_BYTES: usize = 12 * MAX_CLOCK;
 /// Approximate bytes that a name takes beside its text.
 const NAME_OVERHEAD: usize = 16;
 /// Number of names beyond twice the context at which a sender begins anew, and so drops those of ended runs.
@@ -59,7 +60,7 @@ impl Numbering {
             Envelope::Exchange(step) => step.context(),
             _ => None,
         };
-        if lane.bytes > MAX_NAMES.0
+        if lane.bytes > MAX_SENT_NAME_BYTES
             || context.is_some_and(|context| lane.numbers.len() > 2 * context.len() + MAX_UNUSED)
         {
             *lane = Sent::default();
@@ -181,7 +182,7 @@ impl Received {
         self.names.extend(names.into_iter().map(|name| name.0));
         let timed = |mut writes: StoreSync, ttls| writes.set_ttls(ttls).then(|| writes.into());
         match message {
-            _ if self.bytes > MAX_NAMES.1 => None,
+            _ if self.bytes > MAX_RECEIVED_NAME_BYTES => None,
             NumberedMessage::Write(write, ttls) => {
                 timed(StoreSync::Write(self.write(*write)?), ttls)
             }

@@ -20,9 +20,10 @@ use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 use std::ops::Range;
 
-/// Maximum positions and bytes that are read at once, except for a single larger message. The peer
-/// handles no input meanwhile.
-const MAX_BATCH: (u64, usize) = (4_096, 64 << 10);
+/// Maximum number of positions that are read at once. The peer handles no input meanwhile.
+const MAX_BATCH_POSITIONS: u64 = 4_096;
+/// Maximum bytes that are read at once, except for a single larger message.
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// Approximate bytes that a message takes in a batch beyond its payload, mostly for its cursor.
 const EVENT_BYTES: usize = 512;
@@ -164,7 +165,7 @@ impl Reader {
             + unfetched.saturating_sub(std::mem::replace(&mut self.cursor.unfetched, unfetched));
         let (mut messages, mut bytes) = (Vec::new(), 0);
         self.cursor.position = first;
-        for position in first..end.min(first + MAX_BATCH.0) {
+        for position in first..end.min(first + MAX_BATCH_POSITIONS) {
             self.cursor.position = position + 1;
             if !deliveries.is_for(position, self.cursor.began) {
                 continue;
@@ -182,7 +183,7 @@ impl Reader {
                 messages.push((self.cursor.clone(), copy(machine, message, mark)));
                 bytes += EVENT_BYTES + message.bytes();
             }
-            if bytes >= MAX_BATCH.1 {
+            if bytes >= MAX_BATCH_BYTES {
                 break;
             }
         }

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::latest;
 use crate::proto::base::sorted::SortedMap;
 
-/// Number and bytes of items after which all streams are woken, so that each sends its position. Both are a sixteenth of
-/// the items that are kept, so a client that resumes at once has missed nothing.
-pub const MAX_PASSED: (u64, usize) = (1_024, 1 << 20);
+/// Number of items after which all streams are woken, so that each sends its position. It is a sixteenth of the
+/// items that are kept, so a client that resumes at once has missed nothing.
+pub const MAX_PASSED_ITEMS: u64 = 1_024;
+/// Bytes of items after which all streams are woken: a sixteenth of the bytes that are kept.
+pub const MAX_PASSED_BYTES: usize = 1 << 20;
 
 /// The streams of one list of items.
 #[derive(Debug, Default)]
@@ -61,7 +63,7 @@ impl Wakers {
         // A stream reads this first, so the item has to be noted at its filters by now.
         self.end.store(end, Ordering::SeqCst);
         self.passed = (self.passed.0 + 1, self.passed.1 + bytes);
-        if self.passed.0 >= MAX_PASSED.0 || self.passed.1 >= MAX_PASSED.1 {
+        if self.passed.0 >= MAX_PASSED_ITEMS || self.passed.1 >= MAX_PASSED_BYTES {
             self.passed = (0, 0);
             self.filters.retain(|_, streams| streams.has_receivers());
             for streams in self.filters.values() {
@@ -116,7 +118,7 @@ mod tests {
         assert_eq!(streams[4].skip_from(4), None, "a stream that resumes has to read");
         wakers.add_message(Some("a/b"), 7, 0);
         assert_eq!(streams.each_mut().map(is_woken), [true, false, false, true, false]);
-        wakers.add_message(None, 8, MAX_PASSED.1);
+        wakers.add_message(None, 8, MAX_PASSED_BYTES);
         assert!(streams.iter_mut().all(is_woken));
         assert_eq!(streams[4].skip_from(6), Some(8));
         wakers.add_gap(10);

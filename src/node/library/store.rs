@@ -21,8 +21,10 @@ use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::MAX_WAIT;
 
-/// Maximum count and total bytes of the store changes buffered for resuming followers.
-const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
+/// Maximum number of changes of the store that are kept for followers that resume.
+const MAX_CHANGES: usize = 16_384;
+/// Maximum bytes of the changes that are kept for followers that resume.
+const MAX_CHANGE_BYTES: usize = 16 << 20;
 
 /// Maximum number of keys that the machine lists itself. A longer list is made from a view, so that
 /// it does not hold up the peer.
@@ -476,9 +478,9 @@ impl Store {
     ) -> Result<T, Stopped> {
         let (random, peer) = (self.peer.platform().random(), self.peer.clone());
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
-            let (most, bytes) = MAX_CHANGES;
-            let changes =
-                waiting.changes.get_or_insert_with(|| Recent::numbered_by(random, most, bytes));
+            let changes = waiting
+                .changes
+                .get_or_insert_with(|| Recent::numbered_by(random, MAX_CHANGES, MAX_CHANGE_BYTES));
             let watcher = Watcher { peer, prefix: prefix.clone() };
             let follower = changes.follow(last).owning(watcher);
             let _ = answer.send(finish(follower, waiting));

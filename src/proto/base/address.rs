@@ -41,9 +41,10 @@ const OF_NAMES: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
 /// for replaced seeds. Names come only from the process's settings or from trusted seeds.
 const MAX_NAMES: usize = 1 << 17;
 
-/// Maximum characters of a name, and of each part between its dots (RFC 1123, section 2.1, and RFC
-/// 1035, section 2.3.4).
-const LONGEST_NAME: (usize, usize) = (253, 63);
+/// Maximum characters of a name (RFC 1123, section 2.1).
+const LONGEST_NAME: usize = 253;
+/// Maximum characters between two dots of a name (RFC 1035, section 2.3.4).
+const LONGEST_PART: usize = 63;
 
 /// Known host names, keyed by the last 64 bits of their synthetic addresses.
 static NAMES: RwLock<SortedMap<[u8; 8], Arc<str>>> = RwLock::new(SortedMap::new());
@@ -203,7 +204,6 @@ fn check_name(name: &str) -> Result<(), BadAddr> {
     const NONE: BadAddr = BadAddr(
         "is no address; write ip:port or name:port, such as 127.0.0.1:5000 or db1.example:5000",
     );
-    let (longest, longest_part) = LONGEST_NAME;
     let is_part = |part: &str| {
         let letters =
             part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
@@ -217,7 +217,7 @@ fn check_name(name: &str) -> Result<(), BadAddr> {
     if !name.split('.').all(is_part) {
         return Err(NONE);
     }
-    if name.len() > longest || name.split('.').any(|part| part.len() > longest_part) {
+    if name.len() > LONGEST_NAME || name.split('.').any(|part| part.len() > LONGEST_PART) {
         return Err(BadAddr(
             "is longer than the name of a host may be: 253 characters, 63 between two dots",
         ));

@@ -11,8 +11,10 @@ use super::time::Time;
 pub(crate) const LOCAL: Duration = Duration::from_millis(10);
 /// Number of slow answers that show a distance. A single one may come from a busy machine.
 const SAMPLES: u8 = 4;
-/// Time for which all answers have to be late, and the number of quiet ones among them.
-const AGE: (Duration, u8) = (Duration::from_secs(9), 2);
+/// Time for which all answers have to be late before the least value rises.
+const LATE_FOR: Duration = Duration::from_secs(9);
+/// Number of those late answers that must have been given while no payloads moved.
+const QUIET_ANSWERS: u8 = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoundTrip {
@@ -38,7 +40,7 @@ impl RoundTrip {
         let least = *self.least.insert(self.least.map_or(sample, |least| least.min(sample)));
         let (since, quickest, quiet) = self.doubt.take().unwrap_or((now, sample, 0));
         let (quickest, quiet) = (quickest.min(sample), quiet.saturating_add(is_quiet.into()));
-        if now.since(since) >= AGE.0 && quiet >= AGE.1 && is_longer(quickest, least) {
+        if now.since(since) >= LATE_FOR && quiet >= QUIET_ANSWERS && is_longer(quickest, least) {
             self.set(quickest);
             return Some(quickest);
         }

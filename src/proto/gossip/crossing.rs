@@ -14,9 +14,10 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
 use crate::proto::message::signal::Signal;
 
-/// Time for which the tree may take longer than another far link, and the number of round trips that are
-/// added. TCP needs seven of those for a first megabyte, and the tree may cross twice.
-const PATIENCE: (Duration, u32) = (Duration::from_secs(1), 16);
+/// Time for which the tree may take longer than another far link.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and the tree may cross twice.
+const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
 /// Maximum number of origins whose offers over one link are put off at a time.
@@ -77,7 +78,8 @@ impl Plumtree {
         }
         let link = self.links.get(&conn)?;
         let longest = self.uplink.longest_round_trip();
-        (!link.inflow.is_stream && !link.edge.wants_push).then(|| PATIENCE.0 + longest * PATIENCE.1)
+        (!link.inflow.is_stream && !link.edge.wants_push)
+            .then(|| PATIENCE + longest * PATIENCE_ROUND_TRIPS)
     }
 
     /// Whether the `wanted` messages of an offer are left to the tree for now. The wait begins anew once all

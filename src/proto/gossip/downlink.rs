@@ -16,8 +16,10 @@ const FETCH_SILENCE: Duration = Duration::from_secs(1);
 const MAX_FETCH: Duration = Duration::from_secs(120);
 /// A source is slow if another one is this many times faster.
 const SLOW_SOURCE: u64 = 4;
-/// Time of fetching over which the rate is averaged, and the least time that gives one.
-const RATE_SPAN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(5));
+/// Time of fetching over which the rate is averaged.
+const RATE_SPAN: Duration = Duration::from_secs(2);
+/// Least time by which the fetched bytes are divided.
+const MIN_RATE_SPAN: Duration = Duration::from_millis(5);
 
 /// The requested messages of one offer.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +89,7 @@ pub(super) struct DownlinkRate {
 
 impl DownlinkRate {
     pub fn add(&mut self, now: Time, since: Time, bytes: usize) {
-        if self.time > RATE_SPAN.0 {
+        if self.time > RATE_SPAN {
             (self.bytes, self.time) = (self.bytes / 2, self.time / 2);
         }
         self.bytes += bytes as u64;
@@ -97,7 +99,7 @@ impl DownlinkRate {
 
     /// Bytes a second. None before the first fetch.
     pub fn get(&self) -> Option<u64> {
-        let micros = u64::try_from(self.time.max(RATE_SPAN.1).as_micros()).ok()?;
+        let micros = u64::try_from(self.time.max(MIN_RATE_SPAN).as_micros()).ok()?;
         (self.bytes > 0).then(|| self.bytes.saturating_mul(1_000_000) / micros)
     }
 }

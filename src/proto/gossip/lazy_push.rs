@@ -21,10 +21,12 @@ use crate::proto::message::signal::Signal;
 use crate::proto::message::{Breach, Broadcast, Runs, Tag};
 
 /// Number of round trips for which a peer waits for an announced message before it requests it. The
-/// push may still be on its way. `GRAFT_BOUNDS` limits the wait: at least a time slice of the
-/// scheduler, and at most a second.
+/// push may still be on its way.
 const GRAFT_ROUND_TRIPS: u32 = 3;
-const GRAFT_BOUNDS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+/// Shortest wait for an announced message: a time slice of the scheduler.
+const MIN_GRAFT_DELAY: Duration = Duration::from_millis(5);
+/// Longest wait for an announced message.
+const MAX_GRAFT_DELAY: Duration = Duration::from_secs(1);
 /// Round trip that is assumed until one is measured.
 const FIRST_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Maximum number of missing messages that are remembered. Anti-entropy finds the rest.
@@ -186,7 +188,7 @@ impl Plumtree {
     fn graft_delay(&self) -> Duration {
         let slowest = self.links.values().filter_map(|link| link.round_trip).max();
         let delay = slowest.unwrap_or(FIRST_ROUND_TRIP).saturating_mul(GRAFT_ROUND_TRIPS);
-        delay.clamp(GRAFT_BOUNDS.0, GRAFT_BOUNDS.1)
+        delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
 
     /// Requests announced messages that have not arrived. All requests that are due to the same

@@ -24,9 +24,11 @@ use crate::proto::message::{Breach, Runs, Tag};
 /// the time for `STALL_BYTES`. The neighbour may itself wait for that many.
 const MAX_STALL: Duration = Duration::from_secs(10);
 const STALL_BYTES: usize = 8 * MAX_PAYLOAD;
-/// Number and bytes of the messages before the first owed one that are kept too. They may be on their way,
-/// and are requested again if a link or a peer fails.
-const MARGIN: (usize, usize) = (512, 5 * MAX_PAYLOAD);
+/// Number of the messages before the first owed one that are kept too. They may be on their way, and are requested
+/// again if a link or a peer fails.
+const MARGIN_MESSAGES: usize = 512;
+/// Bytes of the messages before the first owed one that are kept too.
+const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
 /// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
@@ -178,7 +180,8 @@ impl Plumtree {
         let moving: Vec<&Link> =
             links.iter().copied().filter(|link| link.owed.has_moved(&tag)).collect();
         if drops_owed((count, bytes), &links)
-            || !moving.is_empty() && drops_owed((count + MARGIN.0, bytes + MARGIN.1), &moving)
+            || !moving.is_empty()
+                && drops_owed((count + MARGIN_MESSAGES, bytes + MARGIN_BYTES), &moving)
         {
             return false;
         }

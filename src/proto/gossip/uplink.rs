@@ -35,9 +35,10 @@ const PUSH_WINDOW: usize = 256 << 10;
 const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
-/// Pushed bytes after which a mark follows: the first number if `MAX_DELAY` has passed since the last
-/// mark, and the second one otherwise. Each receipt costs a packet.
-const MARK_BYTES: (u64, u64) = (16 << 10, 64 << 10);
+/// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each receipt costs a packet.
+const MARK_BYTES: u64 = 16 << 10;
+/// Pushed bytes after which a mark follows before `MAX_DELAY` has passed.
+const EARLY_MARK_BYTES: u64 = 64 << 10;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link comes before those that accept every offer.
@@ -434,7 +435,8 @@ impl Uplink {
     fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.sent += bytes as u64;
-        let least = if now.since(link.last_mark) < MAX_DELAY { MARK_BYTES.1 } else { MARK_BYTES.0 };
+        let least =
+            if now.since(link.last_mark) < MAX_DELAY { EARLY_MARK_BYTES } else { MARK_BYTES };
         if link.sent - link.marked >= least {
             self.unmarked.push(conn);
         }

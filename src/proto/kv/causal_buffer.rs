@@ -12,8 +12,10 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 
-/// Maximum number of writes that wait for their causal past, and their maximum bytes.
-pub(super) const MAX_BUFFERED: (usize, usize) = (4_096, 16 << 20);
+/// Maximum number of writes that wait for their causal past.
+pub(super) const MAX_BUFFERED_WRITES: usize = 4_096;
+/// Maximum bytes of the writes that wait for their causal past.
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
 struct BufferedWrite {
@@ -53,8 +55,8 @@ impl CausalBuffer {
         self.by_arrival.insert(arrival, dot.clone());
         self.writes.insert(dot, BufferedWrite { write, cause, arrival });
         let mut dropped = 0;
-        while (Bound::CausalBuffer.is_exceeded(self.writes.len(), MAX_BUFFERED.0)
-            || self.bytes > MAX_BUFFERED.1)
+        while (Bound::CausalBuffer.is_exceeded(self.writes.len(), MAX_BUFFERED_WRITES)
+            || self.bytes > MAX_BUFFERED_BYTES)
             && let Some((_, oldest)) = self.by_arrival.pop_first()
         {
             self.remove(&oldest);

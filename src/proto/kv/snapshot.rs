@@ -120,13 +120,17 @@ const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;
-/// Limit on the parts of a snapshot: 16, plus 4 per `FRAME` bytes received. An honest sender needs
-/// fewer, because any two consecutive parts exceed `FRAME` bytes. Without the limit, tiny or empty
-/// parts could keep a replica fetching forever.
-const PART_ALLOWANCE: (u64, u64) = (16, 4);
-/// Grace period and minimum bytes per second of a snapshot transfer. A slower transfer may be
-/// dropped in favour of another neighbour, so a deliberately slow peer cannot block the others.
-const MIN_PACE: (Duration, u64) = (Duration::from_secs(30), 64 << 10);
+/// Number of parts that a snapshot may have whatever their size. Without a limit, tiny or empty parts could keep a
+/// replica fetching forever.
+const FREE_PARTS: u64 = 16;
+/// Number of further parts for each `FRAME` bytes received. An honest sender needs fewer, because any two
+/// consecutive parts exceed `FRAME` bytes.
+const PARTS_PER_FRAME: u64 = 4;
+/// Time from the start of a snapshot transfer after which `MIN_PACE` applies.
+const MIN_PACE_AFTER: Duration = Duration::from_secs(30);
+/// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of another
+/// neighbour, so a deliberately slow peer cannot block the others.
+const MIN_PACE: u64 = 64 << 10;
 
 #[derive(Debug)]
 struct SnapshotFetch {
@@ -445,10 +449,9 @@ impl SnapshotFetch {
         self.versions = versions.fold(self.versions, u64::saturating_add);
         self.bytes = self.bytes.saturating_add(size(part));
         self.parts += 1;
-        let (few, a_frame) = PART_ALLOWANCE;
         if self.versions > self.writes {
             Some("it has more versions than it names writes")
-        } else if self.parts > few + a_frame * (self.bytes / FRAME as u64) {
+        } else if self.parts > FREE_PARTS + PARTS_PER_FRAME * (self.bytes / FRAME as u64) {
             Some("it has too many small parts")
         } else {
             (self.bytes > limit).then_some("it is larger than any store may be")
@@ -470,8 +473,7 @@ fn size(part: &Snapshot) -> u64 {
 
 /// Whether transferring `bytes` in the time `since` falls below `MIN_PACE`.
 fn is_slow(since: Duration, bytes: u64) -> bool {
-    let (from, pace) = MIN_PACE;
-    since >= from && bytes < since.as_secs().saturating_mul(pace)
+    since >= MIN_PACE_AFTER && bytes < since.as_secs().saturating_mul(MIN_PACE)
 }
 
 impl SnapshotServe {

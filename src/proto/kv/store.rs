@@ -32,8 +32,10 @@ use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 pub const MAX_KEY: usize = 1_024;
 /// Not a valid key: HTTP serves the whole store at this path.
 pub const RESERVED_KEY: &str = "sync";
-/// Maximum number of writes that are kept for replicas that lack them, and their maximum bytes.
-const MAX_LOG: (usize, usize) = (16_384, 16 << 20);
+/// Maximum number of writes that are kept for replicas that lack them.
+const MAX_LOG_WRITES: usize = 16_384;
+/// Maximum bytes of the writes that are kept for replicas that lack them.
+const MAX_LOG_BYTES: usize = 16 << 20;
 /// Microseconds by which the Lamport time may be ahead of this replica's clock. A later one comes from a wrong clock
 /// or a forged write. If it were followed, the time of later writes would no longer order them.
 const MAX_LAMPORT_AHEAD: u64 = 10_000_000;
@@ -475,8 +477,8 @@ impl StoreState {
         self.raise_lamport(write.lamport);
         self.log.size += write.size();
         self.log.writes.push_back(write.clone());
-        while (Bound::WriteLog.is_exceeded(self.log.writes.len(), MAX_LOG.0)
-            || self.log.size > MAX_LOG.1)
+        while (Bound::WriteLog.is_exceeded(self.log.writes.len(), MAX_LOG_WRITES)
+            || self.log.size > MAX_LOG_BYTES)
             && let Some(oldest) = self.log.writes.pop_front()
         {
             self.log.size -= oldest.size();

@@ -34,9 +34,11 @@ const ASK_INTERVAL: Duration = Duration::from_millis(25);
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// Time without progress after which further members are dialled.
 const SEARCH_AFTER: Duration = Duration::from_millis(300);
-/// Maximum number of links that are being opened at a time, and of members that are tried. If two thirds of
-/// a fleet stop, all of them are stopping once in 10^11 searches.
-const MAX_SEARCH: (usize, usize) = (4, 64);
+/// Maximum number of links that are being opened at a time.
+const DIALLED_AT_ONCE: usize = 4;
+/// Maximum number of members that are dialled. If two thirds of a fleet stop, all of these members are stopping once in
+/// 10^11 searches.
+const MEMBERS_TO_TRY: usize = 64;
 /// Time after which a peer gives up if no member that stays has answered at all. It leaves time for the
 /// seeds within 2 s.
 const SILENCE: Duration = Duration::from_millis(1_200);
@@ -199,8 +201,8 @@ impl HandOver {
         let is_new = |cx: &Context, tried: &SortedSet<Addr>, peer: &Addr| {
             !tried.contains(peer) && !self.gone.contains(peer) && !cx.neighbours.contains_key(peer)
         };
-        while cx.connections.dialled_links() < MAX_SEARCH.0
-            && self.tried.len() < MAX_SEARCH.1
+        while cx.connections.dialled_links() < DIALLED_AT_ONCE
+            && self.tried.len() < MEMBERS_TO_TRY
             && let Some(peer) = cx.draw_member(|cx, peer| is_new(cx, &self.tried, peer))
         {
             self.tried.insert(peer);

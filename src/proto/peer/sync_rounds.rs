@@ -20,9 +20,11 @@ use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
 use crate::proto::message::{Hello, Purpose, Refused};
 
-/// Probability that an anti-entropy round includes a random member, in a small and in a large
-/// network. At the default interval, that is once every 40 s or 80 s.
-const RANDOM_PARTNER: (f64, f64) = (0.25, 0.125);
+/// Probability that an anti-entropy round in a small network includes a random member. At the default interval, that
+/// is once every 40 s.
+const RANDOM_PARTNER_IF_SMALL: f64 = 0.25;
+/// That probability in a large network: once every 80 s.
+const RANDOM_PARTNER_IF_LARGE: f64 = 0.125;
 /// Retry delay after a peer without links fails to reach an anti-entropy partner.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of connections that other peers may open for a comparison. A refused peer chooses
@@ -77,7 +79,7 @@ impl SyncRounds {
         let mut wanted = cx.config.sync.fanout;
         // In a hub or full overlay, a random partner helps only while there are suspects.
         let is_useful = cx.is_scale_free() || detector.has_suspects();
-        let share = if cx.is_large() { RANDOM_PARTNER.1 } else { RANDOM_PARTNER.0 };
+        let share = if cx.is_large() { RANDOM_PARTNER_IF_LARGE } else { RANDOM_PARTNER_IF_SMALL };
         let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
         // A random member makes no offers, so it would send messages that are on their way.
         let has_called =

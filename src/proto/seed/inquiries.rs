@@ -19,8 +19,10 @@ use crate::proto::message::inquiry::{Inquiry, Sighting};
 pub(super) const PRESENT: Duration = Duration::from_secs(20);
 /// Number of members that are asked about one member.
 const WITNESSES: usize = 2;
-/// Maximum number of open rounds of questions: for each member that can be asked, and in all.
-const MAX_ROUNDS: (usize, usize) = (64, 512);
+/// Maximum number of open rounds of questions for each member that can be asked.
+const MAX_ROUNDS_PER_MEMBER: usize = 64;
+/// Maximum number of open rounds of questions in all.
+const MAX_ROUNDS: usize = 512;
 /// Time for the answers of a round, in probe timeouts.
 const ROUND_PROBES: u32 = 3;
 /// Time for which the list of members that can be asked is reused. Making it scans all connections.
@@ -115,7 +117,7 @@ impl Inquiries {
             let turn = usize::try_from(now.millis()).unwrap_or(0) % self.present.len().max(1);
             self.present.rotate_left(turn);
         }
-        let most = (MAX_ROUNDS.0 * self.present.len().max(1)).min(MAX_ROUNDS.1);
+        let most = (MAX_ROUNDS_PER_MEMBER * self.present.len().max(1)).min(MAX_ROUNDS);
         while self.rounds < most
             && let Some(peer) = self.waiting.pop_front()
         {

@@ -26,8 +26,10 @@ use crate::proto::message::seed::{AcceptorState, Round};
 const REPEAT: Duration = Duration::from_millis(200);
 /// Timeout of an attempt, after which the proposer retries with a later round.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Range of the random backoff between attempts, which keeps two proposers from livelocking.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+/// Shortest pause between two attempts. The pause is random, which keeps two proposers from livelocking.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+/// Longest pause between two attempts. After a refusal, the pace of the seeds adds to it.
+const MAX_PAUSE: Duration = Duration::from_millis(400);
 /// Multiple of [`Paxos::pace`] that is added to [`ATTEMPT_TIMEOUT`]. A whole attempt takes about two.
 const TIMEOUT_PACES: u32 = 4;
 /// Greatest multiple of [`Paxos::pace`] that is added to the backoff after a preemption. Otherwise proposers with slow
@@ -126,14 +128,14 @@ impl Paxos {
 
     /// Schedules a retry after a short random backoff, unless the timer fires sooner.
     pub fn retry_soon(&mut self, now: Time) {
-        let at = now + self.random.random_range(PAUSE.0..PAUSE.1);
+        let at = now + self.random.random_range(MIN_PAUSE..MAX_PAUSE);
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
     /// Schedules a retry late enough for another proposer to finish, unless the timer is already
     /// set.
     pub fn retry_late(&mut self, now: Time) {
-        let pause = self.timeout() + self.random.random_range(PAUSE.0..PAUSE.1);
+        let pause = self.timeout() + self.random.random_range(MIN_PAUSE..MAX_PAUSE);
         self.wake.get_or_insert(now + pause);
     }
 
@@ -298,8 +300,8 @@ impl Paxos {
     pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
         if self.attempt.take_if(|attempt| attempt.round == round).is_some() {
-            let longest = PAUSE.1 + *self.pace * BACKOFF_PACES;
-            self.wake = Some(now + self.random.random_range(PAUSE.0..longest));
+            let longest = MAX_PAUSE + *self.pace * BACKOFF_PACES;
+            self.wake = Some(now + self.random.random_range(MIN_PAUSE..longest));
         }
     }
 

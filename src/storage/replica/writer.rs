@@ -34,8 +34,10 @@ const MAX_JOURNAL_WHEN_ROOMY: u64 = 4 << 20;
 const ROOMY: u64 = 256 << 20;
 /// The same on a nearly full volume, where the journal may have to fit into the reserve.
 const MAX_JOURNAL_WHEN_FULL: u64 = 64 << 10;
-/// Maximum number of keys in one slice of a checkpoint, and their bytes. The next write waits for it.
-const MAX_SLICE: (usize, u64) = (256, 2 << 20);
+/// Maximum number of keys in one slice of a checkpoint. The next write waits for the slice.
+const SLICE_KEYS: usize = 256;
+/// Maximum bytes of the keys in one slice.
+const SLICE_BYTES: u64 = 2 << 20;
 /// Maximum number of deleted keys in one commit on a nearly full volume. Each may copy a few pages,
 /// and all have to fit into the reserve.
 const MAX_DELETES_WHEN_FULL: usize = 64;
@@ -339,7 +341,7 @@ impl ReplicaWriter {
         if let Some(Stuck { since, usable, deleted }) = &self.stuck {
             let has_room = self.volume.usable() > usable.saturating_add(MAX_JOURNAL);
             let has_deletes = self.pending.keys.deleted() > *deleted;
-            let is_long = self.pending.keys.deleted() > deleted + MAX_SLICE.0;
+            let is_long = self.pending.keys.deleted() > deleted + SLICE_KEYS;
             return is_long || is_idle && (has_room || has_deletes || since.elapsed() >= RETRY);
         }
         let most = match self.volume.usable() {
@@ -382,8 +384,7 @@ impl ReplicaWriter {
                 return Ok(());
             }
         }
-        let (count, bytes) = MAX_SLICE;
-        self.slice(count + 2 * keys, bytes.saturating_mul(1 + keys as u64))
+        self.slice(SLICE_KEYS + 2 * keys, SLICE_BYTES.saturating_mul(1 + keys as u64))
     }
 
     /// Writes up to `count` keys and `bytes`, and ends the checkpoint if no more are pending.

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::*;
 use crate::proto::base::version_vector::{MAX_EXTRA, MAX_SHOWN};
-use crate::proto::kv::causal_buffer::MAX_BUFFERED;
+use crate::proto::kv::causal_buffer::MAX_BUFFERED_WRITES;
 use crate::proto::kv::metadata::MAX_METADATA;
 use crate::proto::kv::snapshot::Snapshot;
 
@@ -128,7 +128,7 @@ fn a_malformed_write_is_refused() {
 #[test]
 fn buffered_writes_are_bounded_and_dropped_ones_are_repaired() {
     let (mut a, mut b) = (replica(1), replica(2));
-    let writes: Vec<_> = (0..MAX_BUFFERED.0 + 10)
+    let writes: Vec<_> = (0..MAX_BUFFERED_WRITES + 10)
         .map(|n| a.put(NOW, &format!("k{n}"), value(json!(n)), None).0)
         .collect();
     let dropped = writes[1..]
@@ -147,7 +147,7 @@ fn buffered_writes_are_bounded_and_dropped_ones_are_repaired() {
 #[test]
 fn a_stuck_buffered_write_is_evicted_for_a_new_one() {
     let (mut a, mut b) = (replica(1), replica(2));
-    for n in 0..MAX_BUFFERED.0 {
+    for n in 0..MAX_BUFFERED_WRITES {
         let mut vain = replica(3).put(NOW, &format!("k{n}"), value(json!(n)), None).0;
         Arc::make_mut(&mut vain).dot.replica = format!("127.0.0.1:{}@7", 10_000 + n).into();
         Arc::make_mut(&mut vain).past.clock.raise(&"127.0.0.1:4@7".into(), 5);
@@ -167,7 +167,7 @@ fn a_replica_that_lags_beyond_the_log_gets_a_snapshot() {
         a.receive(write).unwrap();
     }
     a.delete(NOW, &gone.key, None);
-    for n in 0..MAX_LOG.0 {
+    for n in 0..MAX_LOG_WRITES {
         a.put(NOW, &format!("k{}", n % 100), value(json!(n)), None);
     }
     assert_eq!(a.since(b.context()), None);

@@ -31,9 +31,10 @@ const MAX_INTERVAL: Duration = Duration::from_millis(625);
 /// Delay of the first renewal, which shows the seeds that the candidate has won. A name that is held
 /// for less time saves it.
 const FIRST_RENEWAL: Duration = Duration::from_millis(20);
-/// Least and greatest time that is added to a lease for the round trips before a grant. The greatest one
-/// grows with the distance to the seeds.
-const ALLOWANCE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// Least time that is added to a lease for the round trips before a grant.
+const MIN_ALLOWANCE: Duration = Duration::from_millis(100);
+/// Greatest time that is added to a lease in a local network. The distance to the seeds raises it.
+const MAX_ALLOWANCE: Duration = Duration::from_secs(2);
 /// Longest time that a grant waits to have covered. The longest lease leaves no room for more, and
 /// later renewals cover the rest.
 const MAX_COVERED: Duration = Duration::from_secs(540);
@@ -181,7 +182,7 @@ impl Lease {
     /// The lease to request, in whole milliseconds. Two round trips pass before it counts.
     fn lease_for(&self, Need { lease, ttl, rest }: Need) -> Duration {
         let round_trip = self.round_trip.max(self.distance);
-        let allowance = (round_trip * 3).clamp(ALLOWANCE.0, ALLOWANCE.1 + self.distance * 3);
+        let allowance = (round_trip * 3).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE + self.distance * 3);
         // Otherwise a renewal is confirmed within two of their intervals.
         let is_slow = round_trip * RENEWALS > lease;
         let lease = if is_slow { lease + allowance } else { lease };

@@ -49,9 +49,11 @@ const CONTACTS_FIRST: Duration = Duration::from_millis(400);
 const MEMBERS_TO_ASK: usize = 16;
 /// Number of those members that are asked at a time, so that a fleet that starts does not flood them.
 const ASKED_AT_ONCE: usize = 4;
-/// Time for which a member leaves those questions to an older neighbour: so much for each older member, and at most so
-/// much. If a large network starts at once, the questions of all would overload the oldest members.
-const LEFT_TO_OLDER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// Time for which a member leaves those questions to an older neighbour, for each older member. If a large network
+/// starts at once, the questions of all would overload the oldest members.
+const WAIT_PER_OLDER_MEMBER: Duration = Duration::from_secs(1);
+/// Longest time for which a member leaves those questions to an older neighbour.
+const MAX_WAIT_FOR_OLDER: Duration = Duration::from_secs(10);
 /// Pause before a member is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Time for stalled writes to arrive after their member has reported again, as it does at the end of a partition.
@@ -635,8 +637,8 @@ impl DataState {
         if !cx.neighbours.keys().any(is_ahead) {
             return false;
         }
-        let (for_each, most) = LEFT_TO_OLDER;
-        let wait = (for_each * older(&cx.members, &cx.me(), MEMBERS_TO_ASK) as u32).min(most);
+        let older_members = older(&cx.members, &cx.me(), MEMBERS_TO_ASK) as u32;
+        let wait = (WAIT_PER_OLDER_MEMBER * older_members).min(MAX_WAIT_FOR_OLDER);
         let since = *starting.waits_since.get_or_insert(cx.now());
         self.waits_until(cx.now(), since + wait)
     }

@@ -55,10 +55,11 @@ const MAX_REST: Duration = Duration::from_secs(3_600);
 /// Number of neighbours that get a suspect notice in a large network. One witness is enough, and a
 /// hub has up to 64 neighbours.
 const NOTICED_NEIGHBOURS: usize = 3;
-/// Number of random members that get a suspect notice, in a small and in a large network.
-/// Neighbours of a suspect are rarely neighbours of each other. So without random members most
-/// deaths in a small network would have no witness.
-const NOTICED_MEMBERS: (usize, usize) = (3, 1);
+/// Number of random members that get a suspect notice in a small network. Neighbours of a suspect are rarely
+/// neighbours of each other. So without random members most deaths there would have no witness.
+const NOTICED_MEMBERS_IF_SMALL: usize = 3;
+/// Number of random members that get a suspect notice in a large network.
+const NOTICED_MEMBERS_IF_LARGE: usize = 1;
 /// Size of the member sample from which the random recipients of a notice are picked.
 const DRAWN_MEMBERS: usize = 64;
 /// Maximum number of non-member witnesses per suspicion. A few may have registered so recently that
@@ -499,7 +500,7 @@ impl FailureDetector {
         if !suspicion.hard {
             notify_suspect(cx, MemberId { peer, incarnation });
         }
-        let wanted = if is_large { NOTICED_MEMBERS.1 } else { NOTICED_MEMBERS.0 };
+        let wanted = if is_large { NOTICED_MEMBERS_IF_LARGE } else { NOTICED_MEMBERS_IF_SMALL };
         let members = draw_members(cx).into_iter();
         let chosen = members.filter(|other| {
             self.could_witness(cx, other, &peer)

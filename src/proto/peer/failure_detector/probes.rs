@@ -33,8 +33,10 @@ const MAX_UNKNOWN: usize = 16;
 /// Jitter before probing a lost neighbour in a large network: up to this much times the member
 /// count. It staggers a dead peer's neighbours, so most receive the death record before they probe.
 const TURN_PER_MEMBER: Duration = Duration::from_micros(200);
-/// Caps on the jitter before probing a lost neighbour: per pending lost link, and in total.
-const LAST_TURN: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
+/// Maximum jitter before probing a lost neighbour, for each lost link that is pending.
+const MAX_JITTER_PER_LINK: Duration = Duration::from_millis(40);
+/// Maximum jitter before probing a lost neighbour, in total.
+const MAX_JITTER: Duration = Duration::from_secs(1);
 
 /// Why a member is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -329,10 +331,10 @@ impl Probes {
             return;
         }
         let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
-        let last = TURN_PER_MEMBER.saturating_mul(members).min(LAST_TURN.0);
+        let last = TURN_PER_MEMBER.saturating_mul(members).min(MAX_JITTER_PER_LINK);
         self.lost.insert(peer, incarnation);
         let many = u32::try_from(self.lost.len()).unwrap_or(u32::MAX);
-        let last = last.saturating_mul(many).min(LAST_TURN.1);
+        let last = last.saturating_mul(many).min(MAX_JITTER);
         let pause = cx.rng.random_range(Duration::ZERO..last);
         self.timers.set(Timer::Lost(peer), cx.now() + pause);
     }

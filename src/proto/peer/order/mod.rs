@@ -45,9 +45,10 @@ use crate::proto::message::claims::FencingToken;
 use crate::proto::message::order::{Cargo, Notice};
 use crate::proto::message::tags::TaggedMember;
 
-/// Maximum bytes that wait, and the bytes that each delivery counts beyond its payload. The message list has the same
-/// limit, and shares the payloads.
-const MAX_BYTES: (usize, usize) = (64 << 20, 512);
+/// Maximum bytes of the deliveries that wait. The message list has the same limit, and shares the payloads.
+const MAX_WAITING_BYTES: usize = 64 << 20;
+/// Bytes that each delivery counts beyond its payload.
+const ITEM_BYTES: usize = 512;
 /// Interval at which the waits are checked for progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which the neighbours are asked for the missing data, and the interval of that.
@@ -80,7 +81,7 @@ const LACKS_WRITES: &str = "earlier writes have not arrived";
 
 impl Item {
     fn bytes(&self) -> usize {
-        MAX_BYTES.1
+        ITEM_BYTES
             + match self {
                 Self::Message(arrival, _) => arrival.gossip.payload.len(),
                 Self::Call(received) => received.call.payload_size(),
@@ -302,7 +303,7 @@ impl DeliveryOrder {
         }
         line.waiting.insert((number, self.arrivals), waiting);
         self.advance(cx, from, id);
-        while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_BYTES.0) {
+        while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_WAITING_BYTES) {
             let first_since =
                 |line: &OriginQueue| line.waiting.values().next().map(|waiting| waiting.since);
             let Some((&oldest, _)) = self.lines.iter().min_by_key(|(_, line)| first_since(line))

@@ -12,9 +12,10 @@ use crate::proto::message::{Envelope, Message, Purpose, Refused};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
-/// Silence after an urgent message at which a seed is pinged, and further silence at which the
-/// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
-const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
+/// Silence after an urgent message at which a seed is pinged.
+const PING_AFTER: Duration = Duration::from_millis(500);
+/// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
 
@@ -164,13 +165,13 @@ impl SeedConnections {
             (None, _) => known.unanswered = None,
             (Some(_), None) => known.unanswered = Some((now, false)),
             // A seed that is not ready, or of protocol version 9, answers nothing else.
-            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 + allowance => {
+            (Some(conn), Some((since, false))) if now.since(since) >= PING_AFTER + allowance => {
                 known.unanswered = Some((now, true));
                 let ping = Message::Ping(cx.wall().micros());
                 cx.turn().send(conn, ping);
             }
             (Some(_), Some((since, is_ping))) => {
-                return is_ping && now.since(since) >= UNANSWERED.1 + allowance;
+                return is_ping && now.since(since) >= PING_TIMEOUT + allowance;
             }
         }
         false
