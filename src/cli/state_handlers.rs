@@ -16,10 +16,11 @@ use super::input_check::{self, InputCheck};
 use super::job::{self, Event};
 use crate::client::Client;
 use crate::config::fleet_args::StateRun;
-use crate::proto::base::time::backoff;
+use crate::proto::base::time::Backoff;
 
 /// First and longest pause before a failed run is repeated.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const PAUSES: Backoff =
+    Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(30) };
 /// Number of quiet periods after which a run begins even if the changes go on.
 const MAX_QUIET_PERIODS: u32 = 10;
 
@@ -74,7 +75,7 @@ async fn converge(
         }
         failures = if is_same { failures + 1 } else { 0 };
         retry_at = run_once(&mut client, subject, run, state, &changes).await.err().map(|error| {
-            let pause = backoff(PAUSES, failures);
+            let pause = PAUSES.after(failures);
             warn("peer", &format!("{error}; it runs again in {pause:?}"));
             Instant::now() + pause
         });

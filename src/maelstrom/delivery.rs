@@ -21,7 +21,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 
 /// A body counts as lost if it is still missing this long after a later one
 /// arrived.
@@ -44,7 +44,7 @@ const BUSY_LOAD: Duration = Duration::from_secs(5);
 /// Delay of an ack in recovery mode, so that it can be piggybacked on other frames.
 const RECOVERY_ACK_DELAY: Duration = Duration::from_millis(100);
 /// Initial and maximum retransmission backoff.
-const RETRANSMIT_BACKOFF: (Duration, Duration) = (ACK_TIMEOUT, Duration::from_secs(2));
+const RETRANSMIT_BACKOFF: Backoff = Backoff { first: ACK_TIMEOUT, longest: Duration::from_secs(2) };
 /// Maximum number of bodies retransmitted in one message, oldest first.
 const MAX_RETRANSMITTED: usize = 24;
 /// Time after which an unacknowledged body is dropped. The machine has found another path by then.
@@ -201,7 +201,7 @@ impl Route {
     /// have arrived while its ack is still pending.
     fn lost(&mut self, now: Time) {
         if !self.is_careful(now) {
-            self.open.values_mut().for_each(|open| open.again = now + RETRANSMIT_BACKOFF.0);
+            self.open.values_mut().for_each(|open| open.again = now + RETRANSMIT_BACKOFF.first);
         }
         self.careful = now + RECOVERY_TIME;
     }
@@ -261,7 +261,7 @@ impl Route {
             return;
         }
         *complaints += 1;
-        let again = now + backoff(RETRANSMIT_BACKOFF, *complaints);
+        let again = now + RETRANSMIT_BACKOFF.after(*complaints);
         self.lost(now);
         self.confirm = Some(again);
     }
@@ -329,7 +329,7 @@ impl Deliveries {
             frames: frames.clone(),
             asks,
             sent: now,
-            again: now + RETRANSMIT_BACKOFF.0,
+            again: now + RETRANSMIT_BACKOFF.first,
             repeats: 0,
         };
         way.open.insert(number, open);
@@ -394,7 +394,7 @@ impl Deliveries {
     /// where both request and reply may need retransmitting.
     pub fn reply_timeout(&self, now: Time, to: &str, within: Duration) -> Duration {
         match self.ways.get(to) {
-            Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.1 * 2),
+            Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.longest * 2),
             _ => within,
         }
     }
@@ -433,11 +433,11 @@ impl Deliveries {
             let mut repeats = 0;
             for (number, open) in late {
                 if said.len() >= MAX_RETRANSMITTED {
-                    open.again = now + RETRANSMIT_BACKOFF.0;
+                    open.again = now + RETRANSMIT_BACKOFF.first;
                     continue;
                 }
                 open.repeats += 1;
-                open.again = now + backoff(RETRANSMIT_BACKOFF, open.repeats);
+                open.again = now + RETRANSMIT_BACKOFF.after(open.repeats);
                 repeats = open.repeats.max(repeats);
                 said.push((*number, open.frames.clone(), open.asks));
             }

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use crate::node::library::handle::{Handle, Stopped};
 use crate::proto::base::address::Addr;
-use crate::proto::base::time::backoff;
+use crate::proto::base::time::Backoff;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::config::Membership;
 use crate::proto::peer::PeerMachine;
 use crate::task;
 
 /// Initial and maximum pause between two lookups. Peers that start together appear in DNS one by one.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const LOOK_AGAIN: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Passes the addresses of each host name to the peer, until it has stopped.
 pub(in crate::node) fn follow_names(peer: &Handle<PeerMachine>, membership: &Membership) {
@@ -30,7 +31,7 @@ async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
         let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
         let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
         peer.tell(|_| resolved).await?;
-        tokio::time::sleep(backoff(LOOK_AGAIN, round)).await;
+        tokio::time::sleep(LOOK_AGAIN.after(round)).await;
         round = round.saturating_add(1);
     }
 }

@@ -70,10 +70,18 @@ impl fmt::Display for Time {
     }
 }
 
-/// Exponential backoff: `first * 2^failures`, and at most `last`.
-pub(crate) fn backoff(range: (Duration, Duration), failures: u32) -> Duration {
-    let (first, last) = range;
-    first.saturating_mul(2u32.saturating_pow(failures)).min(last)
+/// A time that doubles with each failure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backoff {
+    pub first: Duration,
+    pub longest: Duration,
+}
+
+impl Backoff {
+    /// `first * 2^failures`, and at most `longest`.
+    pub fn after(self, failures: u32) -> Duration {
+        self.first.saturating_mul(2u32.saturating_pow(failures)).min(self.longest)
+    }
 }
 
 /// Keeps the time since which a condition holds without a break, and `None` while it does not hold.
@@ -99,8 +107,9 @@ mod tests {
 
     #[test]
     fn a_backoff_doubles_until_it_reaches_its_maximum() {
-        let range = (Duration::from_secs(1), Duration::from_secs(3_600));
-        let pauses = [0, 1, 11, 12, u32::MAX].map(|failures| backoff(range, failures).as_secs());
+        let backoff =
+            Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(3_600) };
+        let pauses = [0, 1, 11, 12, u32::MAX].map(|failures| backoff.after(failures).as_secs());
         assert_eq!(pauses, [1, 2, 2_048, 3_600, 3_600]);
     }
 

@@ -11,7 +11,7 @@ use super::list::{HeldMessage, MessageList};
 use super::runs::{BitWindow, gather, is_sane};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 
@@ -20,7 +20,8 @@ pub(super) const MAX_OFFERED: usize = 256;
 /// Bytes after which an offer ends, in addition to those that a distant link needs.
 const OFFER_BYTES: usize = 32 << 10;
 /// Initial and maximum pause after a neighbour has put off an offer.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+const PAUSE: Backoff =
+    Backoff { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
 
 /// The owed messages of one origin.
 #[derive(Clone, Copy, Debug)]
@@ -198,7 +199,7 @@ impl Owed {
     pub fn answered(&mut self, now: Time, Answer { tag, wanted, declined, .. }: &Answer) {
         self.put_off = (wanted.is_empty() && declined.is_empty()).then(|| {
             let (times, since) = self.put_off.unwrap_or((0, now));
-            self.paused_until = now + backoff(PAUSE, times);
+            self.paused_until = now + PAUSE.after(times);
             (times.saturating_add(1), since)
         });
         if let Some(range) = self.origins.get_mut(tag) {

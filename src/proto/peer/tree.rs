@@ -18,7 +18,7 @@ use super::membership::seed_reports::Changes;
 use super::overlay::neighbours::is_far;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Alarm;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::config::Overlay as Shape;
@@ -43,7 +43,8 @@ const MIN_PART: u32 = 8;
 const PARENT_CHANGES_A_MINUTE: u32 = 12;
 /// Initial and maximum backoff before a changed distance is announced. Changes within the delay
 /// share one announcement.
-const ANNOUNCE_DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
+const ANNOUNCE_DELAY: Backoff =
+    Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(32) };
 /// Time without an announcement after which the backoff resets.
 const ANNOUNCE_RESET: Duration = Duration::from_secs(120);
 /// Distance that a peer announces if it has no older neighbour and is not the oldest member.
@@ -260,7 +261,7 @@ impl ParentChoice {
     /// descendant. Under load, round trips and thus distances change constantly. To limit that
     /// traffic, consecutive announcements back off exponentially.
     fn announce_delay(&self, now: Time) -> Duration {
-        backoff(ANNOUNCE_DELAY, self.times_announced(now))
+        ANNOUNCE_DELAY.after(self.times_announced(now))
     }
 
     /// Counts an announcement.

@@ -19,7 +19,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
@@ -38,7 +38,8 @@ const SEED_SILENCE: Duration = Duration::from_secs(6);
 /// allows for many missed polls.
 const PEER_SILENCE: Duration = Duration::from_secs(180);
 /// Initial and maximum backoff for redialling a seed.
-const REDIAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const REDIAL: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 /// Maximum number of connections that claim to come from one seed: the real one, an old one that
 /// has not ended yet, and a few spare. A further one replaces the newest, so impostors cannot crowd
 /// out an established connection.
@@ -539,7 +540,7 @@ impl SeedConnections {
     fn redial_later(&mut self, now: Time, addr: Addr) {
         let jitter = self.random.random_range(0.5..1.0);
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
-        let pause = backoff(REDIAL, seed.failures);
+        let pause = REDIAL.after(seed.failures);
         seed.failures += 1;
         self.timers.set(ConnectionTimer::Redial(addr), now + pause.mul_f64(jitter));
     }

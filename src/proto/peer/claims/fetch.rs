@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::inheritance::Inheritance;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::machine::claims::{DataWait, HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
 use crate::proto::peer::context::Context;
@@ -16,7 +16,8 @@ use crate::proto::peer::order::poll::ANSWER_TIME;
 
 /// First and longest time for which a waiter keeps the votes while writes are missing. The time doubles with each return,
 /// because the holders that have passed may have written more. Otherwise a waiter on a slow link would never begin.
-const TURN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(4));
+const TURN: Backoff =
+    Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
 /// The turn of a waiter that is not expected to get the writes soon. It only shows whether they are here.
 const GLANCE: Duration = Duration::from_millis(1);
 /// Pause before a claim that requires the writes tries again, after a wait in vain.
@@ -92,7 +93,7 @@ impl Fetch {
         let turn = if is_hopeless {
             GLANCE
         } else {
-            backoff(TURN, self.turns) + poll + cx.quorum_allowance()
+            TURN.after(self.turns) + poll + cx.quorum_allowance()
         };
         self.turns += u32::from(!is_hopeless);
         self.running = Some(Wait { token: held.token, last_token: inheritance.last_token });

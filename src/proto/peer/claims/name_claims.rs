@@ -23,7 +23,7 @@ use super::to_seeds::{answer_time, send_to_all};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::request::StoreError;
 use crate::proto::kv::store::StoreState;
@@ -42,7 +42,8 @@ use crate::proto::peer::order::grants::Inherited;
 
 /// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
 /// failure, for slow links and disks.
-const ATTEMPT: (Duration, Duration) = (Duration::from_millis(700), Duration::from_secs(8));
+const ATTEMPT: Backoff =
+    Backoff { first: Duration::from_millis(700), longest: Duration::from_secs(8) };
 /// Share of that time for which a candidate waits for the remaining seeds, once a quorum has answered
 /// and too few have granted the name. Those seeds may be down.
 const SPLIT_SHARE: u32 = 8;
@@ -161,7 +162,7 @@ impl Attempt {
 
 /// The time for which a candidate keeps its votes without a grant.
 fn attempt_time(cx: &Context, failures: u32) -> Duration {
-    backoff(ATTEMPT, failures) + 2 * cx.quorum_allowance()
+    ATTEMPT.after(failures) + 2 * cx.quorum_allowance()
 }
 
 /// This peer's claims of one name.
@@ -692,7 +693,7 @@ impl NameClaims {
         }
         self.ticket.ask_anew();
         if !stands_aside {
-            let pause = backoff(ATTEMPT, self.failures) / PAUSE_SHARE;
+            let pause = ATTEMPT.after(self.failures) / PAUSE_SHARE;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
             self.failures = self.failures.saturating_add(1);
         }

@@ -33,7 +33,7 @@ use super::membership::own_state::SeedQuorum;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
@@ -44,7 +44,8 @@ use crate::proto::message::{Detection, Purpose};
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
 /// Initial and maximum backoff between follow-ups of an unresolved suspicion.
-const FOLLOW_UP: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+const FOLLOW_UP: Backoff =
+    Backoff { first: Duration::from_secs(2), longest: Duration::from_secs(30) };
 /// Delay before the first follow-up of a suspicion that began with another peer's notice. The
 /// follow-up is a fallback in case that peer has died. The delay is long, to avoid adding load
 /// while the seeds are busy.
@@ -134,7 +135,7 @@ impl Suspicion {
     /// Counts a follow-up of this suspicion. Returns the backoff until the next follow-up.
     fn follow_up(&mut self) -> Duration {
         self.follow_ups += 1;
-        backoff(FOLLOW_UP, self.follow_ups)
+        FOLLOW_UP.after(self.follow_ups)
     }
 }
 
@@ -398,7 +399,7 @@ impl FailureDetector {
             if suspicion.asked && own {
                 // This peer now has its own reason for the suspicion, so follow up sooner.
                 suspicion.asked = false;
-                self.timers.set_earlier(Timer::Suspicion(peer), cx.now() + FOLLOW_UP.0);
+                self.timers.set_earlier(Timer::Suspicion(peer), cx.now() + FOLLOW_UP.first);
             }
             return false;
         }
@@ -442,7 +443,7 @@ impl FailureDetector {
         let pause = if is_followed_by_others(cx, &suspicion) {
             cx.jitter(FOLLOW_UP_FOR_OTHERS)
         } else {
-            FOLLOW_UP.0
+            FOLLOW_UP.first
         };
         self.suspicions.insert(peer, suspicion);
         let is_near = !asked || !cx.is_large();
@@ -871,10 +872,11 @@ impl FailureDetector {
             return;
         }
         // If only this peer fails to reach the member, each new suspicion would make it register again.
-        let mut pause = FOLLOW_UP.0;
+        let mut pause = FOLLOW_UP.first;
         if suspicion.is_contested && suspicion.witnesses.is_empty() {
             let (count, until) = self.rests.entry(peer).or_default();
-            pause = backoff((cx.config.detection.suspect_timeout * 2, MAX_REST), *count);
+            let first = cx.config.detection.suspect_timeout * 2;
+            pause = Backoff { first, longest: MAX_REST }.after(*count);
             (*count, *until) = (count.saturating_add(1), cx.now() + pause);
         }
         if !cx.peers_decide() {

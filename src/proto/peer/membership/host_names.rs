@@ -13,12 +13,13 @@ use rand::seq::SliceRandom;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::membership::registry::Registry;
 use crate::proto::peer::context::Context;
 
 /// Initial and maximum backoff for retrying host names at which no member was found.
-const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const FIND_AGAIN: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 /// Maximum number of addresses of one name that are probed at a time. Any member leads to all others.
 const MAX_ADDRESSES: usize = 16;
 
@@ -106,7 +107,7 @@ impl HostNames {
             return usual;
         }
         self.failures = self.failures.saturating_add(1);
-        backoff(FIND_AGAIN, self.failures - 1)
+        FIND_AGAIN.after(self.failures - 1)
     }
 
     /// Records the peer address found for a host name.

@@ -11,7 +11,7 @@ use rand::RngExt;
 use super::neighbours::{Neighbour, is_far};
 use crate::proto::base::address::Addr;
 use crate::proto::base::round_trip::LOCAL;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::message::Purpose;
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::{Context, seniority};
@@ -26,7 +26,8 @@ const OF_EACH_KIND: usize = 8;
 /// addresses are given out in order, so that no higher one is older.
 const SIMILAR: usize = 1_024;
 /// Initial and maximum pause between two searches. The oldest member of a region never finds one.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3_600));
+const PAUSE: Backoff =
+    Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(3_600) };
 /// Time without a need for a search after which the pause is the initial one again.
 const FORGOTTEN: Duration = Duration::from_secs(60);
 
@@ -110,7 +111,7 @@ impl NearSearch {
                 self.searches = 0;
             }
             self.candidates = candidates(cx);
-            self.next_search = cx.now() + cx.jitter(backoff(PAUSE, self.searches));
+            self.next_search = cx.now() + cx.jitter(PAUSE.after(self.searches));
             self.searches = self.searches.saturating_add(1);
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff, track_since};
+use crate::proto::base::time::{Backoff, Time, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::{Envelope, Message, Purpose, Refused};
@@ -45,7 +45,7 @@ impl KnownSeed {
     /// keep a busy seed from ever answering in time.
     fn dial(&mut self, cx: &mut Context, seed: Addr) {
         let usual = cx.config.detection.probe_timeout;
-        let least = backoff((usual, usual.saturating_mul(4)), self.timeouts);
+        let least = Backoff { first: usual, longest: usual.saturating_mul(4) }.after(self.timeouts);
         self.dialling =
             Some(cx.dial_for_at_least(seed, Purpose::Membership, Dial::Seed(seed), least));
     }

@@ -7,7 +7,7 @@ use super::lists::SeedLists;
 use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::Timers;
 use crate::proto::message::ToSeed;
 use crate::proto::peer::context::Context;
@@ -145,7 +145,8 @@ impl Polling {
     /// Repeats a failed poll early while no quorum is connected.
     pub(super) fn failed(&mut self, cx: &mut Context, connections: &SeedConnections) {
         if connections.connected() < cx.quorum() && !cx.own.is_leaving() {
-            self.refresh_after(cx, backoff((REFRESH_SOON, REFRESH), self.failures));
+            let backoff = Backoff { first: REFRESH_SOON, longest: REFRESH };
+            self.refresh_after(cx, backoff.after(self.failures));
             self.failures += 1;
         }
     }

@@ -12,7 +12,7 @@ use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Alarm, Timers};
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::{Event, Severity};
@@ -24,7 +24,8 @@ use crate::proto::peer::event::PeerEvent;
 /// and far less than the deadline of the request.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
 /// Initial and maximum backoff between registration attempts.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const RETRY: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 /// Time that a leaving peer waits for a near seed to grant its leave. With nothing to hand over, a stop may
 /// take 2 s (docs/reference/programs.md).
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
@@ -146,7 +147,7 @@ impl Registration {
     }
 
     fn retry_later(&mut self, cx: &mut Context, connections: &SeedConnections) {
-        let pause = backoff(RETRY, self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
+        let pause = RETRY.after(self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
         self.timers.set(Timer::Register, cx.now() + pause);
         self.failed_attempts += 1;
         if self.failed_attempts == 3 {
