@@ -46,7 +46,8 @@ const SILENCE: Duration = Duration::from_millis(1_200);
 /// and for several retransmissions.
 const STALL: Duration = Duration::from_secs(5);
 /// Delay of a step from which this peer counts as held up, by a long turn or a starved machine. Its questions may be
-/// unsent and the answers unread, so it waits for `SILENCE` once more. The drain timeout still applies.
+/// unsent and the answers unread, so it waits for `SILENCE` once more. The drain timeout still applies. This is shorter
+/// than the sleep that the peer itself detects, because two turns just below that would use up `SILENCE`.
 const HELD_UP: Duration = Duration::from_millis(300);
 
 /// The last question over a link.
@@ -169,7 +170,8 @@ impl HandOver {
             Some(at) => (now.since(at), STALL),
             None => (now.since(self.began), SILENCE),
         };
-        let has_stalled = idle >= limit + allowance && now.since(self.running_since) >= SILENCE;
+        let has_stalled =
+            idle >= limit + allowance && now.since(self.running_since) >= SILENCE + allowance;
         let is_over = self.left(own).is_complete()
             || has_stalled
             || now.since(self.began) >= cx.config.drain_timeout

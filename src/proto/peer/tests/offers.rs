@@ -174,35 +174,59 @@ fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its
     }
 }
 
-#[test]
-fn a_peer_that_is_held_up_in_its_stop_waits_anew_until_the_drain_timeout() {
-    const PAUSE: Duration = Duration::from_secs(2);
-    let hold_up = |stage: &mut Stage| {
-        stage.now = stage.now + PAUSE;
-        stage.give(Input::Tick);
-    };
-    let warnings = |stage: &mut Stage| {
-        stage.events(|event| matches!(event, Event::Note { what: "gossip may be lost", .. }))
-    };
-    for is_repeated in [false, true] {
+impl Stage {
+    /// A peer that has just begun to stop, with a message for a silent neighbour at this round trip.
+    fn stopping(round_trip: Duration) -> Self {
         let mut stage = Stage::new(4, 0);
         stage.link_with_signals(1);
+        stage.peer.cx.limits.set_round_trip(stage.now, addr(1), round_trip);
         stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: "hi".into() }.into()));
         stage.pass(Duration::from_millis(1));
         stage.give(Input::Command(PeerCommand::Leave.into()));
-        let drained = stage.now + stage.peer.cx.config.drain_timeout;
-        hold_up(&mut stage);
-        stage.pass(Duration::from_secs(1));
-        assert_eq!(warnings(&mut stage), 0, "the answer may still arrive");
-        if is_repeated {
-            while stage.now < drained {
-                hold_up(&mut stage);
-            }
-        } else {
-            stage.pass(PAUSE);
-        }
-        assert_eq!(warnings(&mut stage), 1);
+        stage
     }
+
+    /// Lets time pass for a process that is not scheduled.
+    fn hold_up(&mut self, time: Duration) {
+        self.now = self.now + time;
+        self.give(Input::Tick);
+    }
+
+    fn has_given_up(&self) -> bool {
+        self.events(|event| matches!(event, Event::Note { what: "gossip may be lost", .. })) > 0
+    }
+}
+
+#[test]
+fn a_peer_that_is_held_up_in_its_stop_waits_anew_for_the_first_answer() {
+    // The round trip, the pause at the beginning of the stop, and the length of the hand-over, in milliseconds.
+    let table = [
+        (0, 0, 1_200),
+        (0, 250, 1_200),
+        (0, 350, 350 + 1_200),
+        (0, 2_000, 2_000 + 1_200),
+        (1_500, 0, 1_200 + 8 * 1_500),
+        (1_500, 5_000, 5_000 + 1_200 + 8 * 1_500),
+    ];
+    for (round_trip, pause, length) in table {
+        let mut stage = Stage::stopping(Duration::from_millis(round_trip));
+        stage.hold_up(Duration::from_millis(pause));
+        stage.pass(Duration::from_millis(length - pause - 1));
+        assert!(!stage.has_given_up(), "round trip {round_trip}, pause {pause}");
+        stage.pass(Duration::from_millis(50));
+        assert!(stage.has_given_up(), "round trip {round_trip}, pause {pause}");
+    }
+}
+
+#[test]
+fn a_peer_that_is_held_up_again_and_again_stops_at_the_drain_timeout() {
+    let mut stage = Stage::stopping(Duration::ZERO);
+    let drained = stage.now + stage.peer.cx.config.drain_timeout;
+    while stage.now < drained {
+        assert!(!stage.has_given_up(), "the answer may still arrive");
+        stage.hold_up(Duration::from_millis(900));
+    }
+    assert!(stage.has_given_up());
 }
 
 #[test]
