@@ -3,7 +3,7 @@
 use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::membership::change::BootstrapStage;
 
-use super::runner::{breaks, holds, holds_in_all_states};
+use super::runner::{breaks, holds};
 use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line};
 use super::seed_model::{KEPT, LINEARIZABLE};
 use super::world::World;
@@ -71,7 +71,7 @@ fn begin_founding(world: &mut World, scenario: &Scenario, [first, second]: [usiz
 }
 
 #[test]
-#[ignore = "1.9 million states take five minutes: cargo test --test model -- --ignored"]
+#[ignore = "deep suite"]
 fn a_registration_granted_during_founding_is_kept() {
     let voter = Scenario {
         name: "founding, a voter is last",
@@ -83,8 +83,8 @@ fn a_registration_granted_during_founding_is_kept() {
         before: |world, scenario| begin_founding(world, scenario, [1, 2]),
         ..registration()
     };
-    holds_in_all_states(voter, 1_200_000);
-    holds_in_all_states(proposer, 400_000);
+    holds(voter, 1_200_000);
+    holds(proposer, 400_000);
 }
 
 #[test]

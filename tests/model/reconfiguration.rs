@@ -2,7 +2,7 @@
 
 use rumormill::proto::base::planted::Flaw;
 
-use super::runner::{breaks, holds, holds_in_all_states};
+use super::runner::{breaks, holds};
 use super::scenario::{Fault, Scenario, Step, faults, line};
 use super::seed_model::{HEALED, KEPT, LISTED, VOTED};
 
@@ -59,9 +59,9 @@ fn a_seed_is_removed_despite_any_crash() {
 }
 
 #[test]
-#[ignore = "5.6 million states take three minutes: cargo test --test model -- --ignored"]
+#[ignore = "deep suite"]
 fn a_seed_is_added_despite_a_crash_between_two_writes() {
-    holds_in_all_states(Scenario { slow_disks: true, ..crashing(growth(), 2) }, 500_000);
+    holds(Scenario { slow_disks: true, ..crashing(growth(), 2) }, 500_000);
 }
 
 /// The seeds are back at their first list. A peer remembers these, and teaches one seed.

@@ -7,9 +7,8 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use stateright::{Checker, HasDiscoveries, Model};
 
-use super::scenario::{Scenario, is_exhaustive};
+use super::scenario::{Scenario, has_depth, is_exhaustive};
 use super::seed_model::{Action, DECIDED, SeedModel};
-use crate::support::depth::from_env;
 
 use rumormill::proto::base::sorted::SortedMap;
 
@@ -26,7 +25,7 @@ const MANY_STATES: usize = 50_000;
 /// Checks that no state of a scenario breaks a property. It visits a sample, or all states, which must be
 /// at least `states`.
 pub fn holds(scenario: Scenario, states: usize) {
-    if is_exhaustive() && (states < MANY_STATES || from_env("RUMORMILL_MODEL_DEPTH").is_some()) {
+    if is_exhaustive() && (states < MANY_STATES || has_depth()) {
         return holds_in_all_states(scenario, states);
     }
     let name = scenario.name;
@@ -77,8 +76,8 @@ fn walk(scenario: Scenario, is_enough: impl Fn(&Discoveries) -> bool) -> Discove
     found
 }
 
-/// Like [`holds`], but visits all states in the quick suite too.
-pub fn holds_in_all_states(scenario: Scenario, states: usize) {
+/// Visits all states of a scenario, which must be at least `states`.
+fn holds_in_all_states(scenario: Scenario, states: usize) {
     let scenario = scenario.deepened();
     let (name, bounds) = (scenario.name, scenario.faults);
     let begin = Instant::now();

@@ -179,7 +179,12 @@ pub fn depth() -> u8 {
 
 /// Whether all states are visited: in the deep suite, and if RUMORMILL_MODEL_DEPTH is set.
 pub fn is_exhaustive() -> bool {
-    is_deep() || from_env("RUMORMILL_MODEL_DEPTH").is_some()
+    is_deep() || has_depth()
+}
+
+/// Whether RUMORMILL_MODEL_DEPTH is set. Then all states of the largest models are visited too.
+pub fn has_depth() -> bool {
+    from_env("RUMORMILL_MODEL_DEPTH").is_some()
 }
 
 impl Scenario {

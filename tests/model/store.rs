@@ -19,10 +19,13 @@ use rumormill::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use self::Step::{Barrier, Delete, Get, OtherDelete, OtherPut, Put, Restart, Seal};
+use super::scenario::has_depth;
 use crate::support::depth::quick_or_deep;
 
 const NOW: Time = Time::from_millis(1);
 const REPLICAS: usize = 3;
+/// Number of steps that the deep suite takes through each long script. All states take minutes.
+const SAMPLED_STEPS: usize = 30_000;
 
 const REPLACES: &str = "7: a write replaces the values that its client has lately read or written";
 const ONLY_SEEN: &str = "7: no write removes a value that its client has not seen";
@@ -52,7 +55,7 @@ const FLOOR: &[Step] = &[OtherPut("a"), OtherPut("b"), Get("a"), Get("b"), Get("
 const DELETES: &[Step] =
     &[OtherPut("a"), OtherPut("b"), OtherDelete("a"), OtherDelete("b"), Get("a"), Get("a")];
 const SEALED: &[Step] = &[Put("a"), OtherPut("b"), Restart, Seal, Get("b"), Put("b"), Put("a")];
-/// The scripts of `.ci/long`.
+/// The scripts of which only `.ci/long` visits all states.
 const LONG: [&[Step]; 3] = [
     &[OtherPut("a"), OtherPut("a"), Get("a"), Restart, Delete("a"), Seal, Get("a"), Put("a")],
     &[OtherPut("a"), Put("b"), OtherDelete("a"), Barrier, Get("a"), Restart, Seal, Get("a")],
@@ -325,23 +328,24 @@ impl Model for Stores {
 fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
     let scripts = [RECENT, FLOOR, GAP, DELETES, SEALED];
     assert!(
-        explore(&scripts[..quick_or_deep(3, scripts.len())]),
+        explore(&scripts[..quick_or_deep(3, scripts.len())], usize::MAX),
         "no client has forgotten a value"
     );
 }
 
 #[test]
-#[ignore = "takes some minutes: cargo test --test model -- --ignored"]
+#[ignore = "deep suite"]
 fn long_scripts_with_restarts_and_seals_break_no_promise() {
-    explore(&LONG);
+    explore(&LONG, if has_depth() { usize::MAX } else { SAMPLED_STEPS });
 }
 
-/// Visits all states of each script. Returns whether the client has forgotten a value in one.
-fn explore(scripts: &[&'static [Step]]) -> bool {
+/// Visits the states of each script, with at most `steps` steps. Returns whether the client has forgotten a value in one.
+fn explore(scripts: &[&'static [Step]], steps: usize) -> bool {
     let (mut states, mut has_forgotten) = (0, false);
     for &script in scripts {
         let writes = if script.iter().any(|step| matches!(step, Seal)) { 2 } else { 1 };
-        let checker = Stores::new(script, writes, StoreFlaw::None).checker().spawn_dfs().join();
+        let checker = Stores::new(script, writes, StoreFlaw::None).checker();
+        let checker = checker.target_state_count(steps).spawn_dfs().join();
         let mut found = checker.discoveries();
         has_forgotten |= found.remove(FORGETS).is_some();
         let found: Vec<_> =
