@@ -381,6 +381,7 @@ fn bystanders_fare_as_without_the_order() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_bystanders_find_each_planted_cost() {
     use Disturbance::*;
     for (flaws, disturbances, words) in [

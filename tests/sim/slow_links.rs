@@ -186,6 +186,7 @@ fn stream(number: u64, oldest: Option<Rates>) -> (Workload, Vec<Figure>) {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_flood_loses_no_accepted_message() {
     judge("flood", FLOOD_RUNS, |number| {
         let mut load = network(number, 10, FLOOD_RATES);
@@ -218,6 +219,7 @@ fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_stream_at_a_quarter_of_the_rate_arrives_in_300_ms_and_about_once() {
     judge("stream", STREAM_RUNS.0, |number| stream(number, None));
 }
@@ -251,6 +253,7 @@ fn a_large_message_reaches_a_very_slow_member_in_time_and_without_suspicions() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_slow_oldest_member_does_not_delay_the_others() {
     judge("slow oldest member", STREAM_RUNS.0, |number| {
         let (load, mut figures) = stream(number, Some(Rates::mbit(0.25)));
@@ -305,6 +308,7 @@ fn a_new_replica_fetches_the_store_about_once() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_slow_member_does_not_delay_a_flood_and_reports_what_it_missed() {
     judge("flood with a slow member", FLOOD_RUNS, |number| {
         let run = |rates: Rates| {
@@ -357,6 +361,7 @@ fn a_publisher_whose_only_neighbour_is_slow_loses_no_accepted_message() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn members_with_slow_uplinks_receive_a_whole_flood() {
     judge("slow uplinks", FLOOD_RUNS, |number| {
         let rates = Rates::mbit(16.0);
@@ -372,6 +377,7 @@ fn members_with_slow_uplinks_receive_a_whole_flood() {
 
 /// Each origin exceeds its own share of the message list, and together they exceed the whole list.
 #[test]
+#[ignore = "deep suite"]
 fn simultaneous_floods_lose_nothing_and_do_not_block_each_other() {
     judge("four floods", FLOOD_RUNS, |number| {
         let mut load = network(number, 6, FLOOD_RATES);
@@ -384,6 +390,7 @@ fn simultaneous_floods_lose_nothing_and_do_not_block_each_other() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_neighbour_that_hangs_during_a_flood_stops_the_others_for_seconds_at_most() {
     judge("flood with a hung neighbour", FLOOD_RUNS, |number| {
         let mut load = network(number, 8, FLOOD_RATES);

@@ -361,6 +361,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_fleet_that_is_replaced_loses_nothing() {
     let numbers = numbers(RUNS.0, RUNS.1);
     let outcomes = for_all(numbers.clone(), |number| {
@@ -498,6 +499,7 @@ fn a_stop_with_nobody_to_take_the_data_is_quick_and_counts_it() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_peer_that_gets_only_small_packets_is_not_ready() {
     with_and_without_seeds(Rates::UNLIMITED, |fleet| {
         fleet.load.offer(fleet.serving[0], &Job::Write(value(100)), 200, Duration::ZERO);

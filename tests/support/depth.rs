@@ -1,4 +1,5 @@
-//! The switch between the quick suite and the deep one. Both run the same tests.
+//! The switch between the quick suite and the deep one. Only the deep one runs the tests
+//! with `#[ignore = "deep suite"]` (docs/testing.md).
 
 /// Whether `RUMORMILL_DEEP=1` is set.
 pub fn is_deep() -> bool {

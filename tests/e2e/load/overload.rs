@@ -81,6 +81,7 @@ fn check_urgent_requests(peer: SocketAddr) -> Duration {
 /// The quick suite has the usual numbers of clients, and the deep one ten times as many. `RUMORMILL_OVERLOAD`
 /// sets the seconds for each kind.
 #[test]
+#[ignore = "deep suite"]
 fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
     let _alone = without_heavy_load();
     let seconds = from_env("RUMORMILL_OVERLOAD");

@@ -286,6 +286,7 @@ fn large_messages_of_one_origin_leave_room_for_others_and_the_newest_is_held() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_flooding_origin_is_limited_by_its_messages_bytes_and_checks() {
     for (bytes, is_checked, a_second) in
         [(0, false, 50_000), (0, true, 4_545), (5_000, false, 40_000)]

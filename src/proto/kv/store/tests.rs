@@ -330,6 +330,7 @@ fn of_many_lives(count: u64) -> StoreState {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn metadata_of_a_client_that_reads_sealed_writes_is_bounded() {
     let mut store = of_many_lives(5_000);
     assert!(store.context().len() < 110, "{}", store.context());

@@ -90,6 +90,7 @@ fn invalid_records_are_ignored() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_age_of_a_departure_is_measured_by_the_local_clock() {
     let mut stage = stage(&[]);
     let days = |days: u64| NOW.millis() + days * 86_400_000 - 3 * 86_400_000;

@@ -432,6 +432,7 @@ fn a_large_registry_moves_to_an_empty_seed_in_frames() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn records_of_long_gone_members_are_removed_once_all_seeds_have_them() {
     let mut cluster = Cluster::of(3);
     let died = NOW.millis();

@@ -81,6 +81,7 @@ fn work(
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_write_replaces_the_values_of_the_last_hundred_requests_and_no_unseen_one() {
     work(2_000, 3, 50, 10);
     work(2_000, 10, 300, 9_999);
@@ -93,12 +94,14 @@ fn assert_versions_are_small(writers: usize, keys: usize, restarts: usize) {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_version_is_small_among_up_to_100_writers() {
     assert_versions_are_small(20, 300, 30);
     assert_versions_are_small(100, 300, 3);
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_version_is_small_among_1_000_writers() {
     assert_versions_are_small(1_000, 900, 1);
 }
