@@ -394,6 +394,12 @@ fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Seeds, 30, 250);
 }
 
+/// In this run a starting peer wakes up, shows its first tags, and loses all members that have their writes, in one instant.
+#[test]
+fn the_first_tags_of_a_starting_peer_may_come_before_their_writes() {
+    assert!(run_checked(1_007, Rule::Seeds, Flaw::None, false).violations.is_empty());
+}
+
 #[test]
 fn networks_without_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Peers, 16, 160);

@@ -27,7 +27,7 @@ use rumormill::proto::membership::tags::TagMap;
 use rumormill::proto::message::call::CallKind;
 
 use super::check::ProcessId;
-use super::node::State;
+use super::node::{Node, State};
 use super::world::World;
 
 /// The first token of these clients. Those of all others are lower.
@@ -118,6 +118,14 @@ struct Name {
     is_inexact: bool,
 }
 
+/// A reply that its program has not handled yet.
+struct Heard {
+    process: ProcessId,
+    reply: ToHost,
+    /// Whether the peer held reads back when it gave the reply. A peer that wakes up takes many turns before its program runs.
+    is_starting: bool,
+}
+
 pub struct Clients {
     rng: SmallRng,
     pub uses: Vec<Use>,
@@ -133,7 +141,7 @@ pub struct Clients {
     pub offered: usize,
     next_job: Time,
     tokens: u64,
-    inbox: VecDeque<(ProcessId, ToHost)>,
+    inbox: VecDeque<Heard>,
     awaited: SortedMap<u64, Awaited>,
     locks: SortedMap<Arc<str>, Name>,
     /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just before it.
@@ -200,8 +208,9 @@ impl Clients {
     }
 
     /// Takes a reply of a peer. Returns whether it is for these clients alone.
-    pub fn hear(&mut self, process: ProcessId, reply: &ToHost) -> bool {
-        self.inbox.push_back((process, reply.clone()));
+    pub fn hear(&mut self, node: &Node, process: ProcessId, reply: &ToHost) -> bool {
+        let is_starting = node.peer().is_some_and(|peer| peer.replica().is_on_hold());
+        self.inbox.push_back(Heard { process, reply: reply.clone(), is_starting });
         matches!(reply, ToHost::Stored { token, .. } | ToHost::Published { token, .. } if *token >= FIRST_TOKEN)
     }
 
@@ -254,8 +263,8 @@ impl World {
         if self.clients.is_none() {
             return;
         }
-        while let Some((process, reply)) = self.clients().inbox.pop_front() {
-            self.tell_client(process, reply);
+        while let Some(heard) = self.clients().inbox.pop_front() {
+            self.tell_client(heard);
         }
         self.note_keepers();
         let now = self.now;
@@ -422,7 +431,7 @@ impl World {
         Some((job, step))
     }
 
-    fn tell_client(&mut self, process: ProcessId, reply: ToHost) {
+    fn tell_client(&mut self, Heard { process, reply, is_starting }: Heard) {
         match reply {
             ToHost::Stored { token, reply } => self.stored(process, token, &reply),
             ToHost::Published { token, .. } => {
@@ -439,14 +448,12 @@ impl World {
                     .into_iter()
                     .flat_map(|peer| peer.incomplete_deliveries());
                 let marks = marks.filter(|(kind, _)| *kind == "tags").map(|(_, count)| count).sum();
-                // The first tags of a starting peer do not wait. A read waits instead, but only for a limited time.
-                let is_starting =
-                    self.nodes[process.0].peer().is_some_and(|peer| peer.replica().is_on_hold());
                 let now = self.now;
                 let (known, rose) = self.clients().incomplete_tags.entry(process).or_default();
                 if *known < marks {
                     (*known, *rose) = (marks, now);
                 }
+                // The first tags of a starting peer do not wait. A read waits instead, but only for a limited time.
                 let is_incomplete = is_starting || marks > 0 && *rose == now;
                 let shown = &mut self.clients().shown_tags;
                 if let Some(report) = tags.get(TAG)

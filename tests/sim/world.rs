@@ -528,7 +528,7 @@ impl World {
             }
         }
         if let (Some(clients), Effect::Reply(reply)) = (&mut self.clients, &effect)
-            && clients.hear((id, self.nodes[id].life), reply)
+            && clients.hear(&self.nodes[id], (id, self.nodes[id].life), reply)
         {
             return;
         }
