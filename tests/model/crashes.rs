@@ -71,7 +71,6 @@ fn begin_founding(world: &mut World, scenario: &Scenario, [first, second]: [usiz
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_registration_granted_during_founding_is_kept() {
     let voter = Scenario {
         name: "founding, a voter is last",

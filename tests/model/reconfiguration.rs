@@ -59,7 +59,6 @@ fn a_seed_is_removed_despite_any_crash() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_seed_is_added_despite_a_crash_between_two_writes() {
     holds(Scenario { slow_disks: true, ..crashing(growth(), 2) }, 500_000);
 }
