@@ -176,7 +176,7 @@ impl PeerMachine {
             && self.gossip.uplink.awaits_receipt(conn)
             && !self.states.is_stopping(conn)
         {
-            hand_over.transfer_moves(self.cx.now());
+            hand_over.mark_progress(self.cx.now());
         }
     }
 

@@ -45,10 +45,9 @@ const SILENCE: Duration = Duration::from_millis(1_200);
 /// Time without progress after which a peer gives up otherwise. It allows for a slow disk at the neighbour,
 /// and for several retransmissions.
 const STALL: Duration = Duration::from_secs(5);
-/// Delay of a step from which this peer counts as held up, by a long turn or a starved machine. Its questions may be
-/// unsent and the answers unread, so it waits for `SILENCE` once more. The drain timeout still applies. This is shorter
-/// than the sleep that the peer itself detects, because two turns just below that would use up `SILENCE`.
-const HELD_UP: Duration = Duration::from_millis(300);
+/// Longest time between two steps that counts as waited. A longer one shows that this peer was held up, by a long turn or a
+/// starved machine, so its questions may be unsent and the answers unread. Some time always counts, so that each wait ends.
+const MAX_STEP: Duration = Duration::from_millis(100);
 
 /// The last question over a link.
 #[derive(Clone, Copy, Debug)]
@@ -73,8 +72,6 @@ pub(super) struct Holdings<'a> {
 #[derive(Debug)]
 pub(super) struct HandOver {
     began: Time,
-    /// The last step that was held up, or else the beginning.
-    running_since: Time,
     /// The writes of this replica at the stop, and those that members which stay have on disk.
     writes: VersionVector,
     passed_writes: VersionVector,
@@ -86,8 +83,11 @@ pub(super) struct HandOver {
     left: Option<u64>,
     /// Number of all writes that each neighbour had at its last answer.
     received: SortedMap<Conn, u64>,
-    /// The last sign of progress. None before a member that stays has given one.
-    progress: Option<Time>,
+    /// Whether a member that stays has given a sign of progress.
+    has_progress: bool,
+    /// The time waited since the last such sign, or else since the beginning, and the moment up to which it is counted.
+    idle: Duration,
+    counted: Time,
     /// The members that were dialled, and those that stop or no longer run.
     tried: SortedSet<Addr>,
     gone: SortedSet<Addr>,
@@ -110,7 +110,6 @@ impl HandOver {
         next_step.set(cx.now());
         Self {
             began: cx.now(),
-            running_since: cx.now(),
             writes,
             passed_writes: VersionVector::new(),
             posted,
@@ -118,7 +117,9 @@ impl HandOver {
             serial: 0,
             left: None,
             received: SortedMap::new(),
-            progress: None,
+            has_progress: false,
+            idle: Duration::ZERO,
+            counted: cx.now(),
             tried: SortedSet::new(),
             gone: SortedSet::new(),
             knows_members,
@@ -149,40 +150,34 @@ impl HandOver {
         self.gone.insert(peer);
     }
 
-    /// Notes a message of a neighbour that stays, while payloads are on their way to it. A large one can
-    /// hold up the answers for long.
-    pub fn transfer_moves(&mut self, now: Time) {
-        self.progress = Some(now);
+    /// Notes a sign of progress. Any message of a neighbour that stays is one while payloads are on their way to it,
+    /// because a large payload can hold up the answers for long.
+    pub fn mark_progress(&mut self, now: Time) {
+        (self.has_progress, self.idle, self.counted) = (true, Duration::ZERO, now);
     }
 
     /// Asks the neighbours, and looks for further ones. Reports the end of the hand-over.
     pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
         let now = cx.now();
-        if self.next_step.next().is_some_and(|due| now.since(due) >= HELD_UP) {
-            self.running_since = now;
-        }
+        self.idle += now.since(self.counted).min(MAX_STEP);
+        self.counted = now;
         self.next_step.set(now + ASK_INTERVAL);
         let staying = own.states.staying(cx);
         let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
         // A search needs a handshake, and then a question.
         let allowance = 2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance());
-        let (idle, limit) = match self.progress {
-            Some(at) => (now.since(at), STALL),
-            None => (now.since(self.began), SILENCE),
-        };
-        let has_stalled =
-            idle >= limit + allowance && now.since(self.running_since) >= SILENCE + allowance;
+        let limit = if self.has_progress { STALL } else { SILENCE };
         let is_over = self.left(own).is_complete()
-            || has_stalled
+            || self.idle >= limit + allowance
             || now.since(self.began) >= cx.config.drain_timeout
             || staying.is_empty() && !self.may_find_member(cx);
         if is_over {
             self.next_step.cancel();
-            let is_cut_off = self.progress.is_none() && idle >= SILENCE;
+            let is_cut_off = !self.has_progress && self.idle >= SILENCE;
             return cx.report(PeerEvent::HandOverEnded { is_cut_off });
         }
         staying.iter().for_each(|link| self.ask(cx, own, link.conn));
-        if staying.is_empty() || idle >= SEARCH_AFTER + allowance {
+        if staying.is_empty() || self.idle >= SEARCH_AFTER + allowance {
             self.search(cx);
         }
     }
@@ -287,13 +282,13 @@ impl HandOver {
                 .insert(link.conn, writes.total())
                 .is_some_and(|before| before < writes.total())
             {
-                self.progress = Some(cx.now());
+                self.mark_progress(cx.now());
             }
         }
         let LeaveReport { writes, messages } = self.left(own);
         let left = writes.saturating_add(messages);
         if self.left.replace(left).is_none_or(|before| left < before) {
-            self.progress = Some(cx.now());
+            self.mark_progress(cx.now());
         }
         if left == 0 {
             self.next_step.set(cx.now());
@@ -331,11 +326,14 @@ impl HandOver {
     /// Warns of the data that was not passed on, and returns its amount.
     pub fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
         let report = self.report(cx, own);
-        let reason = match self.progress {
-            _ if cx.now().since(self.began) >= cx.config.drain_timeout => advice::DRAIN_TIMEOUT,
-            _ if self.next_step.next().is_some() => "a second signal has ended the hand-over",
-            Some(_) => "no member that stays has taken them",
-            None => "no member that stays has answered",
+        let reason = if cx.now().since(self.began) >= cx.config.drain_timeout {
+            advice::DRAIN_TIMEOUT
+        } else if self.next_step.next().is_some() {
+            "a second signal has ended the hand-over"
+        } else if self.has_progress {
+            "no member that stays has taken them"
+        } else {
+            "no member that stays has answered"
         };
         warn_of_loss(cx, "writes may be lost", report.writes, reason);
         warn_of_loss(cx, "gossip may be lost", report.messages, reason);

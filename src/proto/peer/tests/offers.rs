@@ -198,15 +198,15 @@ impl Stage {
 }
 
 #[test]
-fn a_peer_that_is_held_up_in_its_stop_waits_anew_for_the_first_answer() {
+fn a_pause_of_a_stopping_peer_counts_for_at_most_100_ms_of_its_wait() {
     // The round trip, the pause at the beginning of the stop, and the length of the hand-over, in milliseconds.
     let table = [
         (0, 0, 1_200),
-        (0, 250, 1_200),
-        (0, 350, 350 + 1_200),
-        (0, 2_000, 2_000 + 1_200),
+        (0, 75, 1_200),
+        (0, 200, 200 + 1_100),
+        (0, 2_000, 2_000 + 1_100),
         (1_500, 0, 1_200 + 8 * 1_500),
-        (1_500, 5_000, 5_000 + 1_200 + 8 * 1_500),
+        (1_500, 5_000, 5_000 + 1_100 + 8 * 1_500),
     ];
     for (round_trip, pause, length) in table {
         let mut stage = Stage::stopping(Duration::from_millis(round_trip));
@@ -219,14 +219,17 @@ fn a_peer_that_is_held_up_in_its_stop_waits_anew_for_the_first_answer() {
 }
 
 #[test]
-fn a_peer_that_is_held_up_again_and_again_stops_at_the_drain_timeout() {
-    let mut stage = Stage::stopping(Duration::ZERO);
-    let drained = stage.now + stage.peer.cx.config.drain_timeout;
-    while stage.now < drained {
-        assert!(!stage.has_given_up(), "the answer may still arrive");
-        stage.hold_up(Duration::from_millis(900));
+fn repeated_pauses_of_a_stopping_peer_do_not_renew_its_wait() {
+    // The time for which the peer runs after each pause, in milliseconds, and the number of pauses until it gives up.
+    for (running, pauses) in [(900, 2), (200, 4), (0, 12)] {
+        let mut stage = Stage::stopping(Duration::ZERO);
+        for _ in 0..pauses {
+            assert!(!stage.has_given_up(), "the answer may still arrive");
+            stage.hold_up(Duration::from_millis(400));
+            stage.pass(Duration::from_millis(running));
+        }
+        assert!(stage.has_given_up(), "it runs for {running} ms at a time");
     }
-    assert!(stage.has_given_up());
 }
 
 #[test]
