@@ -56,6 +56,9 @@ const WAIT_PER_OLDER_MEMBER: Duration = Duration::from_secs(1);
 const MAX_WAIT_FOR_OLDER: Duration = Duration::from_secs(10);
 /// Pause before a member is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// That pause for each member of the network, while an older neighbour is not synced either. One of the oldest members then
+/// gets about 25 repeated questions a second from a fleet of any size. More would keep it too busy to get synced itself.
+const ASK_AGAIN_PER_MEMBER: Duration = Duration::from_millis(40);
 /// Time for stalled writes to arrive after their member has reported again, as it does at the end of a partition.
 const GRACE: Duration = Duration::from_secs(2);
 /// Time for which the stalled writes of the only other member count. A report also counts for this long after it was
@@ -129,6 +132,22 @@ impl Starting {
         } else {
             self.unsynced.remove(&peer);
         }
+    }
+
+    fn has_unsynced_older_neighbour(&self, cx: &Context) -> bool {
+        let mine = seniority(&cx.members, &cx.me());
+        let is_ahead =
+            |peer: &Addr| self.unsynced.contains(peer) && seniority(&cx.members, peer) < mine;
+        cx.neighbours.keys().any(is_ahead)
+    }
+
+    /// The pause before one of the oldest members is asked again.
+    fn pause_of_questions(&self, cx: &Context) -> Duration {
+        if !self.has_unsynced_older_neighbour(cx) {
+            return ASK_AGAIN;
+        }
+        let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
+        ASK_AGAIN_PER_MEMBER.saturating_mul(members).max(ASK_AGAIN)
     }
 }
 
@@ -631,10 +650,7 @@ impl DataState {
 
     /// Whether this peer still leaves the questions to an older neighbour that is not synced either.
     fn waits_for_older(&mut self, cx: &Context, starting: &mut Starting) -> bool {
-        let mine = seniority(&cx.members, &cx.me());
-        let is_ahead =
-            |peer: &Addr| starting.unsynced.contains(peer) && seniority(&cx.members, peer) < mine;
-        if !cx.neighbours.keys().any(is_ahead) {
+        if !starting.has_unsynced_older_neighbour(cx) {
             return false;
         }
         let older_members = older(&cx.members, &cx.me(), MEMBERS_TO_ASK) as u32;
@@ -658,6 +674,7 @@ impl DataState {
             |peer: &Addr, asked: Time| asked + ANSWER_TIMEOUT + 2 * cx.limits.allowance(peer);
         let is_recent = |(peer, question): (&Addr, &Question)| matches!(question, Question::Open(asked) if now < silent_from(peer, *asked));
         let mut recent = starting.questions.iter().filter(|entry| is_recent(*entry)).count();
+        let pause = starting.pause_of_questions(cx);
         let (mut have_answered, mut chosen) = (true, Vec::new());
         for peer in oldest {
             let question = starting.questions.get(&peer).copied();
@@ -672,7 +689,7 @@ impl DataState {
             };
             have_answered &= is_silent && skips_silent;
             let is_due = match question {
-                Some(Question::Failed(at)) => !self.waits_until(now, at + ASK_AGAIN),
+                Some(Question::Failed(at)) => !self.waits_until(now, at + pause),
                 other => other.is_none(),
             };
             if is_due && !Bound::Asked.is_reached(recent, ASKED_AT_ONCE) {
