@@ -58,6 +58,8 @@ pub enum ClaimFlaw {
     NamesStrangers,
     /// A waiter keeps the votes while it fetches writes.
     BlocksTheLine,
+    /// A release leaves out the writes that still wait for the disk.
+    ForgetsUnconfirmed,
 }
 
 /// A defect in the metadata of the store.

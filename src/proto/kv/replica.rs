@@ -318,6 +318,11 @@ impl Replication {
         self.durability.shown.writes(&self.store)
     }
 
+    /// The last write that this replica has accepted from a client. It may still wait for the disk.
+    pub(crate) fn last_accepted(&self) -> Option<&Dot> {
+        self.durability.shown.accepted()
+    }
+
     /// Counts all writes of this replica as shown, because a client may have got any of them.
     pub(crate) fn mark_all_shown(&mut self) {
         self.durability.shown.add(self.store.cover());

@@ -18,6 +18,8 @@ pub(super) struct Shown {
     writes: VersionVector,
     /// The last write that was confirmed to a client. Barriers and deletes of expired values have no client.
     confirmed: Option<Dot>,
+    /// The last write that was accepted from a client. It may still wait for the disk.
+    accepted: Option<Dot>,
     /// The prefixes of the watched keys, each with its number of watchers.
     watched: SortedMap<Arc<str>, usize>,
 }
@@ -25,6 +27,10 @@ pub(super) struct Shown {
 impl Shown {
     pub fn confirmed(&self) -> Option<&Dot> {
         self.confirmed.as_ref()
+    }
+
+    pub fn accepted(&self) -> Option<&Dot> {
+        self.accepted.as_ref()
     }
 
     /// Dots that stand for all confirmed and shown writes. The heads of the store take the place of many.
@@ -47,13 +53,23 @@ impl Shown {
         }
     }
 
+    /// Notes an answer of the replica `me` that has to wait for the disk. A grant may end meanwhile.
+    ///
+    /// The own writes that a read has found are left out, because they may never reach the disk.
+    pub fn add_waiting_answer(&mut self, reply: &Reply, me: &str) {
+        if let Some(dot) = last_write_of(reply) {
+            self.accepted = Some(dot.clone());
+        } else if let Some(seen) = seen_of(reply) {
+            self.writes.merge(&seen.bound().without(me));
+        }
+    }
+
     /// Notes an answer that a client gets now.
     pub fn add_answer(&mut self, reply: &Reply) {
         if let Some(seen) = seen_of(reply) {
             self.add_seen(seen);
         }
-        let edited = reply.iter().flat_map(|done| &done.edited);
-        if let Some(dot) = edited.rev().find_map(Edited::dot) {
+        if let Some(dot) = last_write_of(reply) {
             self.confirmed = Some(dot.clone());
         }
     }
@@ -77,4 +93,8 @@ impl Shown {
             _ => drop(self.watched.remove(prefix)),
         }
     }
+}
+
+fn last_write_of(reply: &Reply) -> Option<&Dot> {
+    reply.iter().flat_map(|done| &done.edited).rev().find_map(Edited::dot)
 }

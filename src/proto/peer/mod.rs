@@ -509,6 +509,7 @@ impl PeerMachine {
     /// Handles an input, and then all timers that are due.
     fn run_turn(&mut self, input: Input<ToPeerMachine>) {
         let now = self.cx.now();
+        self.claims.follow_replica(&mut self.replica, self.data.is_synced());
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
         if let Some(due) = self.next_due
@@ -517,7 +518,6 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
-        self.claims.follow_replica(&mut self.replica, self.data.is_synced());
         let is_publishing = matches!(
             input,
             Input::Command(

@@ -89,6 +89,9 @@ impl Replication {
         if seen_in(&mut reply).is_some_and(|seen| !self.fit(turn, seen)) {
             reply = Err(StoreError::Stopped.instead_of(&reply));
         }
+        if !self.durability.is_durable(self.durability.last_batch()) {
+            self.durability.shown.add_waiting_answer(&reply, self.store.name());
+        }
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 

@@ -8,7 +8,7 @@ use super::inheritance::Inheritance;
 use super::lease::{Lease, Need};
 use super::to_program::{LogLine, log, reply};
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreError;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
@@ -17,6 +17,15 @@ use crate::proto::message::last_holders::{NeededWrites, Release};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::Patience;
 use crate::proto::peer::order::grants::Inherited;
+
+/// The writes on which the programs at this peer may depend.
+#[derive(Debug, Default)]
+pub(super) struct LocalWrites {
+    /// The writes that the replica has confirmed or shown.
+    pub shown: VersionVector,
+    /// The last write that it has accepted from a client. It may still wait for the disk.
+    pub accepted: Option<Dot>,
+}
 
 /// A command that waits until a new time to live is covered.
 #[derive(Debug)]
@@ -42,6 +51,9 @@ pub(super) struct Held {
     pub is_lost: bool,
     /// The state of the holder's work, if the holder has reported it.
     pub work: Option<Work>,
+    /// The last write that the replica had accepted at the grant. It is not the holder's, so the release names it only
+    /// once it is confirmed. Otherwise one write on a hung disk would hold up each lock that passes this peer.
+    pub accepted_before: Option<Dot>,
     pub data: HolderData,
 }
 
@@ -95,8 +107,8 @@ impl Held {
         answers.fold(next.min(self.valid_until()), Time::min)
     }
 
-    /// The release of this holder, at a peer that has shown the writes `shown`.
-    pub fn release(&self, work: Work, shown: &VersionVector) -> Release {
+    /// The release of this holder.
+    pub fn release(&self, work: Work, local: &LocalWrites) -> Release {
         let HolderData { inheritance, inherited, is_ordered, was_refused, .. } = &self.data;
         let has_used_order = *is_ordered && work != Work::NotBegun;
         let mut needed = match has_used_order && !was_refused {
@@ -104,7 +116,12 @@ impl Held {
             false => inherited.given.clone(),
         };
         if has_used_order {
-            needed.past.merge(shown);
+            needed.past.merge(&local.shown);
+            if let Some(accepted) = &local.accepted
+                && local.accepted != self.accepted_before
+            {
+                needed.past.add(accepted);
+            }
         }
         if !needed.is_sane() {
             needed = NeededWrites { all: true, ..NeededWrites::default() };

@@ -95,11 +95,17 @@ impl PeerClaims {
         if self.common.flaw == ClaimFlaw::NamesStrangers {
             replica.mark_all_shown();
         }
-        let shown = replica.shown();
-        if !self.names.is_empty() && self.common.shown != *shown {
-            self.common.shown.clone_from(shown);
-        }
         self.common.is_synced = is_synced;
+        let (shown, local) = (replica.shown(), &mut self.common.local);
+        if self.names.is_empty() {
+            return;
+        }
+        if local.shown != *shown {
+            local.shown.clone_from(shown);
+        }
+        if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
+            local.accepted = replica.last_accepted().cloned();
+        }
     }
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have founded their network

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::fetch::{self, Fetch};
-use super::holder::{Held, HolderData, Renewal};
+use super::holder::{Held, HolderData, LocalWrites, Renewal};
 use super::inheritance::{Inheritance, Records};
 use super::lease::{Lease, Need};
 use super::releases::Releases;
@@ -68,9 +68,8 @@ pub(super) struct Common {
     last_ticket: Ticket,
     last_request: u64,
     pub releases: Releases,
-    /// The writes that this peer's replica has confirmed or shown.
-    pub shown: VersionVector,
-    /// Whether that replica has had the data of the network since its start.
+    pub local: LocalWrites,
+    /// Whether this peer's replica has had the data of the network since its start.
     pub is_synced: bool,
     /// The earliest time at which this peer was a member, or its replica had writes. None before both.
     pub known_since: Option<Time>,
@@ -375,7 +374,7 @@ impl NameClaims {
             if held.data.is_asking() {
                 cx.report(PeerEvent::NameAbandoned(held.votes.token));
             }
-            let mut release = held.release(work, &common.shown);
+            let mut release = held.release(work, &common.local);
             if common.flaw == ClaimFlaw::ForgetsPast {
                 release.needed = NeededWrites::default();
             }
@@ -675,7 +674,7 @@ impl NameClaims {
             None => (false, false),
         };
         if can_begin && (attempt.lease.covers(now, waiter.need()) || is_hasty) {
-            return self.grant(cx);
+            return self.grant(cx, common);
         }
         let has_failed = attempt.ends <= now
             || attempt.lease.is_outdated(cx)
@@ -700,7 +699,7 @@ impl NameClaims {
     }
 
     /// Gives the name to the waiter that has won it.
-    fn grant(&mut self, cx: &mut Context) {
+    fn grant(&mut self, cx: &mut Context, common: &Common) {
         let Some(Attempt { command, lease: mut votes, won, .. }) = self.attempt.take() else {
             return;
         };
@@ -731,6 +730,7 @@ impl NameClaims {
             renewals: Vec::new(),
             is_lost: false,
             work: None,
+            accepted_before: common.local.accepted.clone(),
             data: HolderData::new(inheritance, inherited, is_ordered),
         };
         let name = HeldName { name: Arc::clone(&self.name), token };
