@@ -56,7 +56,8 @@ impl Records {
             for (holder, _) in last.lost_holders.iter().filter(|(_, token)| *token > released) {
                 needed.add_lost_holder(*holder);
             }
-            if last.lost > released {
+            // A holder whose release has not arrived may have left its work half done.
+            if last.last_token() > released {
                 last_holder = LastHolder::Lost;
             }
         }
