@@ -4,7 +4,7 @@
 //! on. Replicas compare their contexts to find missing writes. A replica then
 //! gets just the writes that it lacks, or a snapshot.
 //!
-//! Nothing leaves this replica before it is on its disk, neither a write of its own nor the answer
+//! No data leaves this replica before it is on its disk, neither a write of its own nor the answer
 //! to a read. So no dot is ever used twice, and no answer is older than what its client has seen. A
 //! condition is checked in the same turn in which the write is made, so no other write can come
 //! between them.
@@ -516,7 +516,7 @@ impl Replication {
             Holding::Keys(keys) => with_more(frames(keys, FRAME, |key: &Arc<str>| key.len()))
                 .map(|(keys, more)| Inspection::Keys { keys, more })
                 .collect(),
-            Holding::Writes(seen) => vec![Inspection::Writes(seen)],
+            Holding::Writes(context) => return self.report_writes(turn, conn, context),
             Holding::Arrival(Arrival { received, now }) => {
                 let received = received.map(Time::micros);
                 vec![Inspection::Arrival { received, now: now.micros() }]
@@ -526,6 +526,17 @@ impl Replication {
             self.send_when_durable(turn, conn, message.into());
         }
         self.durability.when_durable(turn, DeferredAction::Close(conn));
+    }
+
+    /// Tells a peer which writes this replica has, and closes the connection. The answer does not wait for the disk: a
+    /// silent member would mark each grant after a lost holder.
+    ///
+    /// An own write that waits for the disk may still be confirmed, so the next holder may need it. That ends once the
+    /// disk has stalled, because its client has got an error then.
+    fn report_writes(&self, turn: &mut PeerTurn<'_>, conn: Conn, context: VersionVector) {
+        let writes = if self.is_disk_stalled() { self.confirmed_context() } else { context };
+        turn.send(conn, Inspection::Writes(writes));
+        turn.close(conn);
     }
 
     /// Answers an operator once everything that the answer depends on is durable.
