@@ -245,7 +245,7 @@ impl From<StoreError> for ApiError {
             | StoreError::Stopped
             | StoreError::NoReplica
             | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
-            StoreError::FewCopies { .. } => StatusCode::GATEWAY_TIMEOUT,
+            StoreError::FewCopies { .. } | StoreError::CopiedLate => StatusCode::GATEWAY_TIMEOUT,
             StoreError::Unconfirmed(error) => {
                 return Self::from(StoreError::clone(error)).uncertain();
             }
@@ -382,6 +382,7 @@ mod tests {
             (StoreError::NoKey, 400),
             (StoreError::Step, 400),
             (StoreError::Stopped, 503),
+            (StoreError::CopiedLate, 504),
         ];
         for (error, status) in errors {
             // The library adds its own setting to this one.

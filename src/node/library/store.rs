@@ -173,13 +173,22 @@ impl Store {
         }
         let start = Instant::now();
         match self.count_copies(writes, copies, within).await {
-            confirmed if confirmed >= copies => reply,
+            confirmed if confirmed >= copies => self.check_copied_in_time().await.and(reply),
             copies => {
                 // A stop of the peer ends the wait early.
                 let waited =
                     Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
                 Err(StoreError::FewCopies { copies, waited, seen: seen.clone() })
             }
+        }
+    }
+
+    /// Fails if the next holder may have begun before the copies of this holder's write were made.
+    async fn check_copied_in_time(&self) -> Result<(), StoreError> {
+        let Some(held) = self.holder.clone() else { return Ok(()) };
+        match self.peer.look(move |peer| peer.are_copies_in_time(&held)).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(Stopped) => Err(StoreError::CopiedLate),
         }
     }
 

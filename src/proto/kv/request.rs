@@ -171,6 +171,11 @@ pub enum StoreError {
         /// The new metadata of the client.
         seen: Seen,
     },
+    /// The write of a holder was made, but this peer had lost the name when its copies were confirmed. It still spreads.
+    #[error(
+        "Written, but the claim was lost before the copies were confirmed; the next holder may not see the write, and it is not taken back"
+    )]
+    CopiedLate,
     /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees this variant. A program
     /// gets the inner error, see [`StoreError::may_have_taken_effect`].
     #[doc(hidden)]
@@ -184,7 +189,11 @@ impl StoreError {
     pub fn may_have_taken_effect(&self) -> bool {
         matches!(
             self,
-            Self::DiskStalled | Self::Stopped | Self::FewCopies { .. } | Self::Unconfirmed(_)
+            Self::DiskStalled
+                | Self::Stopped
+                | Self::FewCopies { .. }
+                | Self::CopiedLate
+                | Self::Unconfirmed(_)
         )
     }
 

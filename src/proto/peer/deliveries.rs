@@ -35,6 +35,15 @@ impl PeerMachine {
         Some(self.order.missing_for(self.replica.store(), self.claims.fetching(name)?))
     }
 
+    /// Whether the next holder is sure to get the writes of this grant whose copies were confirmed so far.
+    ///
+    /// That fails if the peer has lost the name, for example behind a cut. The next holder may then have asked the
+    /// members before the copies were made.
+    #[doc(hidden)]
+    pub fn are_copies_in_time(&self, held: &HeldName) -> bool {
+        self.claims.is_in_time(self.cx.now(), held)
+    }
+
     /// Changes the order, and makes the deliveries that are due then.
     pub(super) fn with_order(
         &mut self,

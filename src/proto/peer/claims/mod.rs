@@ -127,6 +127,14 @@ impl PeerClaims {
             .check_holder(cx, held.token, store)
     }
 
+    /// Whether no other holder has got the name yet, or the next one has this grant's release.
+    pub fn is_in_time(&self, now: Time, HeldName { name, token }: &HeldName) -> bool {
+        match self.names.get(name).and_then(|claims| claims.votes_valid_until(*token)) {
+            Some(until) => now < until,
+            None => !self.common.releases.may_be_missed(now, &(Arc::clone(name), *token)),
+        }
+    }
+
     /// Handles the end of a wait for the writes of a name's last holders.
     pub fn wait_ended(&mut self, cx: &mut Context, held: &HeldName, inherited: Inherited) {
         self.change(cx, &held.name, |claims, cx, _| {

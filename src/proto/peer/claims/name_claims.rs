@@ -212,6 +212,12 @@ impl NameClaims {
         Some((held.votes.token, held.valid_until()))
     }
 
+    /// The time up to which the votes for this grant are valid. None once it is released.
+    pub fn votes_valid_until(&self, token: FencingToken) -> Option<Time> {
+        let votes = &self.held.as_ref()?.votes;
+        (votes.token == token).then(|| votes.valid_until())
+    }
+
     /// The token under which a claim waits for the writes of the last holders.
     #[cfg(feature = "http")]
     pub fn fetching(&self) -> Option<FencingToken> {
