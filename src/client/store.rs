@@ -104,6 +104,8 @@ impl HttpAnswer {
     pub(super) fn refused(&self) -> ClientError {
         let said = |name| self.body.get(name).and_then(Value::as_str);
         let reason = match (said("error"), said("reason")) {
+            // The error says to try again, which does not help.
+            (_, Some(more)) if self.explains && self.body["lost_writes"] == true => more.to_owned(),
             (Some(error), Some(more)) if self.explains => format!("{error}: {more}"),
             (Some(error), Some(_)) => error.to_owned(),
             (Some(reason), None) | (None, Some(reason)) => reason.to_owned(),

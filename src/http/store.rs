@@ -45,7 +45,7 @@ use crate::json::{self, TTL};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
-use crate::proto::kv::request::{KeyError, StoreError, check_key, check_new_key};
+use crate::proto::kv::request::{KeyError, Reply, StoreError, check_key, check_new_key};
 use crate::proto::kv::store::{MAX_KEY, RESERVED_KEY};
 use crate::proto::kv::write::Edit;
 use crate::proto::kv::{request, value};
@@ -171,7 +171,8 @@ async fn read(
         return export(seen).await;
     }
     let may_export = wish == Some(Ordering::Equal) && seen.is_none() && !fence.names_claim();
-    let found = match fence.around(routes.peer.store()).get(key.as_str(), seen).await {
+    let get = |store: Store| async move { store.get(key, seen).await };
+    let found = match fence.run(routes.peer.store(), get).await? {
         Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,
     };
@@ -222,12 +223,16 @@ async fn delete_key(
     let condition = condition_of(&headers)?;
     let seen = brought.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
-    writer.write(&routes, |store| delete_if(store, condition, key, seen)).await?
+    deleted(writer.write(&routes, |store| delete_if(store, condition, key, seen)).await?)
 }
 
-async fn delete_if(store: Store, condition: Condition, key: String, seen: Option<Seen>) -> Served {
+async fn delete_if(store: Store, condition: Condition, key: String, seen: Option<Seen>) -> Reply {
     let edit = Edit { key: key.into(), value: None };
-    let done = store.ask(request::Request::Edit(edit, condition), seen).await?;
+    store.ask(request::Request::Edit(edit, condition), seen).await
+}
+
+fn deleted(reply: Reply) -> Served {
+    let done = reply?;
     let mut body = json!({ "result": "deleted", METADATA: done.seen.to_metadata() });
     if !done.beside.is_empty() {
         body["siblings"] = true.into();
@@ -248,9 +253,9 @@ async fn delete_reserved(
     body: Bytes,
 ) -> Served {
     let seen = brought.seen(&routes.peer, &body).await?;
-    let deleted =
+    let reply =
         delete_if(routes.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
-    match deleted {
+    match deleted(reply) {
         Err(failure) if failure.status() == StatusCode::NOT_FOUND => Err(reserved().await),
         deleted => deleted,
     }

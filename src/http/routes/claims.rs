@@ -78,14 +78,18 @@ impl From<ClaimError> for ApiError {
         let failure = ApiError::new(status, error.to_string());
         match error {
             ClaimError::Held { by } => failure.with("holder", by.to_string()),
-            ClaimError::Behind(missing) => failure.with("missing", missing_json(&missing)),
+            ClaimError::Behind(missing) => with_missing(failure, &missing),
             _ => failure,
         }
     }
 }
 
-fn missing_json(MissingWrites { count, writers, silent }: &MissingWrites) -> Value {
-    json!({ "writes": count, "writers": writers, "silent": silent })
+/// Adds the writes of the last holders that this peer lacks to an error.
+pub fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
+    let MissingWrites { count, writers, silent, are_lost } = missing;
+    let failure =
+        failure.with("missing", json!({ "writes": count, "writers": writers, "silent": silent }));
+    if *are_lost { failure.with("lost_writes", true) } else { failure }
 }
 
 pub fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
@@ -185,11 +189,8 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
 fn free(missing: Option<MissingWrites>) -> ApiError {
     let free = "no member holds that name";
     let Some(missing) = missing else { return ApiError::new(StatusCode::NOT_FOUND, free) };
-    ApiError::new(
-        StatusCode::NOT_FOUND,
-        format!("{free}; a claim at this peer waits for data: {missing}"),
-    )
-    .with("missing", missing_json(&missing))
+    let error = format!("{free}; a claim at this peer waits for data: {missing}");
+    with_missing(ApiError::new(StatusCode::NOT_FOUND, error), &missing)
 }
 
 fn named(kind: &'static str, data: &Value) -> Event {

@@ -10,6 +10,7 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, bad, parameters_of, time_of};
 use crate::http::server::client_socket::ClientSocket;
 use crate::node::Store;
+use crate::proto::kv::request::StoreError;
 
 /// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has at least
 /// two of them by default.
@@ -50,15 +51,15 @@ impl<S: Sync> FromRequestParts<S> for Writer {
 
 impl Writer {
     /// Runs `write` with the store that waits for the copies. Such a wait is a long request.
-    pub async fn write<F: Future>(
+    pub async fn write<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         routes: &StoreRoutes,
         write: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
-        let written = write(self.fence.around(routes.store()).copies(self.copies, self.timeout));
+        let written = self.fence.run(routes.store().copies(self.copies, self.timeout), write);
         if self.copies == 1 {
-            return Ok(written.await);
+            return written.await;
         }
-        Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await
+        Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await?
     }
 }

@@ -1,10 +1,13 @@
 //! The query parameters with which a request to the store names the claim that it depends on.
 
+use axum::http::StatusCode;
+
 use crate::http::answer::{ApiError, bad};
-use crate::http::routes::claims::token_of;
+use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::claims::HeldName;
+use crate::proto::kv::request::StoreError;
+use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
 
 /// The grant of `?claim=` and `&token=`, if the request names one.
@@ -28,12 +31,22 @@ impl Fence {
         self.0.is_some()
     }
 
-    /// The store that serves the request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does.
-    pub fn around(&self, store: Store) -> Store {
-        match &self.0 {
-            Some(held) => store.for_holder(held.clone()),
-            None => store,
+    /// Makes a request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does. The outer error is the
+    /// refusal for missing writes of the last holders.
+    pub async fn run<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        store: Store,
+        request: impl FnOnce(Store) -> F,
+    ) -> Result<F::Output, ApiError> {
+        let Some(held) = &self.0 else { return Ok(request(store).await) };
+        let store = store.for_holder(held.clone());
+        let result = request(store.clone()).await;
+        if matches!(result, Err(StoreError::Behind))
+            && let Some(missing) = store.missing_for_holder().await
+        {
+            return Err(refusal(held, &missing));
         }
+        Ok(result)
     }
 
     /// Refuses a request that cannot depend on a claim, if it names one.
@@ -45,4 +58,19 @@ impl Fence {
             None => Ok(()),
         }
     }
+}
+
+/// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.
+fn refusal(HeldName { name, token }: &HeldName, missing: &MissingWrites) -> ApiError {
+    let reason = match missing.are_lost {
+        true => format!(
+            "writes of the last holders of {name:?} are lost: {missing}. Start the writer again with its data, or go on \
+             without them: `peer --attach ADDR lock NAME --wait 1m -- true` gives them up, and so does \
+             DELETE /lost-writes?claim=NAME&token={token}. After a restore, `peer --attach ADDR give-up --all` does that \
+             for all locks"
+        ),
+        false => format!("this peer may lack writes of the last holders of {name:?}: {missing}"),
+    };
+    let failure = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, StoreError::Behind.to_string());
+    with_missing(failure.with("reason", reason), missing)
 }

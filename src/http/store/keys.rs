@@ -94,8 +94,9 @@ pub async fn read(
     let (values, brings_metadata) = (listing.values, seen.is_some());
     let is_shown = values || brings_metadata;
     // This request also checks the claim of a list that is read from a view.
-    if let Some((entries, seen)) =
-        fence.around(peer.store()).short_list(&listing, seen.clone()).await?
+    let (listed, brought) = (&listing, seen.clone());
+    let list = |store: Store| async move { store.short_list(listed, brought).await };
+    if let Some((entries, seen)) = fence.run(peer.store(), list).await??
         && !conflicts
         && entries.iter().map(|(key, versions)| size_of(key, versions)).sum::<usize>() <= MAX_COPIED
     {

@@ -273,7 +273,7 @@ impl From<StoreError> for ApiError {
                 "reason",
                 "this replica lacks writes that the client has seen; if they are lost for good, \
                  as after all peers were restored from a backup, send the request without \
-                 causal-metadata; under a claim they may also be those of its last holders",
+                 causal-metadata",
             ),
             _ => failure,
         }

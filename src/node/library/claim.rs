@@ -17,7 +17,7 @@ use crate::proto::base::mutex::lock;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, HeldName,
-    LastHolder, Work,
+    LastHolder, MissingWrites, Work,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 use crate::task;
@@ -170,6 +170,14 @@ impl Claim {
             .peer
             .store()
             .for_holder(HeldName { name: Arc::clone(&self.name), token: self.token })
+    }
+
+    /// The writes for lack of which [`Claim::store`] has refused its last request with
+    /// [`StoreError::Behind`](crate::StoreError::Behind). None if they have arrived, or the claim is lost. If they
+    /// [are lost](MissingWrites::are_lost), the store keeps refusing until a holder
+    /// [gives them up](Self::give_up_lost_writes).
+    pub async fn missing_writes(&self) -> Option<MissingWrites> {
+        self.store().missing_for_holder().await
     }
 
     /// Waits until the peer no longer holds the name. It ends with the lease also if the peer's

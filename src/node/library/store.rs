@@ -17,7 +17,7 @@ use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
-use crate::proto::machine::claims::HeldName;
+use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::MAX_WAIT;
 
@@ -150,6 +150,12 @@ impl Store {
 
     pub(crate) fn for_holder(self, held: HeldName) -> Self {
         Self { holder: Some(held), ..self }
+    }
+
+    /// The writes of the last holders for lack of which this store refuses its holder.
+    pub(crate) async fn missing_for_holder(&self) -> Option<MissingWrites> {
+        let held = self.holder.clone()?;
+        self.peer.look(move |peer| peer.missing_for_holder(&held)).await.ok()?
     }
 
     /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes

@@ -114,6 +114,11 @@ advice! {
         "if it is gone for good, remove it with DELETE /view",
         "if it is gone for good, remove it with operate(OperatorCommand::Remove)";
 
+    // Locks.
+    GIVE_UP_WRITES:
+        "start the writer again with its data, or give the writes up: take that lock once without --fenced, or after a restore run peer --attach ADDR give-up --all",
+        "start the writer again with its data, or give the writes up: call give_up_lost_writes() of the claim, or after a restore give_up_all_lost_writes() of a peer";
+
     // Keys and signatures.
     LINK_PLAIN:
         "the link is not encrypted: start it with the network's --key-file",

@@ -72,6 +72,9 @@ pub struct MissingWrites {
     pub writers: Vec<Addr>,
     /// The members that may have further writes, and have not answered.
     pub silent: Vec<Addr>,
+    /// Whether all members have answered, and none has one of those writes. Waiting then helps only if a peer returns
+    /// with its data. [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) goes on without them.
+    pub are_lost: bool,
 }
 
 impl fmt::Display for MissingWrites {
@@ -95,7 +98,10 @@ impl fmt::Display for MissingWrites {
         };
         let silent =
             (!self.silent.is_empty()).then(|| format!("no answer from {}", list(&self.silent)));
-        let parts: Vec<String> = missing.into_iter().chain(silent).collect();
+        let lost = self
+            .are_lost
+            .then(|| format!("no member has {}", if self.count == 1 { "it" } else { "them all" }));
+        let parts: Vec<String> = missing.into_iter().chain(silent).chain(lost).collect();
         f.write_str(&if parts.is_empty() {
             "the members are not known yet".to_owned()
         } else {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::holder_store::HolderRequest;
 use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
 use crate::proto::base::time::Time;
@@ -55,7 +56,7 @@ impl PeerMachine {
                 self.calls.command(&mut self.cx, command, self.replica.own_past())
             }
             ToPeerMachine::StoreAsHolder { held, token, request, seen } => {
-                self.store_as_holder(&held, token, request, seen)
+                self.store_as_holder(HolderRequest { held, token, request, seen })
             }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
             ToPeerMachine::KeepStore => self.keeps_store = true,

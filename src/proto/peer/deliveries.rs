@@ -8,7 +8,6 @@ use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::machine::Conn;
 use crate::proto::machine::Remote;
-use crate::proto::machine::claims::HeldName;
 use crate::proto::message::Breach;
 use crate::proto::message::call::Call;
 use crate::proto::message::order::{Ordered, TagOrder};
@@ -33,15 +32,6 @@ impl PeerMachine {
         name: &str,
     ) -> Option<crate::proto::machine::claims::MissingWrites> {
         Some(self.order.missing_for(self.replica.store(), self.claims.fetching(name)?))
-    }
-
-    /// Whether the next holder is sure to get the writes of this grant whose copies were confirmed so far.
-    ///
-    /// That fails if the peer has lost the name, for example behind a cut. The next holder may then have asked the
-    /// members before the copies were made.
-    #[doc(hidden)]
-    pub fn are_copies_in_time(&self, held: &HeldName) -> bool {
-        self.claims.is_in_time(self.cx.now(), held)
     }
 
     /// Changes the order, and makes the deliveries that are due then.
@@ -148,22 +138,6 @@ impl PeerMachine {
             _ => return Err(Breach),
         }
         Ok(())
-    }
-
-    /// Serves a request to the store only while a name is held, and this replica has the writes of its last holders.
-    pub(super) fn store_as_holder(
-        &mut self,
-        held: &HeldName,
-        token: u64,
-        request: Request,
-        seen: Option<Seen>,
-    ) {
-        let result = self.claims.check_holder(&mut self.cx, held, self.replica.store());
-        // A request that waited might be served after the loss of the name.
-        match result.and_then(|()| self.replica.check_ready(&request, seen.as_ref())) {
-            Ok(()) => self.store_request(token, request, seen),
-            Err(error) => self.cx.turn().stored(token, Err(error)),
-        }
     }
 
     pub(super) fn store_request(&mut self, token: u64, request: Request, seen: Option<Seen>) {

@@ -175,6 +175,8 @@ pub(crate) struct WonName {
 pub(crate) enum Patience {
     /// Not at all, and no member is asked.
     None,
+    /// The members are asked, and their answers end the wait.
+    PollOnly,
     Full,
     /// An earlier wait for these writes was in vain. While they are missing, only progress prolongs this one.
     UsedUpFor(VersionVector),

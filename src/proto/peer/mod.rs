@@ -26,7 +26,8 @@
 //!
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
 //! `reactions` each event. `flow` shares the room on the links between gossip and the store. `custody`
-//! connects the parts that keep data safe, and `deliveries` those that serve the program in order. `readiness` lists the conditions for being ready.
+//! connects the parts that keep data safe, `deliveries` those that serve the program in order, and `holder_store` the
+//! claims with the store. `readiness` lists the conditions for being ready.
 
 mod calls;
 mod claims;
@@ -41,6 +42,7 @@ mod event;
 mod failure_detector;
 mod flow;
 mod hand_over;
+mod holder_store;
 mod inputs;
 mod inspect;
 mod member_needs;
@@ -74,6 +76,7 @@ use self::copies::Copies;
 use self::data_state::DataState;
 use self::failure_detector::FailureDetector;
 use self::hand_over::HandOver;
+use self::holder_store::HolderRequest;
 use self::inspect::Inspector;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
@@ -156,6 +159,8 @@ pub struct PeerMachine {
     hand_over: Option<HandOver>,
     inspector: Inspector,
     claims: PeerClaims,
+    /// The requests of holders to the store that wait for a poll of the members.
+    holder_requests: Vec<HolderRequest>,
     tags: TagTable,
     /// When the uplink may have room for an offer.
     next_offer: Alarm,
@@ -269,6 +274,7 @@ impl PeerMachine {
             hand_over: None,
             inspector: Inspector::default(),
             claims: PeerClaims::default(),
+            holder_requests: Vec::new(),
             tags: TagTable::default(),
             next_offer: Alarm::default(),
             member_watch: None,
@@ -539,6 +545,7 @@ impl PeerMachine {
         // Neighbours are told the resulting state. The room on the links is shared last, when all payloads are known.
         self.step(Self::tick);
         self.step(|peer| peer.with_order(DeliveryOrder::end_turn));
+        self.step(Self::serve_waiting_holders);
         self.step(Self::check_data);
         self.step(Self::check_tags);
         self.step(Self::tick_custody);

@@ -7,15 +7,19 @@ use super::fetch;
 use super::inheritance::Inheritance;
 use super::lease::{Lease, Need};
 use super::to_program::{LogLine, log, reply};
+use crate::proto::base::advice;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreError;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::claims::{ClaimError, ClaimReply, HeldName, LastHolder, Work};
+use crate::proto::machine::claims::{
+    ClaimError, ClaimReply, HeldName, LastHolder, MissingWrites, Work,
+};
+use crate::proto::message::claims::FencingToken;
 use crate::proto::message::last_holders::{NeededWrites, Release};
 use crate::proto::peer::context::Context;
-use crate::proto::peer::event::Patience;
+use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::order::grants::Inherited;
 
 /// The writes on which the programs at this peer may depend.
@@ -137,46 +141,76 @@ impl Held {
 
 /// The writes of the last holders, as far as the present holder has them.
 #[derive(Debug)]
-pub(super) struct HolderData {
+pub(in crate::proto::peer) struct HolderData {
     inheritance: Inheritance,
     inherited: Inherited,
     is_ordered: bool,
-    /// Whether the members are being asked again for those writes.
-    is_asking: bool,
+    /// Set while the members are being asked again for those writes.
+    asking: Option<Patience>,
     /// Whether its last request to the store was refused for lack of them. It has then not accepted the mark.
     was_refused: bool,
 }
 
 impl HolderData {
-    pub fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
-        Self { inheritance, inherited, is_ordered, is_asking: false, was_refused: false }
+    pub(super) fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
+        Self { inheritance, inherited, is_ordered, asking: None, was_refused: false }
     }
 
-    /// Asks the members again if some of them have not answered. Returns whether that is so.
-    pub fn ask_again(&mut self, cx: &mut Context, held: &HeldName) -> bool {
-        let has_silent = self.inherited.has_silent(cx);
-        if has_silent && !std::mem::replace(&mut self.is_asking, true) {
-            fetch::request(cx, held.clone(), &self.inheritance, Patience::Full);
+    /// Asks the members if the grant has not waited for them.
+    pub fn ask_unasked(&mut self, cx: &mut Context, held: &HeldName) {
+        if self.inherited.has_silent() {
+            self.ask(cx, held, Patience::Full);
         }
-        has_silent
     }
 
-    pub fn is_asking(&self) -> bool {
-        self.is_asking
+    /// Asks the members again before a request to the store is refused. The missing writes may be lost by now, or a
+    /// silent member may have been removed.
+    pub fn ask_before_refusal(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
+        let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost);
+        if self.inherited.is_behind(store) && !is_final && !self.is_polling() {
+            self.ask(cx, held, Patience::PollOnly);
+        }
+    }
+
+    fn ask(&mut self, cx: &mut Context, held: &HeldName, patience: Patience) {
+        self.stop_asking(cx, held.token);
+        self.asking = Some(patience.clone());
+        fetch::request(cx, held.clone(), &self.inheritance, patience);
+    }
+
+    pub fn stop_asking(&mut self, cx: &mut Context, token: FencingToken) {
+        if self.asking.take().is_some() {
+            cx.report(PeerEvent::NameAbandoned(token));
+        }
+    }
+
+    /// Whether requests to the store wait for the answers of the members.
+    pub fn is_polling(&self) -> bool {
+        self.asking == Some(Patience::PollOnly)
     }
 
     pub fn answered(&mut self, inherited: Inherited) {
-        (self.inherited, self.is_asking) = (inherited, false);
+        (self.inherited, self.asking) = (inherited, None);
+    }
+
+    /// The writes of the last holders that this replica may still lack.
+    pub fn missing(&self, store: &StoreState) -> Option<&MissingWrites> {
+        self.inherited.missing().filter(|_| self.inherited.is_behind(store))
     }
 
     /// Fails unless this replica has the writes of the last holders.
     pub fn check(
         &mut self,
         cx: &mut Context,
-        held: &HeldName,
+        name: &str,
         store: &StoreState,
     ) -> Result<(), StoreError> {
-        self.was_refused = self.ask_again(cx, held) || !store.covers(&self.inherited.lacks);
+        self.was_refused = self.inherited.is_behind(store);
+        if let Some(missing) = self.missing(store).filter(|missing| missing.are_lost) {
+            let (reason, advice) = (missing.to_string(), advice::GIVE_UP_WRITES.to_owned());
+            let keys = vec![("name", name.to_owned()), ("reason", reason), ("advice", advice)];
+            cx.warn_once("writes of the last holder are lost", keys);
+        }
         if self.was_refused { Err(StoreError::Behind) } else { Ok(()) }
     }
 }

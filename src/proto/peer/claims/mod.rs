@@ -28,6 +28,7 @@ mod to_seeds;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use self::holder::HolderData;
 use self::lookups::Lookups;
 use self::name_claims::{Common, NameClaims};
 use self::to_program::reply;
@@ -39,8 +40,6 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
-use crate::proto::kv::request::StoreError;
-use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName, Work,
@@ -114,17 +113,13 @@ impl PeerClaims {
         self.common.known_since = Some(self.common.known_since.map_or(at, |known| known.min(at)));
     }
 
-    /// Fails unless a grant is valid, and this replica has the writes of the last holders.
-    pub fn check_holder(
-        &mut self,
-        cx: &mut Context,
-        held: &HeldName,
-        store: &StoreState,
-    ) -> Result<(), StoreError> {
-        self.names
-            .get_mut(&held.name)
-            .ok_or(StoreError::ClaimLost)?
-            .check_holder(cx, held.token, store)
+    /// What a grant has of the last holders. None if it is over.
+    pub fn holder(&self, now: Time, held: &HeldName) -> Option<&HolderData> {
+        self.names.get(&held.name)?.data(now, held.token)
+    }
+
+    pub fn holder_mut(&mut self, now: Time, held: &HeldName) -> Option<&mut HolderData> {
+        self.names.get_mut(&held.name)?.data_mut(now, held.token)
     }
 
     /// Whether no other holder has got the name yet, or the next one has this grant's release.

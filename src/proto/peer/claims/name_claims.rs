@@ -25,8 +25,6 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::kv::request::StoreError;
-use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
@@ -264,8 +262,7 @@ impl NameClaims {
         ttl: Duration,
     ) -> bool {
         let now = cx.now();
-        let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
-        let (true, Some(held)) = (is_valid, &mut self.held) else { return false };
+        let (true, Some(held)) = (self.is_valid(now, token), &mut self.held) else { return false };
         held.renewals.push(Renewal {
             command,
             ttl: ttl + DELIVERY,
@@ -289,18 +286,18 @@ impl NameClaims {
         }
     }
 
-    /// Fails unless the claim with this token holds the name, and this replica has the writes of the last holders.
-    pub fn check_holder(
-        &mut self,
-        cx: &mut Context,
-        token: FencingToken,
-        store: &StoreState,
-    ) -> Result<(), StoreError> {
-        let is_valid = self.held().is_some_and(|(held, until)| held == token && cx.now() < until);
-        let (true, Some(held)) = (is_valid, &mut self.held) else {
-            return Err(StoreError::ClaimLost);
-        };
-        held.data.check(cx, &HeldName { name: Arc::clone(&self.name), token }, store)
+    /// Whether the claim with this token holds the name now.
+    fn is_valid(&self, now: Time, token: FencingToken) -> bool {
+        self.held().is_some_and(|(held, until)| held == token && now < until)
+    }
+
+    /// What the claim with this token has of the last holders. None unless it holds the name now.
+    pub fn data(&self, now: Time, token: FencingToken) -> Option<&HolderData> {
+        self.is_valid(now, token).then_some(&self.held.as_ref()?.data)
+    }
+
+    pub fn data_mut(&mut self, now: Time, token: FencingToken) -> Option<&mut HolderData> {
+        self.is_valid(now, token).then_some(&mut self.held.as_mut()?.data)
     }
 
     /// Handles the end of a wait for the writes of the last holders.
@@ -377,9 +374,7 @@ impl NameClaims {
             let work =
                 held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
             held.report_end(cx, &self.name, what);
-            if held.data.is_asking() {
-                cx.report(PeerEvent::NameAbandoned(held.votes.token));
-            }
+            held.data.stop_asking(cx, held.votes.token);
             let mut release = held.release(work, &common.local);
             if common.flaw == ClaimFlaw::ForgetsPast {
                 release.needed = NeededWrites::default();
@@ -742,7 +737,7 @@ impl NameClaims {
         let name = HeldName { name: Arc::clone(&self.name), token };
         if !is_ordered || cx.config.delivery_wait.is_zero() {
             // Otherwise holders that never wait would pass the same question on for ever.
-            held.data.ask_again(cx, &name);
+            held.data.ask_unasked(cx, &name);
         }
         held.report_validity(cx, &self.name);
         cx.turn().reply(ClaimReply::Inherited { held: name, last_holder, is_incomplete, past });

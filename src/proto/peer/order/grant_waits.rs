@@ -38,7 +38,9 @@ impl DeliveryOrder {
             self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
-        } else if self.flaw != OrderFlaw::SkipsPoll && (!grant.is_whole() || may_be_lost()) {
+        } else if self.flaw != OrderFlaw::SkipsPoll
+            && (!grant.is_whole() || grant.only_polls() || may_be_lost())
+        {
             self.poll.add(cx.now(), grant);
             self.advance_poll(cx, from);
         } else {
@@ -54,6 +56,9 @@ impl DeliveryOrder {
         grant: DataWaiter,
         mut stalled: Duration,
     ) {
+        if grant.only_polls() {
+            return self.end_grant(cx, from.replica.store(), grant);
+        }
         if grant.has_waited_in_vain(from.replica.store()) {
             // One more check shows whether they are on their way by now.
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));

@@ -35,9 +35,14 @@ impl Inherited {
         (!self.lacks.is_empty() || !self.missing.silent.is_empty()).then_some(&self.missing)
     }
 
+    /// Whether the store may still lack needed writes.
+    pub fn is_behind(&self, store: &StoreState) -> bool {
+        self.has_silent() || !store.covers(&self.lacks)
+    }
+
     /// Whether a member that may have needed writes has not answered.
-    pub fn has_silent(&self, cx: &Context) -> bool {
-        self.missing.silent.iter().any(|peer| *peer == cx.me() || cx.members.alive(peer).is_some())
+    pub fn has_silent(&self) -> bool {
+        !self.missing.silent.is_empty()
     }
 }
 
@@ -58,6 +63,8 @@ pub(crate) struct DataWaiter {
     closes_gap: Option<Time>,
     /// The members that were asked, and have not answered. This peer stands for those that were not asked.
     silent: Vec<Addr>,
+    /// The needed writes that no other member has. It is known only if all have answered.
+    nowhere: VersionVector,
 }
 
 impl DataWaiter {
@@ -77,7 +84,14 @@ impl DataWaiter {
         let (arrived, still_missing) = split(store, &needed.given_up);
         needed.past.merge(&arrived);
         needed.given_up = still_missing;
-        Self { held, needed, patience, closes_gap, silent: Vec::new() }
+        Self {
+            held,
+            needed,
+            patience,
+            closes_gap,
+            silent: Vec::new(),
+            nowhere: VersionVector::new(),
+        }
     }
 
     pub(super) fn past(&self) -> &VersionVector {
@@ -90,6 +104,10 @@ impl DataWaiter {
 
     pub(super) fn waits(&self) -> bool {
         self.patience != Patience::None
+    }
+
+    pub(super) fn only_polls(&self) -> bool {
+        self.patience == Patience::PollOnly
     }
 
     /// Whether a write of a run that has ended is missing. It may be lost for good.
@@ -109,16 +127,22 @@ impl DataWaiter {
         findings: &Findings,
     ) -> Duration {
         let needed = &mut self.needed;
+        let mut is_certain = findings.silent.is_empty();
         for (replica, count) in findings.writes.iter() {
             let is_of_lost_holder = !is_anchor_name(replica)
                 && run_of(replica).is_some_and(|(at, _)| needed.lost_holders.contains(&at.into()));
             // A seal hides the entries of the runs that it ends.
             let may_hide_some = is_seal_name(replica) && store.count(replica) < count;
+            is_certain &= !may_hide_some;
             let is_needed = needed.all || is_of_lost_holder || may_hide_some;
             let count = if is_needed { count } else { count.min(needed.given_up.get(replica)) };
             needed.past.raise(replica, count);
         }
         self.silent.clone_from(&findings.silent);
+        if is_certain {
+            self.nowhere.clone_from(&needed.past);
+            self.nowhere.retain(|replica, count| findings.writes.get(replica) < count);
+        }
         let missing = needed.past.iter().filter(|(replica, count)| store.count(replica) < *count);
         let stalled_for =
             missing.map(|(replica, _)| match findings.writes.get(replica) > store.count(replica) {
@@ -142,6 +166,7 @@ impl DataWaiter {
             count: store.count_missing(&lacks),
             writers: writers.into_iter().collect(),
             silent,
+            are_lost: !store.covers(&self.nowhere),
         }
     }
 

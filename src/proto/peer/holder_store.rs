@@ -1,0 +1,76 @@
+//! The store of a holder: requests that are served only while a name is held, and this replica has the writes of its
+//! last holders (docs/design/order.md).
+//!
+//! A request that would be refused for missing writes first waits for a poll of the members. So its refusal says what
+//! is missing now, and whether waiting helps.
+
+use super::PeerMachine;
+use super::claims::HolderData;
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::request::{Request, StoreError};
+use crate::proto::machine::claims::{HeldName, MissingWrites};
+
+/// A request to the store that names a grant.
+#[derive(Debug)]
+pub(super) struct HolderRequest {
+    pub held: HeldName,
+    pub token: u64,
+    pub request: Request,
+    pub seen: Option<Seen>,
+}
+
+impl PeerMachine {
+    /// The writes for lack of which the store refuses this grant. None if it lacks none, or is over.
+    #[doc(hidden)]
+    pub fn missing_for_holder(&self, held: &HeldName) -> Option<MissingWrites> {
+        self.claims.holder(self.cx.now(), held)?.missing(self.replica.store()).cloned()
+    }
+
+    /// Whether the next holder is sure to get the writes of this grant whose copies were confirmed so far.
+    ///
+    /// That fails if the peer has lost the name, for example behind a cut. The next holder may then have asked the
+    /// members before the copies were made.
+    #[doc(hidden)]
+    pub fn are_copies_in_time(&self, held: &HeldName) -> bool {
+        self.claims.is_in_time(self.cx.now(), held)
+    }
+
+    pub(super) fn store_as_holder(&mut self, request: HolderRequest) {
+        let (cx, held) = (&mut self.cx, &request.held);
+        if let Some(data) = self.claims.holder_mut(cx.now(), held) {
+            data.ask_before_refusal(cx, held, self.replica.store());
+        }
+        if self.awaits_poll(held) {
+            self.holder_requests.push(request);
+        } else {
+            self.serve_holder(request);
+        }
+    }
+
+    /// Ends a turn, in which a poll or a grant may have ended.
+    pub(super) fn serve_waiting_holders(&mut self) {
+        for request in std::mem::take(&mut self.holder_requests) {
+            if self.awaits_poll(&request.held) {
+                self.holder_requests.push(request);
+            } else {
+                self.serve_holder(request);
+            }
+        }
+    }
+
+    fn awaits_poll(&self, held: &HeldName) -> bool {
+        self.claims.holder(self.cx.now(), held).is_some_and(HolderData::is_polling)
+    }
+
+    fn serve_holder(&mut self, HolderRequest { held, token, request, seen }: HolderRequest) {
+        let result = match self.claims.holder_mut(self.cx.now(), &held) {
+            Some(data) => data.check(&mut self.cx, &held.name, self.replica.store()),
+            None => Err(StoreError::ClaimLost),
+        };
+        // A request that waited in the replica might be served after the loss of the name.
+        match result.and_then(|()| self.replica.check_ready(&request, seen.as_ref())) {
+            Ok(()) => self.store_request(token, request, seen),
+            Err(error) => self.cx.turn().stored(token, Err(error)),
+        }
+    }
+}
