@@ -14,6 +14,7 @@ use crate::node::callers::claim_waiters::{Grant, Inherited, Lookup, Validity};
 use crate::node::callers::latest;
 use crate::node::callers::waiters::PeerWaiters;
 use crate::proto::base::mutex::lock;
+use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, DataWait, HeldName,
@@ -152,8 +153,8 @@ impl Claim {
         self.guard.is_granted = false;
     }
 
-    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`](crate::StoreError::Behind)
-    /// while writes of the last holders may be missing, and with [`StoreError::ClaimLost`](crate::StoreError::ClaimLost)
+    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`]
+    /// while writes of the last holders may be missing, and with [`StoreError::ClaimLost`]
     /// once the claim is lost or dropped. So a read finds each write of the last holders that a member still has, and no
     /// write follows the next holder's grant.
     ///
@@ -173,11 +174,34 @@ impl Claim {
     }
 
     /// The writes for lack of which [`Claim::store`] has refused its last request with
-    /// [`StoreError::Behind`](crate::StoreError::Behind). None if they have arrived, or the claim is lost. If they
+    /// [`StoreError::Behind`]. None if they have arrived, or the claim is lost. If they
     /// [are lost](MissingWrites::are_lost), the store keeps refusing until a holder
     /// [gives them up](Self::give_up_lost_writes).
     pub async fn missing_writes(&self) -> Option<MissingWrites> {
         self.store().missing_for_holder().await
+    }
+
+    /// Goes on without the writes of the last holders that no member has. This holder and the later ones need only what
+    /// the members have, so [`Claim::store`] may show older values. It does nothing if no write is missing.
+    ///
+    /// ```
+    #[doc = include_str!("../../example_setup.txt")]
+    /// let claim = peer.claim("counter").await?;
+    /// let mut count = claim.store().get_as::<u64>("counter").await;
+    /// if let Some(missing) = claim.missing_writes().await.filter(|missing| missing.are_lost) {
+    ///     eprintln!("the counter may go back: {missing}");
+    ///     claim.give_up_lost_writes().await?;
+    ///     count = claim.store().get_as("counter").await;
+    /// }
+    /// assert_eq!(count?, None);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the claim is lost, or the peer has stopped.
+    pub async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
+        self.store().give_up_lost_writes().await
     }
 
     /// Waits until the peer no longer holds the name. It ends with the lease also if the peer's

@@ -158,6 +158,14 @@ impl Store {
         self.peer.look(move |peer| peer.missing_for_holder(&held)).await.ok()?
     }
 
+    /// Lets the holder of this store go on without the writes that no member has.
+    pub(crate) async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
+        let held = self.holder.clone().ok_or(StoreError::ClaimLost)?;
+        self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token })
+            .await
+            .map(drop)
+    }
+
     /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
     /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
     /// that answer needs all that its metadata requires.

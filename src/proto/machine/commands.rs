@@ -68,6 +68,12 @@ pub enum ToPeerMachine {
         request: Request,
         seen: Option<Seen>,
     },
+    /// Lets the holder of this name go on without the writes of its last holders that no member has. Answered with
+    /// [`ToHost::Stored`].
+    GiveUpLostWrites {
+        held: HeldName,
+        token: u64,
+    },
     /// As [`PeerCommand::Publish`], for a message that waits for no writes and no earlier message.
     PublishUnordered {
         token: u64,

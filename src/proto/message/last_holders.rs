@@ -29,6 +29,11 @@ pub struct NeededWrites {
 }
 
 impl NeededWrites {
+    /// Each write that a member has, and no other one but `past`.
+    pub(crate) fn of_all_members(past: VersionVector) -> Self {
+        Self { past, all: true, ..Self::default() }
+    }
+
     /// Whether `past` is all that is needed. Otherwise the members may have to be asked.
     pub fn is_whole(&self) -> bool {
         self.given_up.is_empty() && self.lost_holders.is_empty() && !self.all

@@ -58,6 +58,9 @@ impl PeerMachine {
             ToPeerMachine::StoreAsHolder { held, token, request, seen } => {
                 self.store_as_holder(HolderRequest { held, token, request, seen })
             }
+            ToPeerMachine::GiveUpLostWrites { held, token } => {
+                self.give_up_lost_writes(&held, token)
+            }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
             ToPeerMachine::KeepStore => self.keeps_store = true,
             ToPeerMachine::Restore { token, .. } if !self.cx.config.store.replicates => {

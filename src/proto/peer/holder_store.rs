@@ -7,7 +7,7 @@
 use super::PeerMachine;
 use super::claims::HolderData;
 use crate::proto::base::version_vector::Seen;
-use crate::proto::kv::request::{Request, StoreError};
+use crate::proto::kv::request::{Done, Request, StoreError};
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 
 /// A request to the store that names a grant.
@@ -45,6 +45,13 @@ impl PeerMachine {
         } else {
             self.serve_holder(request);
         }
+    }
+
+    pub(super) fn give_up_lost_writes(&mut self, held: &HeldName, token: u64) {
+        let (cx, store) = (&mut self.cx, self.replica.store());
+        let data = self.claims.holder_mut(cx.now(), held).ok_or(StoreError::ClaimLost);
+        let result = data.map(|data| data.give_up_lost(cx, held, store));
+        cx.turn().stored(token, result.map(|()| Done::default()));
     }
 
     /// Ends a turn, in which a poll or a grant may have ended.

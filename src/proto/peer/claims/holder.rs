@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::fetch;
 use super::inheritance::Inheritance;
 use super::lease::{Lease, Need};
-use super::to_program::{LogLine, log, reply};
+use super::to_program::{GIVEN_UP, LogLine, log, reply};
 use crate::proto::base::advice;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
@@ -191,6 +191,17 @@ impl HolderData {
 
     pub fn answered(&mut self, inherited: Inherited) {
         (self.inherited, self.asking) = (inherited, None);
+    }
+
+    /// Goes on without the missing writes that no member has. A missing write stands for earlier ones, which are unknown
+    /// here. So the holder needs each write that a member has instead.
+    pub fn give_up_lost(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
+        if !store.covers(&self.inherited.lacks) {
+            self.stop_asking(cx, held.token);
+            self.inheritance.needed = NeededWrites::of_all_members(self.inherited.had.clone());
+            self.inherited = Inherited::unasked(cx.me(), self.inheritance.needed.clone());
+            log(cx, GIVEN_UP, &held.name, held.token);
+        }
     }
 
     /// The writes of the last holders that this replica may still lack.

@@ -14,6 +14,7 @@ pub(super) const GRANTED: LogLine = LogLine(Severity::Info, "claim granted");
 pub(super) const LOST: LogLine = LogLine(Severity::Warn, "claim lost");
 pub(super) const RELEASED: LogLine = LogLine(Severity::Info, "claim released");
 pub(super) const EXPIRED: LogLine = LogLine(Severity::Info, "claim expired");
+pub(super) const GIVEN_UP: LogLine = LogLine(Severity::Warn, "lost writes given up");
 
 pub(super) fn reply(
     cx: &mut Context,

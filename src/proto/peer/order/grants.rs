@@ -30,6 +30,13 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
+    /// The state of a holder at the peer `me` that has not asked the members yet.
+    pub fn unasked(me: Addr, needed: NeededWrites) -> Self {
+        let missing = MissingWrites { silent: vec![me], ..MissingWrites::default() };
+        let had = needed.past.clone();
+        Self { had, lacks: VersionVector::new(), missing, given: needed.clone(), accepted: needed }
+    }
+
     /// What this peer may lack. None if the grant is complete.
     pub fn missing(&self) -> Option<&MissingWrites> {
         (!self.lacks.is_empty() || !self.missing.silent.is_empty()).then_some(&self.missing)

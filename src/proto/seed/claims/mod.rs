@@ -214,7 +214,7 @@ impl ClaimVotes {
             }
             ToVoter::Release { name, token, held } => {
                 // A peer before protocol version 13 names no past.
-                let needed = NeededWrites { all: true, ..NeededWrites::default() };
+                let needed = NeededWrites::of_all_members(Default::default());
                 let release = held.then_some(Release { token, needed, is_finished: Some(true) });
                 self.release(cx, Remote { conn, addr: peer }, name, token, release);
             }
