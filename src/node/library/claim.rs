@@ -326,6 +326,16 @@ also_on_node!(
             self.claim_for(request, ClaimTerm::Program, data).await
         }
 
+        /// As [`Claim::give_up_lost_writes`], for all names and all their holders so far. Call it once after a restore of
+        /// the store. It reaches the other peers like a write. A write that is lost later is still reported.
+        ///
+        /// # Errors
+        ///
+        /// If this peer takes no writes now, or has stopped.
+        pub async fn give_up_all_lost_writes(&self) -> Result<(), StoreError> {
+            self.store().give_up_all_lost_writes().await
+        }
+
         /// The names that are held in the network, in order.
         ///
         /// # Errors

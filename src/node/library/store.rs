@@ -166,6 +166,10 @@ impl Store {
             .map(drop)
     }
 
+    pub(crate) async fn give_up_all_lost_writes(&self) -> Result<(), StoreError> {
+        self.exchange(false, |token| ToPeerMachine::GiveUpAllLostWrites { token }).await.map(drop)
+    }
+
     /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
     /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
     /// that answer needs all that its metadata requires.

@@ -8,6 +8,7 @@
 //! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has the JSON of that.
 //! - `heads` lets few dots stand for a whole context in the past of a write, and `summary` with `anchors` in what a client has
 //!   seen. `clock_compaction` removes ended runs from the context, with the seals in `seal`.
+//! - `shown` has the writes that the next holder of a name needs, and `write_off` gives up those that are lost.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
@@ -48,5 +49,6 @@ mod table;
 pub mod value;
 pub(crate) mod view;
 pub mod write;
+pub(crate) mod write_off;
 
 pub use crate::compat::proto::kv::*;

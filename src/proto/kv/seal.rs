@@ -149,6 +149,11 @@ impl Seals {
         self.ended.values().map(Vec::len).sum()
     }
 
+    /// The latest ended incarnation at an address.
+    pub(super) fn last_ended_at(&self, address: SocketAddr) -> Option<u64> {
+        Some(self.ended.get(&address)?.last()?.incarnation)
+    }
+
     /// The highest write count of `replica` that any seal covers.
     pub(super) fn count(&self, replica: &str) -> u64 {
         if self.records.is_empty() {

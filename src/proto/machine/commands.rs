@@ -74,6 +74,10 @@ pub enum ToPeerMachine {
         held: HeldName,
         token: u64,
     },
+    /// The same for all names and their holders so far.
+    GiveUpAllLostWrites {
+        token: u64,
+    },
     /// As [`PeerCommand::Publish`], for a message that waits for no writes and no earlier message.
     PublishUnordered {
         token: u64,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::fencing_token::FencingToken;
 use super::order::is_past;
 use crate::proto::base::address::Addr;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 
 /// Maximum number of lost holders that are named. Beyond it, the next holder needs the writes of all members.
 pub(crate) const MAX_LOST_HOLDERS: usize = 8;
@@ -37,6 +37,11 @@ impl NeededWrites {
     /// Whether `past` is all that is needed. Otherwise the members may have to be asked.
     pub fn is_whole(&self) -> bool {
         self.given_up.is_empty() && self.lost_holders.is_empty() && !self.all
+    }
+
+    /// Whether these needs are from before a write-off. Their writes are then needed only if a member has them.
+    pub(crate) fn is_written_off(&self, write_off: Option<&Dot>) -> bool {
+        write_off.is_some_and(|write_off| !self.past.contains(write_off))
     }
 
     pub(crate) fn add_lost_holder(&mut self, holder: Addr) {

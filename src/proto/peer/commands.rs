@@ -63,11 +63,16 @@ impl PeerMachine {
             }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
             ToPeerMachine::KeepStore => self.keeps_store = true,
-            ToPeerMachine::Restore { token, .. } if !self.cx.config.store.replicates => {
+            ToPeerMachine::Restore { token, .. } | ToPeerMachine::GiveUpAllLostWrites { token }
+                if !self.cx.config.store.replicates =>
+            {
                 self.cx.turn().stored(token, Err(StoreError::NoReplica));
             }
             ToPeerMachine::Restore { token, values, adds } => {
                 self.replica.restore(&mut self.cx.turn(), token, values, adds);
+            }
+            ToPeerMachine::GiveUpAllLostWrites { token } => {
+                self.replica.write_off(&mut self.cx.turn(), token)
             }
             ToPeerMachine::LeaveNow => self.leave(false),
             ToPeerMachine::AwaitCopies { request, writes, copies, within } => {

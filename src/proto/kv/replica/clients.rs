@@ -16,6 +16,7 @@ use crate::proto::kv::request::{
 use crate::proto::kv::session::Told;
 use crate::proto::kv::store::{EditResult, Listing};
 use crate::proto::kv::write::{Edit, Edited, exported};
+use crate::proto::machine::event::Severity;
 
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
 /// twice: in the write and in the key's versions.
@@ -68,21 +69,39 @@ impl Replication {
     ) {
         self.now = turn.now;
         let max_key = self.config.max_key;
-        let reply =
-            match values.iter().try_for_each(|(key, value)| check_write(key, value, max_key)) {
-                Err(error) => Err(error),
-                Ok(()) if self.is_disk_stalled() => Err(StoreError::DiskStalled),
-                Ok(()) if self.is_on_hold => Err(StoreError::Joining),
-                Ok(()) if self.is_stopping => Err(StoreError::Stopped),
-                Ok(()) => {
-                    let seen = adds.then(Seen::default);
-                    let told = Told { is_restore: true, ..self.store.told(seen.as_ref(), [], []) };
-                    let edits =
-                        values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
-                    self.write(turn, edits.collect(), seen.as_ref(), told)
-                }
-            };
+        let checked = values.iter().try_for_each(|(key, value)| check_write(key, value, max_key));
+        let reply = checked.and_then(|()| self.check_can_write_now()).and_then(|()| {
+            let seen = adds.then(Seen::default);
+            let told = Told { is_restore: true, ..self.store.told(seen.as_ref(), [], []) };
+            let edits = values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
+            self.write(turn, edits.collect(), seen.as_ref(), told)
+        });
         self.answer(turn, token, reply);
+    }
+
+    /// Gives up the lost writes of all names (`write_off`).
+    pub(crate) fn write_off(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
+        let reply = self.check_can_write_now().and_then(|()| {
+            let write =
+                self.store.make_write_off(turn.wall()).ok_or(StoreError::TooManyReplicas)?;
+            self.push_keyless(turn, write);
+            turn.note(Severity::Warn, "lost writes of all locks given up", Vec::new());
+            Ok(Done::default())
+        });
+        self.answer(turn, token, reply);
+    }
+
+    /// Fails if a write that does not wait in `blocked` cannot be made.
+    fn check_can_write_now(&self) -> Result<(), StoreError> {
+        if self.is_disk_stalled() {
+            Err(StoreError::DiskStalled)
+        } else if self.is_on_hold {
+            Err(StoreError::Joining)
+        } else if self.is_stopping {
+            Err(StoreError::Stopped)
+        } else {
+            Ok(())
+        }
     }
 
     fn answer(&mut self, turn: &mut PeerTurn<'_>, token: u64, mut reply: Reply) {

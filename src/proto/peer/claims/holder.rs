@@ -29,6 +29,8 @@ pub(super) struct LocalWrites {
     pub shown: VersionVector,
     /// The last write that it has accepted from a client. It may still wait for the disk.
     pub accepted: Option<Dot>,
+    /// The latest write that has given up the lost writes of all names.
+    pub write_off: Option<Dot>,
 }
 
 /// A command that waits until a new time to live is covered.
@@ -113,11 +115,26 @@ impl Held {
 
     /// The release of this holder.
     pub fn release(&self, work: Work, local: &LocalWrites) -> Release {
-        let HolderData { inheritance, inherited, is_ordered, was_refused, .. } = &self.data;
+        let is_finished = match (work, self.data.inheritance.last_holder) {
+            (Work::Finished, _) | (Work::NotBegun, LastHolder::Released) => Some(true),
+            (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
+            (Work::NotBegun, LastHolder::Unknown) => None,
+        };
+        Release { token: self.votes.token, needed: self.needed_next(work, local), is_finished }
+    }
+
+    /// The writes that the next holder needs.
+    fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
+        let HolderData { inherited, is_ordered, was_refused, .. } = &self.data;
         let has_used_order = *is_ordered && work != Work::NotBegun;
-        let mut needed = match has_used_order && !was_refused {
-            true => inherited.accepted.clone(),
-            false => inherited.given.clone(),
+        let mut needed = if has_used_order && !was_refused {
+            inherited.accepted.clone()
+        } else if !inherited.lacks.is_empty()
+            && inherited.given.is_written_off(local.write_off.as_ref())
+        {
+            NeededWrites::of_all_members(VersionVector::new())
+        } else {
+            inherited.given.clone()
         };
         if has_used_order {
             needed.past.merge(&local.shown);
@@ -127,15 +144,15 @@ impl Held {
                 needed.past.add(accepted);
             }
         }
-        if !needed.is_sane() {
-            needed = NeededWrites { all: true, ..NeededWrites::default() };
+        if let Some(write_off) = &local.write_off
+            && !needed.past.is_empty()
+        {
+            needed.past.add(write_off);
         }
-        let is_finished = match (work, inheritance.last_holder) {
-            (Work::Finished, _) | (Work::NotBegun, LastHolder::Released) => Some(true),
-            (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
-            (Work::NotBegun, LastHolder::Unknown) => None,
-        };
-        Release { token: self.votes.token, needed, is_finished }
+        if !needed.is_sane() {
+            needed = NeededWrites::of_all_members(VersionVector::new());
+        }
+        needed
     }
 }
 
@@ -166,7 +183,8 @@ impl HolderData {
     /// Asks the members again before a request to the store is refused. The missing writes may be lost by now, or a
     /// silent member may have been removed.
     pub fn ask_before_refusal(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
-        let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost);
+        let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost)
+            && !self.inherited.given.is_written_off(store.write_off().as_ref());
         if self.inherited.is_behind(store) && !is_final && !self.is_polling() {
             self.ask(cx, held, Patience::PollOnly);
         }

@@ -102,6 +102,7 @@ impl PeerClaims {
         if local.shown != *shown {
             local.shown.clone_from(shown);
         }
+        local.write_off = replica.store().write_off();
         if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
             local.accepted = replica.last_accepted().cloned();
         }

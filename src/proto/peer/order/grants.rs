@@ -9,6 +9,7 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
+use crate::proto::kv::write_off::NO_WRITER;
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::membership::registry::Status;
 use crate::proto::message::last_holders::NeededWrites;
@@ -82,6 +83,9 @@ impl DataWaiter {
         caught_up: Option<&CaughtUp>,
     ) -> Self {
         let WonName { held, mut needed, gap, patience } = won;
+        if !store.covers(&needed.past) && needed.is_written_off(store.write_off().as_ref()) {
+            needed = NeededWrites::of_all_members(VersionVector::new());
+        }
         let mut closes_gap = None;
         match (gap, caught_up) {
             (None, _) => {}
@@ -167,8 +171,9 @@ impl DataWaiter {
     /// What is missing now.
     pub(super) fn missing(&self, store: &StoreState, silent: Vec<Addr>) -> MissingWrites {
         let lacks = split(store, &self.needed.past).1;
+        let writers = lacks.iter().filter_map(|(replica, _)| Some(run_of(replica)?.0));
         let writers: SortedSet<Addr> =
-            lacks.iter().filter_map(|(replica, _)| Some(run_of(replica)?.0.into())).collect();
+            writers.filter(|at| *at != NO_WRITER).map(Addr::from).collect();
         MissingWrites {
             count: store.count_missing(&lacks),
             writers: writers.into_iter().collect(),
