@@ -38,6 +38,7 @@ mod exit_reason;
 mod feed;
 mod followed_state;
 mod free_memory;
+mod give_up;
 mod handlers;
 mod help;
 mod input_check;

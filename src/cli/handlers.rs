@@ -17,7 +17,7 @@ use super::followed_state::Subject;
 use super::job::{self, Event, Job};
 use super::one_command;
 use super::publish_lines;
-use super::state_handlers;
+use super::{give_up, state_handlers};
 use crate::client::{Client, encoded};
 use crate::config::fleet_args::{FleetArgs, FleetCommand, Program, ShellCommand, Trigger};
 use crate::console::{AnyCommand, Style};
@@ -49,6 +49,9 @@ pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
                 return backup::import(client, file.as_deref(), style)
                     .await
                     .map_err(ExitReason::of_failure);
+            }
+            ShellCommand::GiveUp { all } => {
+                return give_up::run(client, *all, style).await.map_err(ExitReason::of_failure);
             }
             ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
                 let done = publish_lines::run(client, topic.as_deref(), *order, style).await;

@@ -186,6 +186,12 @@ impl Client {
         Self { fence: Some(format!("claim={}&token={}", encoded(name), encoded(token))), ..self }
     }
 
+    /// The query parameters that name that claim.
+    #[cfg(feature = "programs")]
+    pub(crate) fn fence(&self) -> Option<&str> {
+        self.fence.as_deref()
+    }
+
     /// Sets the token to send with each request (`--http-token-file`).
     ///
     /// # Errors

@@ -628,6 +628,7 @@ Examples:
   peer --attach 127.0.0.1:8000 get colour --json
   peer --attach 127.0.0.1:8000 members --tag role=web
   peer --attach 127.0.0.1:8000 export > store.jsonl           import store.jsonl writes it back
+  peer --attach 127.0.0.1:8000 give-up --all                  after a restore, so that no lock waits for lost writes
   peer --attach 127.0.0.1:8000 publish --topic purge /index.html
   peer --attach 127.0.0.1:8000 publish -- --this begins like an option
   peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help

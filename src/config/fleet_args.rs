@@ -65,6 +65,14 @@ pub(crate) enum ShellCommand {
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
+    /// Lets the holders of locks go on without the writes of their last holders that no member has
+    ///
+    /// Inside lock --fenced it concerns that lock. After a restore of the store, run it once with --all.
+    GiveUp {
+        /// All locks, and all their holders so far
+        #[arg(long)]
+        all: bool,
+    },
     #[command(flatten)]
     Once(FleetCommand),
 }
@@ -303,7 +311,7 @@ impl AttachSyntax {
                 Some(_) => {}
                 None if word == "lock" => return Self::Lock,
                 None if (word == "members" || word == "peers") && has_tag => return Self::Fleet,
-                None if ["on", "answer", "export", "import"].contains(&&*word)
+                None if ["on", "answer", "export", "import", "give-up"].contains(&&*word)
                     || FLEET_WORDS.contains(&&*word) =>
                 {
                     return Self::Fleet;

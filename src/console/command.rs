@@ -126,7 +126,7 @@ impl Command {
                     "lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned()
                 );
             }
-            "on" | "answer" | "export" | "import" => {
+            "on" | "answer" | "export" | "import" | "give-up" => {
                 return Err(format!(
                     "{name} runs from a shell: see peer --attach ADDR {name} --help"
                 ));

@@ -68,6 +68,11 @@ pub fn routes() -> Router<Arc<StoreRoutes>> {
         .route_layer(from_fn(move |request, next| {
             with_metadata(request, |request| unconditional(request, next))
         }))
+        .merge(
+            Router::new()
+                .route("/lost-writes", delete(Fence::give_up))
+                .route_layer(from_fn(as_documented)),
+        )
 }
 
 /// Refuses unsupported conditions. If they were ignored, a write could happen that the client

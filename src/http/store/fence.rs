@@ -1,8 +1,14 @@
-//! The query parameters with which a request to the store names the claim that it depends on.
+//! The query parameters with which a request to the store names the claim that it depends on, the refusal for missing
+//! writes, and the way out of it.
 
-use axum::http::StatusCode;
+use std::sync::Arc;
 
-use crate::http::answer::{ApiError, bad};
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use serde_json::json;
+
+use super::store_routes::StoreRoutes;
+use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of};
 use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
@@ -25,6 +31,21 @@ impl Fence {
                 "claim and token go together: the name that is held, and the token of its grant",
             )),
         }
+    }
+
+    /// `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or those of all names.
+    pub async fn give_up(State(routes): State<Arc<StoreRoutes>>, uri: Uri) -> Served {
+        let (mut parameters, store) = (parameters_of(&uri)?, routes.peer.store());
+        match (Self::take(&mut parameters)?, flag_of(&mut parameters, "all")?) {
+            (Self(Some(held)), false) => store.for_holder(held).give_up_lost_writes().await?,
+            (Self(None), true) => store.give_up_all_lost_writes().await?,
+            _ => {
+                return Err(bad(
+                    "name either one grant with claim and token, or all locks with all=true",
+                ));
+            }
+        }
+        Ok(ok(&json!({ "result": "given up" })))
     }
 
     pub fn names_claim(&self) -> bool {
