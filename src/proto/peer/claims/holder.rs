@@ -18,6 +18,7 @@ use crate::proto::machine::claims::{
 };
 use crate::proto::message::claims::FencingToken;
 use crate::proto::message::last_holders::{NeededWrites, Release};
+use crate::proto::message::order::MAX_PAST;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::order::grants::Inherited;
@@ -136,23 +137,31 @@ impl Held {
         } else {
             inherited.given.clone()
         };
+        // The writes that may be on no second disk. Only a release that names them lets the next holder notice their loss.
+        let mut at_risk = VersionVector::new();
         if has_used_order {
             needed.past.merge(&local.shown);
             if let Some(accepted) = &local.accepted
                 && local.accepted != self.accepted_before
             {
-                needed.past.add(accepted);
+                at_risk.add(accepted);
             }
         }
         if let Some(write_off) = &local.write_off
-            && !needed.past.is_empty()
+            && !(needed.past.is_empty() && at_risk.is_empty())
         {
-            needed.past.add(write_off);
+            at_risk.add(write_off);
         }
-        if !needed.is_sane() {
-            needed = NeededWrites::of_all_members(VersionVector::new());
+        needed.past.merge(&at_risk);
+        if needed.is_sane() {
+            return needed;
         }
-        needed
+        let lacking =
+            inherited.lacks.iter().filter(|(replica, count)| needed.past.get(replica) >= *count);
+        for (replica, count) in lacking.take(MAX_PAST - at_risk.len()) {
+            at_risk.raise(replica, count);
+        }
+        NeededWrites::of_all_members(at_risk)
     }
 }
 
