@@ -9,6 +9,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
+use axum::response::{AppendHeaders, IntoResponse};
 use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -22,7 +23,7 @@ use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::as_documented;
 use crate::http::server::client_socket::{ClientSocket, closed};
 use crate::http::server::lanes::Lane;
-use crate::http::store::metadata::{METADATA, RequestMetadata, wait_for_past, with_past};
+use crate::http::store::metadata::{METADATA, RequestMetadata, header_of_grant, wait_for_past};
 use crate::json::marked;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
@@ -39,8 +40,6 @@ const HALF_CLOSED: Duration = Duration::from_millis(250);
 const RELEASING: Duration = Duration::from_millis(500);
 /// Maximum number of changes of a holder that wait for one client. Its stream ends at the next one.
 const WAITING_CHANGES: usize = 4_096;
-/// Maximum number of the last holders' writes that the metadata of a grant names.
-const MAX_NAMED_PAST: usize = 32;
 
 type Name = Result<Path<String>, PathRejection>;
 type Parameters = SortedMap<String, String>;
@@ -252,15 +251,17 @@ async fn claim(
         () = hung_up => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
         claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data) => claim?,
     };
-    let past = match claim.past() {
-        // The metadata of the whole store always fits a header.
-        past if past.len() > MAX_NAMED_PAST => peer.store().settle(None).await?.floor,
-        past => past.clone(),
+    let metadata = match header_of_grant(&peer, &brought, claim.past()).await {
+        Ok(header) => AppendHeaders(header),
+        Err(failure) => {
+            claim.decline();
+            return Err(failure);
+        }
     };
     if term != ClaimTerm::Client {
         let grant = grant_json(&claim);
         claim.keep();
-        return Ok(with_past(ok(&grant), brought, past));
+        return Ok((metadata, ok(&grant)).into_response());
     }
     if let Some(client) = &client {
         client.give_up_after(lease);
@@ -278,7 +279,7 @@ async fn claim(
             let _ = peer.finish(claim.name().into(), claim.token(), Work::Unfinished).await;
         }
     });
-    Ok(with_past(answer, brought, past))
+    Ok((metadata, answer).into_response())
 }
 
 /// Keeps a claim until its client closes the connection, and sends the client each time that is left.

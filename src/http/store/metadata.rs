@@ -126,9 +126,14 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
     told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
-/// Adds the metadata of a grant to its answer: what the client has `brought`, and the writes of the last holders.
-pub fn with_past(mut response: Response, brought: Value, past: VersionVector) -> Response {
-    let metadata = match brought {
+/// The header with the metadata of a grant: what the client has `brought`, and the writes of the last holders. None if
+/// there are neither.
+pub async fn header_of_grant(
+    peer: &PeerHandle,
+    brought: &Value,
+    past: &VersionVector,
+) -> Result<Option<(HeaderName, HeaderValue)>, ApiError> {
+    let metadata = match brought.clone() {
         Value::Object(mut brought) => {
             for (replica, count) in past.iter() {
                 let floor = brought.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
@@ -136,12 +141,17 @@ pub fn with_past(mut response: Response, brought: Value, past: VersionVector) ->
             }
             brought.into()
         }
-        _ if past.is_empty() => return response,
+        _ if past.is_empty() => return Ok(None),
         // A client without metadata counts as having seen these writes, so it may replace them.
-        _ => Seen::of(past).to_metadata(),
+        _ => Seen::of(past.clone()).to_json(),
     };
-    response.headers_mut().extend(own_header_of(&metadata).map(|header| (HEADER, header)));
-    response
+    if let Some(header) = header_of(&metadata) {
+        return Ok(Some((HEADER, header)));
+    }
+    // Only the store can shorten metadata. Its answer requires all that this replica has, and so the past.
+    let seen = seen_of(peer, &json!({ METADATA: brought })).await?;
+    let seen = peer.store().settle(seen.or_else(|| Some(Seen::of(past.clone())))).await?;
+    Ok(own_header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
 }
 
 /// Formats the metadata of an own answer for a header. While a member of release 0.1.1 runs, long metadata is spelled

@@ -331,6 +331,10 @@ impl Seen {
             None if Bounds::default().is_short(&normal) => return normal.to_json(),
             _ => {}
         }
+        debug_assert!(
+            self.clock.iter().all(|(name, _)| self.extra.iter().any(|dot| dot.replica == *name)),
+            "long metadata that no store has shortened would lose its clock"
+        );
         let (mut named, mut packer) =
             (Seen { floor: self.floor.clone(), ..Seen::default() }, Packer::default());
         // Members that read notes read the list too, and a named entry could change the floor.
