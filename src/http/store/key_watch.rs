@@ -2,24 +2,29 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::pin::pin;
+use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use serde_json::json;
 
 use super::metadata::METADATA;
 use super::store_routes::StoreRoutes;
-use crate::http::answer::sse::{Event, Form, StreamEnd};
+use crate::http::answer::sse::{Ended, Event, EventSender, Form, StreamEnd, WRITE_BYTES};
 use crate::http::answer::text::Text;
-use crate::http::answer::{Served, out_of_memory};
+use crate::http::answer::{ApiError, Served, out_of_memory};
 use crate::http::guards::budget::{BUDGET, Charge};
+use crate::http::guards::open_views::OpenView;
 use crate::http::routes::event_stream::{
     Show, id_before, last_of, missed_event_of, opening, pass_on,
 };
-use crate::node::{Missed, Store};
-use crate::proto::base::version_vector::VersionVector;
+use crate::node::callers::wakers::Wakeup;
+use crate::node::{Follower, Missed, News, PeerHandle, Store};
+use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::KeyChange;
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::write::Version;
+use crate::proto::peer::PeerMachine;
 use crate::task;
 
 /// The kind of the event that follows the initial keys of a watch.
@@ -38,60 +43,156 @@ pub struct WatchQuery {
     pub changed: bool,
 }
 
+impl WatchQuery {
+    fn listing(&self) -> Listing {
+        Listing { prefix: self.prefix.clone(), values: true, ..Listing::default() }
+    }
+}
+
 /// Answers with an event for each change of a key with the prefix. The initial keys are skipped for a resuming client
 /// that has had them all.
-pub async fn answer(routes: &StoreRoutes, query: WatchQuery, headers: &HeaderMap) -> Served {
-    let (StoreRoutes { peer, long_requests, views }, WatchQuery { prefix, initial, changed }) =
-        (routes, query);
+pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &HeaderMap) -> Served {
     let (last, form) = (last_of(headers), Form::of(headers));
-    let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-    let lists = initial && last.is_none_or(|id| id == UNSYNCED);
-    let resumes_after = if lists { None } else { last };
-    let (follower, wakeup) = peer.store().changes_of(prefix.as_str().into(), resumes_after).await?;
-    let mut filter = Filter { prefix, listed: None, known: changed.then(KnownValues::default) };
-    let open = match lists || changed && last.is_none() {
-        true => Some(views.open(peer, None).await?),
-        false => None,
-    };
-    if let Some(open) = &open {
+    if !query.initial || last.is_some_and(|id| id != UNSYNCED) {
+        let (watch, _) = Watch::begin(routes, &query, last, false).await?;
+        return routes.long_requests.stream(form, |client| async move {
+            client.send_all(opening(&watch.follower, &client)).await?;
+            watch.pass_on(client).await
+        });
+    }
+    let is_whole = routes.peer.look(PeerMachine::was_ever_synced).await?;
+    let mut list = InitialList::take(routes, &query).await?;
+    let own_routes = Arc::clone(routes);
+    routes.long_requests.stream(form, |client| async move {
+        // Keys of an interrupted list may have been deleted since.
+        client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
+        if !is_whole {
+            let has_keys = list.send_until_synced(&own_routes.peer, &client).await?;
+            // The client tries again if the list cannot be taken.
+            let Ok(whole) = InitialList::take(&own_routes, &query).await else { return Ok(()) };
+            list = whole;
+            if has_keys {
+                client.send_all(missed_event_of(Missed::Unknown)).await?;
+            }
+        }
+        list.send_as_whole(client).await
+    })
+}
+
+/// The changes for one client.
+struct Watch {
+    follower: Follower<KeyChange>,
+    wakeup: Wakeup,
+    filter: Filter,
+}
+
+impl Watch {
+    /// Begins now, or after the change `last`. It also returns a view of the store at its start if it has needed one, or
+    /// if `wants_view`.
+    async fn begin(
+        StoreRoutes { peer, views, .. }: &StoreRoutes,
+        query: &WatchQuery,
+        last: Option<u64>,
+        wants_view: bool,
+    ) -> Result<(Self, Option<Arc<OpenView>>), ApiError> {
+        let WatchQuery { prefix, changed, .. } = query;
+        let (follower, wakeup) = peer.store().changes_of(prefix.as_str().into(), last).await?;
+        let known = changed.then(KnownValues::default);
+        let mut filter = Filter { prefix: prefix.clone(), listed: None, known };
+        if !(wants_view || *changed && last.is_none()) {
+            return Ok((Self { follower, wakeup, filter }, None));
+        }
+        let open = views.open(peer, None).await?;
         filter.listed = Some(open.view.context().clone());
-        if changed {
-            let (mut known, entries) = (KnownValues::default(), open.view.entries(&listing));
+        if *changed {
+            let (mut known, entries) =
+                (KnownValues::default(), open.view.entries(&query.listing()));
             let learn = move || {
                 entries.for_each(|(key, versions)| _ = known.replace(&key, &versions));
                 known
             };
             filter.known = Some(task::spawn_blocking(learn).await.map_err(|_| out_of_memory())?);
         }
+        Ok((Self { follower, wakeup, filter }, Some(open)))
     }
-    let Some(open) = (if lists { open } else { None }) else {
-        return long_requests.stream(form, |client| async move {
-            client.send_all(opening(&follower, &client)).await?;
-            pass_on(follower, Some(wakeup), filter, client).await
-        });
-    };
-    let seen = Store::seen_with(&open.view, &listing, None).await?;
-    long_requests.stream(form, |client| async move {
-        // Keys of an interrupted listing may have been deleted since.
-        client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
-        let mut event = Event::default().id(UNSYNCED);
-        let entries = open.view.entries(&listing).take_while(|_| !open.has_to_end());
-        let events = entries.map(|(key, versions)| {
-            let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
-            std::mem::take(&mut event).text(change_text(&change))
-        });
-        client.send_all(events).await?;
-        if open.has_to_end() {
-            return Err(StreamEnd::Slow);
-        }
-        drop(open);
+
+    async fn pass_on(self, client: EventSender) -> Ended {
+        pass_on(self.follower, Some(self.wakeup), self.filter, client).await
+    }
+}
+
+/// The keys that exist, and the changes after them.
+struct InitialList {
+    open: Arc<OpenView>,
+    listing: Listing,
+    seen: Seen,
+    watch: Watch,
+}
+
+impl InitialList {
+    async fn take(routes: &StoreRoutes, query: &WatchQuery) -> Result<Self, ApiError> {
+        let (watch, open) = Watch::begin(routes, query, None, true).await?;
+        let (open, listing) = (open.ok_or_else(out_of_memory)?, query.listing());
+        let seen = Store::seen_with(&open.view, &listing, None).await?;
+        Ok(Self { open, listing, seen, watch })
+    }
+
+    /// Sends the keys, `synced`, and then each change.
+    async fn send_as_whole(self, client: EventSender) -> Ended {
+        send_keys(self.open, &self.listing, &client).await?;
         // Browsers deliver no event without data.
-        let synced = json!({ METADATA: seen.to_metadata() });
-        client
-            .send(Event::default().id(id_before(follower.number())).event(SYNCED).data(&synced))
-            .await?;
-        pass_on(follower, Some(wakeup), filter, client).await
-    })
+        let synced = json!({ METADATA: self.seen.to_metadata() });
+        let id = id_before(self.watch.follower.number());
+        client.send(Event::default().id(id).event(SYNCED).data(&synced)).await?;
+        self.watch.pass_on(client).await
+    }
+
+    /// Sends the keys and the changes of a replica that has never had the data of the network, until it has. Returns
+    /// whether there were any. The whole list follows, so a gap needs no event.
+    async fn send_until_synced(
+        self,
+        peer: &PeerHandle,
+        client: &EventSender,
+    ) -> Result<bool, StreamEnd> {
+        let Watch { mut follower, mut filter, .. } = self.watch;
+        let mut has_keys = send_keys(self.open, &self.listing, client).await?;
+        let mut synced = pin!(peer.until(PeerMachine::was_ever_synced));
+        loop {
+            tokio::select! {
+                biased;
+                _ = &mut synced => return Ok(has_keys),
+                is_running = follower.wait() => if !is_running { return Ok(has_keys) },
+            }
+            let room = client.room().await?;
+            let (News { missed, items }, _) = follower.take(WRITE_BYTES);
+            if missed != Missed::Nothing {
+                filter.gap();
+            }
+            let mut events = Event::default();
+            for text in items.iter().filter_map(|(_, change)| filter.show(change)) {
+                events = events.then(Event::default().id(UNSYNCED).text(text));
+                has_keys = true;
+            }
+            room.send(events);
+        }
+    }
+}
+
+/// Sends an event for each listed key of a view. Returns whether there were any.
+async fn send_keys(
+    open: Arc<OpenView>,
+    listing: &Listing,
+    client: &EventSender,
+) -> Result<bool, StreamEnd> {
+    let mut event = Event::default().id(UNSYNCED);
+    let mut entries = open.view.entries(listing).take_while(|_| !open.has_to_end()).peekable();
+    let has_keys = entries.peek().is_some();
+    let events = entries.map(|(key, versions)| {
+        let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
+        std::mem::take(&mut event).text(change_text(&change))
+    });
+    client.send_all(events).await?;
+    if open.has_to_end() { Err(StreamEnd::Slow) } else { Ok(has_keys) }
 }
 
 fn change_text(KeyChange { key, versions, seen }: &KeyChange) -> Text {

@@ -287,7 +287,7 @@ impl<M: Hosted> Handle<M> {
     }
 
     /// Waits until a condition holds between two turns of the machine.
-    pub(in crate::node) async fn until(&self, holds: fn(&M) -> bool) -> Result<(), Stopped> {
+    pub(crate) async fn until(&self, holds: fn(&M) -> bool) -> Result<(), Stopped> {
         self.call(|answer| {
             let mut answer = Some(answer);
             Inbound::Until(Box::new(move |machine| {

@@ -24,6 +24,12 @@ impl PeerMachine {
         store.count_unseen(store.context(), &self.copies.anywhere(), is_own)
     }
 
+    /// Whether this replica has had the data of the network, in this run or an earlier one.
+    #[cfg(feature = "http")]
+    pub(crate) fn was_ever_synced(&self) -> bool {
+        self.data.was_ever_synced()
+    }
+
     /// Whether this replica has no reason to think that other replicas hold a store that it lacks.
     #[cfg(feature = "http")]
     pub(crate) fn has_whole_store(&self) -> bool {

@@ -187,6 +187,12 @@ impl DataState {
         self.is_synced && !self.is_behind
     }
 
+    /// Whether this replica has had the data of the network, in this run or an earlier one.
+    #[cfg(feature = "http")]
+    pub fn was_ever_synced(&self) -> bool {
+        self.is_synced || self.starting.as_ref().is_some_and(|starting| starting.was_synced)
+    }
+
     /// Whether a peer without seeds has the member list of its network.
     pub fn has_list(&self) -> bool {
         self.is_synced || self.starting.as_ref().is_some_and(|starting| starting.has_list)
