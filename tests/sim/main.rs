@@ -29,6 +29,7 @@
 //! - [`claims`] has peers that want to hold the same name, and [`programs`] checks that only one does.
 //! - [`clients`] use several features together in a third of the random runs. [`order`] has the cases of their promises.
 //!   [`bystanders`] use one feature only, and must not pay for the order.
+//! - [`holder_store`] has its single cases.
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -68,6 +69,8 @@ mod forced;
 mod forged;
 #[cfg(test)]
 mod heal;
+#[cfg(test)]
+mod holder_store;
 mod keys;
 pub(crate) mod large;
 #[cfg(test)]

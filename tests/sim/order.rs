@@ -153,7 +153,7 @@ fn the_programs_find_each_planted_defect_of_the_order() {
 }
 
 /// Runs until a peer has given a reply, and returns what `pick` makes of it.
-fn reply<T>(load: &mut Workload, id: NodeId, pick: impl Fn(&ToHost) -> Option<T>) -> T {
+pub fn reply<T>(load: &mut Workload, id: NodeId, pick: impl Fn(&ToHost) -> Option<T>) -> T {
     let find = |load: &Workload| {
         load.other_replies.iter().flatten().filter(|(of, _)| *of == id).find_map(|(_, it)| pick(it))
     };
@@ -195,7 +195,7 @@ pub fn release(load: &mut Workload, id: NodeId, HeldName { name, token }: HeldNa
 }
 
 /// Uses the store through a claim, and returns the number of versions in the answer.
-fn as_holder(
+pub fn as_holder(
     load: &mut Workload,
     id: NodeId,
     held: &HeldName,
@@ -211,12 +211,12 @@ fn as_holder(
     })
 }
 
-fn read() -> Request {
+pub fn read() -> Request {
     Request::Get("k".into())
 }
 
 /// Lets the first peer write under a lock and release it, while it reaches the seeds and no other peer.
-fn write_apart(load: &mut Workload, name: &str) {
+pub fn write_apart(load: &mut Workload, name: &str) {
     let writer = load.peers[0];
     load.world.cut_between(1 << writer, u64::MAX << load.peers[1]);
     let (held, ..) = take(load, writer, name);

@@ -1,9 +1,11 @@
-//! The streams of members and of messages.
+//! The streams of members, messages and keys.
 
 use serde_json::{Value, json};
 
 use super::members::{Fleet, Stream};
-use crate::harness::free_address;
+use crate::harness::{ask_json, free_address};
+use crate::order::cluster::{Cluster, put};
+use crate::support::wait::until;
 
 /// Reads up to the next change of this kind, and returns it.
 fn next_change(stream: &mut Stream, kind: &str) -> Value {
@@ -139,4 +141,34 @@ fn a_watch_of_changed_values_gets_no_renewal() {
     assert_eq!(values(&mut plain, 3), json!([1, null, 1]));
     assert_eq!(values(&mut initial, 4), json!([2, 1, null, 1]));
     assert_eq!(values(&mut resumed, 4), json!([2, 1, null, 1]));
+}
+
+#[test]
+fn a_replica_that_has_never_been_synced_sends_synced_only_once_it_is() {
+    let mut cluster = Cluster::on_loopback();
+    let old = cluster.start_processes(0..1)[0];
+    (0..20).for_each(|number| put(old, &format!("key/{number}"), number));
+    for seed in cluster.network.seeds() {
+        cluster.network.kill(seed);
+    }
+    let new = cluster.network.start_peer(&["--http", "127.0.0.1:0"]);
+    let new = cluster.network.http_of(new);
+    until("it serves", || (ask_json(new, "GET /kvs/own", "").0 == 404).then_some(()));
+    let mut stream = Stream::open(new, "/kvs?watch=true&initial=true", None);
+    put(new, "own", 1);
+    let (kind, change) = stream.event();
+    assert_eq!((kind.as_str(), &change["key"], stream.last_id.as_str()), ("", &json!("own"), "0"));
+
+    for seed in cluster.network.seeds() {
+        cluster.network.start_seed(seed);
+    }
+    let mut keys = 0;
+    loop {
+        match stream.event().0.as_str() {
+            "synced" => break,
+            "missed" => keys = 0,
+            _ => keys += 1,
+        }
+    }
+    assert_eq!(keys, 21);
 }

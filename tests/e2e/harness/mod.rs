@@ -3,11 +3,13 @@
 //! A [`Sandbox`] is a directory with a CONFIG, and makes the commands. A test keeps each process as a
 //! [`Running`], or leaves them to a [`Network`], which knows them by their addresses.
 
+mod disk;
 pub mod log;
 mod network;
 mod process;
 mod sandbox;
 
+pub use disk::StalledDisk;
 pub use network::{Network, ask, ask_json, is_open, metric, wait_until_ready};
 pub use process::{Piped, Running, output};
 pub use sandbox::{CONFIG, Sandbox, free_address, fresh_key};

@@ -82,7 +82,14 @@ impl Cluster {
     /// Starts a process on each of these hosts, and waits until all are ready and linked. Each serves HTTP at its address.
     pub fn start_processes(&mut self, hosts: Range<usize>) -> Vec<SocketAddr> {
         let peers: Vec<SocketAddr> = hosts.map(|host| self.address_on(host)).collect();
-        for &peer in &peers {
+        self.start_at(&peers);
+        self.network.wait_for_overlay(&peers);
+        peers
+    }
+
+    /// Starts a process at each of these addresses, with the data that it had there. Waits until all are ready.
+    pub fn start_at(&mut self, peers: &[SocketAddr]) {
+        for &peer in peers {
             let options = ["--http", &peer.to_string(), "--insecure", "--gossip-count", "0"];
             let mut command = self.network.sandbox.node(PEER, peer, &options);
             command.env("RUMORMILL_DELIVERY_WAIT", self.delivery_wait);
@@ -90,8 +97,6 @@ impl Cluster {
             self.network.http_of(peer);
         }
         peers.iter().copied().for_each(wait_until_ready);
-        self.network.wait_for_overlay(&peers);
-        peers
     }
 
     /// Starts one process on loopback with further options, and waits until it is ready. `wrapper` is a command that

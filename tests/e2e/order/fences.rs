@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, claim, get, put, request, wait_for_value};
+use super::cluster::{Cluster, claim, get, put, release, request, wait_for_value};
+use crate::harness::Network;
 use crate::support::http::send;
-use crate::support::wait::{NEVER, TIMEOUT};
+use crate::support::wait::{NEVER, TIMEOUT, until};
 
 #[test]
 fn a_former_holder_can_neither_write_nor_read_with_its_token() {
@@ -98,4 +99,55 @@ fn metadata_carries_the_writes_of_a_holder_between_peers_that_are_cut_off() {
         );
         assert_eq!(in_session(peers[1], "GET /kvs/count", "", &mut second).1["value"], 1);
     });
+}
+
+#[test]
+fn the_metadata_of_a_grant_requires_the_last_holders_writes_at_each_size() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    // A peer that reaches nobody has none of the writes.
+    let mut apart = Network::of_seeds(1);
+    let behind = apart.start_peer(&["--http", "127.0.0.1:0", "--causal-wait", "0s"]);
+    let behind = apart.http_of(behind);
+    until("it serves", || {
+        (in_session(behind, "GET /kvs/k", "", &mut String::new()).0 == 404).then_some(())
+    });
+    let take = format!("PUT /claims/job?wait={NEVER}");
+    // It has read so many values that its metadata is full, but none that a later holder writes.
+    let mut busy_client = String::new();
+    for batch in 0..2 {
+        let writes =
+            (0..900).map(|number| json!({ "key": format!("{batch} {number}"), "value": 1 }));
+        in_session(
+            peer,
+            "POST /kvs",
+            &json!({ "writes": writes.collect::<Value>() }).to_string(),
+            &mut busy_client,
+        );
+    }
+    for writers in 1..=70 {
+        let grant = claim(peer, "");
+        let writer = format!(
+            "[fd00:1111:2222:3333:4444:5555:6666:{:x}]:6000@1795206851000",
+            0x1000 + writers
+        );
+        let write = json!({ "value": writers, "causal-metadata": { writer: 1 } });
+        assert_eq!(request(peer, &format!("PUT /replica/kvs/{writers}"), &write).0, 200);
+        release(peer, &grant);
+        for mut seen in [String::new(), busy_client.clone()] {
+            let is_new = seen.is_empty();
+            let (_, grant) = in_session(peer, &take, "", &mut seen);
+            let read = format!("GET /kvs/{writers}");
+            assert!(seen.len() <= 3_000, "{writers} writers: {seen}");
+            if is_new {
+                assert_eq!(
+                    in_session(behind, &read, "", &mut seen.clone()).0,
+                    503,
+                    "{writers} writers: {seen}"
+                );
+            }
+            assert_eq!(in_session(peer, &read, "", &mut seen).1["value"], writers);
+            release(peer, &grant);
+        }
+    }
 }

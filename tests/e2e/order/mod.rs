@@ -5,5 +5,6 @@ mod conflicts;
 mod counters;
 mod fences;
 mod last_holders;
+mod lost_writes;
 mod notices;
 mod python;

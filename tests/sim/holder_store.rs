@@ -1,0 +1,232 @@
+//! The store of a holder after slow disks, lost releases and lost writes (docs/design/order.md).
+
+use std::time::Duration;
+
+use rumormill::proto::base::version_vector::VersionVector;
+use rumormill::proto::kv::request::{Request, StoreError};
+use rumormill::proto::machine::claims::{ClaimReply, HeldName, LastHolder};
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
+
+use super::node::{Input, NodeId};
+use super::order::{as_holder, network, read, release, reply, take, write_apart};
+use super::workload::{Workload, value};
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+/// The number of a request whose answer no test waits for.
+const UNHEARD: u64 = u64::MAX - 1;
+
+fn write() -> Request {
+    Request::put("k", value(1))
+}
+
+/// Lets the next sync of a peer's disk take this long.
+fn delay_disk(load: &mut Workload, id: NodeId, time: Duration) {
+    load.world.replica_disks.entry(id).or_default().busy_until = load.world.now + time;
+}
+
+fn begin_write(load: &mut Workload, id: NodeId) {
+    load.world.command(id, PeerCommand::Store { token: UNHEARD, request: write(), seen: None });
+}
+
+/// Ends a peer that is cut off, and then the cut. Its kernel sends nothing more.
+fn lose_machine(load: &mut Workload, id: NodeId) {
+    load.world.break_links_of(id);
+    load.world.crash(id);
+    load.world.heal();
+}
+
+fn are_writes_lost(load: &Workload, id: NodeId, held: &HeldName) -> Option<bool> {
+    Some(load.world.nodes[id].peer()?.missing_for_holder(held)?.are_lost)
+}
+
+fn succeed(load: &mut Workload, id: NodeId, command: ToPeerMachine) {
+    load.world.command(id, command);
+    reply(load, id, |reply| matches!(reply, ToHost::Stored { reply: Ok(_), .. }).then_some(()));
+}
+
+/// Takes a name, reads through it, and releases it. Returns whether the store was refused for lost writes.
+fn is_stuck(load: &mut Workload, id: NodeId, name: &str) -> bool {
+    let (held, ..) = take(load, id, name);
+    let is_refused = as_holder(load, id, &held, read()) == Err(StoreError::Behind);
+    assert_eq!(are_writes_lost(load, id, &held), is_refused.then_some(true), "{name}");
+    release(load, id, held);
+    is_refused
+}
+
+#[test]
+fn the_next_holder_waits_for_a_write_that_was_on_its_way_to_the_disk() {
+    let mut load = network(0, 2, None);
+    let [writer, next] = load.peers[..] else { unreachable!() };
+    let (held, ..) = take(&mut load, writer, "job");
+    delay_disk(&mut load, writer, 2 * SECOND);
+    begin_write(&mut load, writer);
+    release(&mut load, writer, held);
+    let (held, _, is_incomplete) = take(&mut load, next, "job");
+    assert_eq!((is_incomplete, as_holder(&mut load, next, &held, read())), (false, Ok(1)));
+}
+
+#[test]
+fn one_hung_disk_neither_delays_nor_marks_the_grants_of_others() {
+    let mut load = network(0, 4, None);
+    let [hung, dying, one, other] = load.peers[..] else { unreachable!() };
+    delay_disk(&mut load, hung, HOUR);
+    begin_write(&mut load, hung);
+    take(&mut load, dying, "job");
+    load.world.crash(dying);
+    load.run_for(3 * SECOND);
+    for id in [one, other, hung, one, other] {
+        let began = load.world.now;
+        let (held, _, is_incomplete) = take(&mut load, id, "job");
+        assert!(!is_incomplete && load.world.now.since(began) < SECOND / 10);
+        release(&mut load, id, held);
+    }
+}
+
+#[test]
+fn a_holders_write_on_a_stalled_disk_marks_one_grant() {
+    let mut load = network(0, 3, None);
+    let [hung, one, other] = load.peers[..] else { unreachable!() };
+    let (held, ..) = take(&mut load, hung, "job");
+    delay_disk(&mut load, hung, HOUR);
+    begin_write(&mut load, hung);
+    release(&mut load, hung, held);
+    load.world.give(hung, Input::DiskStalled(true));
+    let marks = [one, other, one].map(|id| {
+        let (held, _, is_incomplete) = take(&mut load, id, "job");
+        release(&mut load, id, held);
+        is_incomplete
+    });
+    assert_eq!(marks, [true, false, false]);
+}
+
+#[test]
+fn a_holder_whose_release_two_seeds_have_lost_counts_as_lost() {
+    let mut load = network(0, 3, None);
+    let [first, second, next] = load.peers[..] else { unreachable!() };
+    let (held, ..) = take(&mut load, first, "job");
+    release(&mut load, first, held);
+    let (held, ..) = take(&mut load, second, "job");
+    load.world.crash(0);
+    load.world.crash(1);
+    release(&mut load, second, held);
+    load.run_for(SECOND / 10);
+    load.world.crash(second);
+    load.world.start(0);
+    load.world.start(1);
+    load.run_for(SECOND);
+    load.world.crash(2);
+    let told = &load.world.disks[&0].kept.last_holders["job"];
+    assert!(told.unknown > told.lost, "the third seed has not ended the vote: {told:?}");
+    assert_eq!(take(&mut load, next, "job").1, LastHolder::Lost);
+}
+
+#[test]
+fn the_store_says_that_a_write_is_lost_and_serves_once_it_is_given_up() {
+    let mut load = network(0, 3, None);
+    let [writer, second, third] = load.peers[..] else { unreachable!() };
+    write_apart(&mut load, "job");
+    let (held, ..) = take(&mut load, second, "job");
+    assert_eq!(as_holder(&mut load, second, &held, read()), Err(StoreError::Behind));
+    assert_eq!(are_writes_lost(&load, second, &held), Some(false), "the writer is only cut off");
+    lose_machine(&mut load, writer);
+    assert_eq!(as_holder(&mut load, second, &held, read()), Err(StoreError::Behind));
+    assert_eq!(are_writes_lost(&load, second, &held), Some(true));
+    release(&mut load, second, held);
+    assert!(is_stuck(&mut load, third, "job"));
+
+    let (held, ..) = take(&mut load, second, "job");
+    succeed(
+        &mut load,
+        second,
+        ToPeerMachine::GiveUpLostWrites { held: held.clone(), token: UNHEARD },
+    );
+    assert_eq!(as_holder(&mut load, second, &held, write()), Ok(0));
+    release(&mut load, second, held);
+    assert!(!is_stuck(&mut load, third, "job"));
+}
+
+#[test]
+fn one_step_after_a_restore_frees_all_names_and_a_later_loss_is_still_refused() {
+    let mut load = network(0, 3, None);
+    let [writer, second, third] = load.peers[..] else { unreachable!() };
+    for name in ["idle", "held", "released", "job"] {
+        let (held, ..) = take(&mut load, writer, name);
+        as_holder(&mut load, writer, &held, write()).unwrap();
+        release(&mut load, writer, held);
+    }
+    load.run_for(SECOND);
+    for id in load.peers.clone() {
+        load.world.crash(id);
+        load.world.lose_replica_disk(id);
+    }
+    load.peers.clone().into_iter().for_each(|id| load.world.start(id));
+    load.run_for(10 * SECOND);
+    assert!(is_stuck(&mut load, second, "job"));
+    let [held, released] = ["held", "released"].map(|name| {
+        let (held, ..) = take(&mut load, third, name);
+        assert_eq!(as_holder(&mut load, third, &held, read()), Err(StoreError::Behind));
+        held
+    });
+
+    succeed(&mut load, second, ToPeerMachine::GiveUpAllLostWrites { token: UNHEARD });
+    load.run_for(SECOND);
+    assert_eq!(as_holder(&mut load, third, &held, write()), Ok(0));
+    release(&mut load, third, released);
+    for name in ["idle", "released", "job"] {
+        assert!(!is_stuck(&mut load, writer, name), "{name}");
+    }
+
+    let (held, ..) = take(&mut load, writer, "job");
+    load.world.cut_between(1 << writer, u64::MAX << second);
+    as_holder(&mut load, writer, &held, write()).unwrap();
+    release(&mut load, writer, held);
+    load.run_for(SECOND);
+    lose_machine(&mut load, writer);
+    assert!(is_stuck(&mut load, second, "job"));
+}
+
+#[test]
+fn copies_count_after_a_release_and_not_after_the_loss_of_the_name() {
+    let mut load = network(0, 3, None);
+    let writer = load.peers[0];
+    let is_in_time =
+        |load: &Workload, held| load.world.nodes[writer].peer().unwrap().are_copies_in_time(held);
+    let (released, ..) = take(&mut load, writer, "job");
+    assert!(is_in_time(&load, &released));
+    release(&mut load, writer, released.clone());
+    load.run_for(10 * SECOND);
+    assert!(is_in_time(&load, &released));
+
+    let (lost, ..) = take(&mut load, writer, "job");
+    load.world.cut(1 << writer);
+    let is_loss = |reply: &ToHost| matches!(reply, ToHost::Claim(ClaimReply::Lost { .. }));
+    reply(&mut load, writer, |reply| is_loss(reply).then_some(()));
+    assert!(!is_in_time(&load, &lost));
+    load.world.heal();
+    load.run_for(10 * SECOND);
+    assert!(!is_in_time(&load, &lost), "the release has arrived too late");
+}
+
+#[test]
+fn a_release_with_too_many_writers_still_names_the_holders_last_write() {
+    let mut load = network(0, 2, None);
+    load.world.checks = None;
+    let [writer, next] = load.peers[..] else { unreachable!() };
+    load.world.cut_between(1 << writer, 1 << next);
+    let (held, ..) = take(&mut load, writer, "job");
+    begin_write(&mut load, writer);
+    // No time passes, so no anchor stands for these writers.
+    for number in 0..100 {
+        let clock: VersionVector =
+            [(format!("10.9.0.{number}:1@1").into(), 1)].into_iter().collect();
+        let request = Request::Relayed(format!("k{number}").into(), Some(value(1)), clock);
+        load.world.command(writer, PeerCommand::Store { token: UNHEARD, request, seen: None });
+    }
+    release(&mut load, writer, held);
+    load.run_for(SECOND);
+    let release = load.world.disks[&0].kept.last_holders["job"].release.clone().unwrap();
+    assert!(release.needed.all, "the past fits the release: {release:?}");
+    lose_machine(&mut load, writer);
+    assert!(is_stuck(&mut load, next, "job"));
+}
