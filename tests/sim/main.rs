@@ -29,7 +29,7 @@
 //! - [`claims`] has peers that want to hold the same name, and [`programs`] checks that only one does.
 //! - [`clients`] use several features together in a third of the random runs. [`order`] has the cases of their promises.
 //!   [`bystanders`] use one feature only, and must not pay for the order.
-//! - [`holder_store`] has its single cases.
+//! - [`one_server`] judges the store of a holder by what its programs see. [`holder_store`] has its single cases.
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -84,6 +84,8 @@ mod maelstrom;
 #[cfg(test)]
 mod member_lists;
 pub(crate) mod node;
+#[cfg(test)]
+mod one_server;
 #[cfg(test)]
 mod open;
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub mod depth;
 pub mod fixtures;
 pub mod history;
 pub mod http;
+pub mod lock_history;
 pub mod namespaces;
 pub mod ports;
 pub mod process;

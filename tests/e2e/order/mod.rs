@@ -7,4 +7,5 @@ mod fences;
 mod last_holders;
 mod lost_writes;
 mod notices;
+mod one_server;
 mod python;
