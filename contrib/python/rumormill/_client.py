@@ -1,0 +1,74 @@
+"""The client, which has all calls."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ._data import Member
+from ._lock import Held, hold
+from ._peer import Peer
+from ._registration import register
+from ._store import Store
+from ._subscription import Subscription
+from ._watch import Watch
+
+
+class Client(Store):
+    """A client of the peer that serves HTTP at `address`, as HOST:PORT. Threads may share it.
+
+    `token` is the content of the peer's --http-token-file. A request that has changed nothing is repeated for up to
+    `retry_for` seconds, which outlasts a restart of the peer.
+    """
+
+    def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
+        super().__init__(Peer(address, token), retry_for)
+
+    def close(self) -> None:
+        """Closes the idle connections. A later request opens a new one."""
+        self._peer.close()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def watch(self, prefix: str) -> Watch:
+        """Follows the keys with this prefix. Returns once `Watch.values` has them all."""
+        return Watch(self._peer, prefix, self._retry_for)
+
+    def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
+        """The present peers that have all these tags."""
+        if isinstance(tags, str):
+            raise TypeError(f'{tags!r} is no dict; write the tags as {{"role": "web"}}')
+        query = {"former": False, "tag": [f"{name}={value}" for name, value in (tags or {}).items()]}
+        members = self._peer.ask("GET", "/members", query, retry_for=self._retry_for)["members"]
+        return [Member(member["address"], member["status"], member.get("tags", {})) for member in members]
+
+    def publish(self, topic: str, payload: str) -> str:
+        """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
+        body = {"topic": topic, "payload": payload}
+        return str(self._peer.ask("POST", "/gossip", {}, body, retry_for=self._retry_for)["id"])
+
+    def subscribe(self, topic: str) -> Subscription:
+        """Follows the messages of a topic that are published once this has returned."""
+        return Subscription(self._peer, topic, self._retry_for)
+
+    @contextlib.contextmanager
+    def register(self, key: str, value: Any, *, ttl: float = 10) -> Iterator[None]:
+        """Keeps a key for as long as the block runs. If this process dies or hangs, the key ends after `ttl`.
+
+        A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
+        """
+        yield from register(self._peer, key, value, ttl, self._retry_for)
+
+    @contextlib.contextmanager
+    def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Iterator[Held]:
+        """Holds a lock for as long as the block runs. If this process dies or hangs, the lock ends after `ttl`.
+
+        Waits in line for `wait`, and by default for ever, also while the peer or the seeds are down. The end of the
+        block raises `LockLost` if the lock was lost before.
+        """
+        yield from hold(self._peer, name, ttl, wait)

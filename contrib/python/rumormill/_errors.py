@@ -1,0 +1,66 @@
+"""The exceptions, and which answer of a peer raises which."""
+
+from __future__ import annotations
+
+import http.client
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+log = logging.getLogger("rumormill")
+
+
+class Error(Exception):
+    """A request has failed. `status` and `body` are those of the answer, if there was one."""
+
+    may_have_taken_effect = False
+
+    def __init__(self, text: str, status: int | None = None, body: Mapping[str, Any] | None = None) -> None:
+        super().__init__(text)
+        self.status = status
+        self.body = body or {}
+
+
+class Unavailable(Error):
+    """The peer could not be reached, or could not serve the request in time. Nothing has changed."""
+
+
+class Uncertain(Error):
+    """A write or message was sent and not confirmed. It may have taken effect, so it was not repeated."""
+
+    may_have_taken_effect = True
+
+
+class Refused(Error):
+    """The peer has refused the request. Nothing has changed, and a repetition would get the same answer."""
+
+
+class Conflict(Refused):
+    """The key has only values that this client has not read, or too many siblings. Read it first."""
+
+
+class LockTaken(Refused):
+    """Another program has held the lock for the whole wait. `body["holder"]` is its peer."""
+
+
+class LockLost(Refused):
+    """The lock is no longer held, so another program may have it."""
+
+
+def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool) -> Error:
+    status = answer.status
+    text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
+    if text.startswith("no such path") or text.endswith("ask a peer"):
+        text = "this address is that of a seed or of another program; use the --http of a peer"
+    kind: type[Error] = Refused
+    if status == 503 and answer.getheader("Retry-After"):
+        kind = Unavailable
+    elif status >= 500 and status not in (501, 507):
+        kind = Uncertain if is_write else Unavailable
+    elif status == 412:
+        kind = LockLost
+    elif status == 409 and "holder" in body:
+        kind = LockTaken
+    elif status == 409 and "causal-metadata" in body:
+        kind = Conflict
+    return kind(text, status, body)

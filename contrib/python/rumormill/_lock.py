@@ -1,0 +1,151 @@
+"""Locks: the wait in line, the renewals, and the store of the holder."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+from urllib.parse import quote
+
+from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, log
+from ._peer import FAREWELL, TIMEOUT, Peer, Query, duration_text, ttl_text
+from ._store import Store
+from ._waiting import PAUSES, backoff, now
+
+# Share of a lock's ttl on which its holder relies, because the peer's clock may be 5 % faster.
+_SAFE_SHARE = 0.95
+# Time for which a holder's request is repeated. A silent last holder is removed after about 15 s.
+_HOLDER_RETRY = 30.0
+# Longest wait for a lock in one request, and the time by which its answer may be late.
+_LONGEST_WAIT = 30 * 24 * 3600.0
+_LATE_GRANT = 60.0
+
+
+class _FencedStore(Store):
+    """The store of a lock's holder. It sends no metadata, because its peer has all that earlier holders wrote."""
+
+    def __init__(self, peer: Peer, held: Held) -> None:
+        super().__init__(peer, _HOLDER_RETRY)
+        self._held = held
+
+    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
+        end, pauses, held = now() + self._retry_for, backoff(), self._held
+        query = {**query, "claim": held.name, "token": held.token}
+        while not held.lost:
+            try:
+                timeout = min(held._ttl, TIMEOUT) if method == "GET" else TIMEOUT
+                return self._peer.ask(method, path, query, body or None, retry_for=0, timeout=timeout)
+            except LockLost:
+                held._lose()
+            except Unavailable as error:
+                if now() > end:
+                    raise
+                log.info("the store of the lock %r waits: %s", held.name, error)
+                held.wait(next(pauses))
+        raise held._error()
+
+
+class Held:
+    """A lock that this process holds. A thread renews it."""
+
+    def __init__(self, peer: Peer, name: str, grant: Mapping[str, Any], ttl: float) -> None:
+        self.name = name
+        #: Greater than the token of each earlier holder. Another system can use it to refuse those.
+        self.token: int = grant["token"]
+        #: "released"; "lost" if the last holder may have left its work half done; None if none is known.
+        self.last_holder: str | None = grant.get("last_holder")
+        #: Whether the peer may lack writes of the last holders. `store` waits for them.
+        self.incomplete: bool = grant.get("incomplete", False)
+        #: The store for the holder. Its requests raise `LockLost` once the lock is lost.
+        self.store: Store = _FencedStore(peer, self)
+        self._peer, self._ttl, self._path = peer, ttl, "/claims/" + quote(name, safe="")
+        self._valid_until = 0.0
+        self._ended = threading.Event()
+
+    @property
+    def lost(self) -> bool:
+        """Whether another program may hold the lock now. It reads the clock, so it is right after a pause too."""
+        if now() >= self._valid_until:
+            self._lose()
+        return self._ended.is_set()
+
+    def wait(self, seconds: float | None = None) -> bool:
+        """Sleeps for this time, or until the lock is lost. Returns `lost`."""
+        end = float("inf") if seconds is None else now() + seconds
+        while not self.lost and now() < end:
+            self._ended.wait(min(end, self._valid_until, now() + PAUSES[1]) - now())
+        return self.lost
+
+    def _lose(self) -> None:
+        self._ended.set()
+
+    def _error(self) -> LockLost:
+        return LockLost(f"the lock {self.name!r} is lost")
+
+    def _renew(self, timeout: float) -> None:
+        sent, query = now(), {"ttl": ttl_text(self._ttl), "token": self.token}
+        self._peer.ask("PUT", self._path, query, retry_for=0, timeout=timeout)
+        self._valid_until = sent + _SAFE_SHARE * self._ttl
+
+    def _keep(self) -> None:
+        pause = self._ttl / 3
+        while not self.wait(pause):
+            try:
+                self._renew(max(self._valid_until - now(), PAUSES[0]))
+                pause = self._ttl / 3
+            except Refused:
+                self._lose()
+            except Error as error:
+                log.info("the lock %r is not renewed yet: %s", self.name, error)
+                pause = min(self._ttl / 10, PAUSES[1])
+
+    def _release(self, **outcome: bool) -> None:
+        try:
+            query = {"token": self.token, **outcome}
+            self._peer.ask("DELETE", self._path, query, retry_for=0, timeout=FAREWELL)
+        except Error as error:
+            log.info("the lock %r ends with its ttl: %s", self.name, error)
+
+
+def hold(peer: Peer, name: str, ttl: float, wait: float | None) -> Iterator[Held]:
+    held = _take(peer, name, ttl, float("inf") if wait is None else now() + wait)
+    threading.Thread(target=held._keep, name=f"rumormill lock {name}", daemon=True).start()
+    is_finished = False
+    try:
+        yield held
+        if held.lost:
+            raise held._error()
+        is_finished = True
+    finally:
+        held._lose()
+        held._release(finished=is_finished)
+
+
+def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:
+    pauses, level = backoff(), logging.WARNING
+    while True:
+        sent = now()
+        wait = min(max(end - sent, 0), _LONGEST_WAIT)
+        path, query = "/claims/" + quote(name, safe=""), {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
+        try:
+            grant = peer.ask("PUT", path, query, retry_for=0, timeout=wait + _LATE_GRANT)
+            held = Held(peer, name, grant, ttl)
+            held._valid_until = sent + _SAFE_SHARE * ttl
+            # After a wait, the time of the grant is unknown. That of a renewal is known.
+            if now() - sent > ttl / 10:
+                held._renew(ttl)
+            return held
+        except LockTaken:
+            if end - sent <= _LONGEST_WAIT:
+                raise
+        except (Unavailable, Uncertain, LockLost) as error:
+            # A grant that this process does not use ends with its ttl.
+            if now() >= end:
+                text = f"the lock {name!r} was not granted: {error}"
+                raise Unavailable(text, error.status, error.body) from error
+            # Without a warning, a wrong address would look like a wait in line.
+            log.log(level, "the lock %r is requested again: %s", name, error)
+            level = logging.INFO
+            time.sleep(next(pauses))

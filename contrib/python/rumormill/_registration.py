@@ -1,0 +1,40 @@
+"""Keys that exist for as long as a block runs."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+from ._errors import Error, log
+from ._peer import FAREWELL, Peer, key_path, ttl_text
+from ._waiting import PAUSES
+
+
+def register(peer: Peer, key: str, value: Any, ttl: float, retry_for: float) -> Iterator[None]:
+    path, body, ended = key_path(key), {"value": value, "ttl": ttl_text(ttl)}, threading.Event()
+
+    def keep() -> None:
+        pause = ttl / 3
+        while not ended.wait(pause):
+            try:
+                # Without metadata, a write replaces all values of its key.
+                peer.ask("PUT", path, {}, body, retry_for=0)
+                pause = ttl / 3
+            except Error as error:
+                log.info("the registration %r is not renewed yet: %s", key, error)
+                pause = min(ttl / 10, PAUSES[1])
+
+    peer.ask("PUT", path, {}, body, retry_for=retry_for)
+    keeper = threading.Thread(target=keep, name=f"rumormill registration {key}", daemon=True)
+    keeper.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        keeper.join(FAREWELL)
+        # A renewal that is still under way could follow the delete.
+        if not keeper.is_alive():
+            with contextlib.suppress(Error):
+                peer.ask("DELETE", path, {}, retry_for=0, timeout=FAREWELL)
