@@ -8,7 +8,7 @@ from typing import Any
 
 from ._data import Member
 from ._lock import Held, hold
-from ._peer import Peer
+from ._peer import Peer, retry
 from ._registration import register
 from ._store import Store
 from ._subscription import Subscription
@@ -44,13 +44,13 @@ class Client(Store):
         if isinstance(tags, str):
             raise TypeError(f'{tags!r} is no dict; write the tags as {{"role": "web"}}')
         query = {"former": False, "tag": [f"{name}={value}" for name, value in (tags or {}).items()]}
-        members = self._peer.ask("GET", "/members", query, retry_for=self._retry_for)["members"]
+        members = retry(lambda: self._peer.ask("GET", "/members", query), self._retry_for)["members"]
         return [Member(member["address"], member["status"], member.get("tags", {})) for member in members]
 
     def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
         body = {"topic": topic, "payload": payload}
-        return str(self._peer.ask("POST", "/gossip", {}, body, retry_for=self._retry_for)["id"])
+        return str(retry(lambda: self._peer.ask("POST", "/gossip", {}, body), self._retry_for)["id"])
 
     def subscribe(self, topic: str) -> Subscription:
         """Follows the messages of a topic that are published once this has returned."""

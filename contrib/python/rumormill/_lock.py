@@ -9,10 +9,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote
 
+from ._connection import within
 from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, log
 from ._peer import FAREWELL, TIMEOUT, Peer, Query, duration_text, ttl_text
 from ._store import Store
-from ._waiting import PAUSES, backoff, now
+from ._waiting import FIRST_PAUSE, LONGEST_PAUSE, backoff, now
 
 # Share of a lock's ttl on which its holder relies, because the peer's clock may be 5 % faster.
 _SAFE_SHARE = 0.95
@@ -36,7 +37,7 @@ class _FencedStore(Store):
         while not held.lost:
             try:
                 timeout = min(held._ttl, TIMEOUT) if method == "GET" else TIMEOUT
-                return self._peer.ask(method, path, query, body or None, retry_for=0, timeout=timeout)
+                return self._peer.ask(method, path, query, body or None, time_left=within(timeout))
             except LockLost:
                 held._lose()
             except Unavailable as error:
@@ -75,7 +76,7 @@ class Held:
         """Sleeps for this time, or until the lock is lost. Returns `lost`."""
         end = float("inf") if seconds is None else now() + seconds
         while not self.lost and now() < end:
-            self._ended.wait(min(end, self._valid_until, now() + PAUSES[1]) - now())
+            self._ended.wait(min(end, self._valid_until, now() + LONGEST_PAUSE) - now())
         return self.lost
 
     def _lose(self) -> None:
@@ -86,25 +87,25 @@ class Held:
 
     def _renew(self, timeout: float) -> None:
         sent, query = now(), {"ttl": ttl_text(self._ttl), "token": self.token}
-        self._peer.ask("PUT", self._path, query, retry_for=0, timeout=timeout)
+        self._peer.ask("PUT", self._path, query, time_left=within(timeout))
         self._valid_until = sent + _SAFE_SHARE * self._ttl
 
     def _keep(self) -> None:
         pause = self._ttl / 3
         while not self.wait(pause):
             try:
-                self._renew(max(self._valid_until - now(), PAUSES[0]))
+                self._renew(max(self._valid_until - now(), FIRST_PAUSE))
                 pause = self._ttl / 3
             except Refused:
                 self._lose()
             except Error as error:
                 log.info("the lock %r is not renewed yet: %s", self.name, error)
-                pause = min(self._ttl / 10, PAUSES[1])
+                pause = min(self._ttl / 10, LONGEST_PAUSE)
 
     def _release(self, **outcome: bool) -> None:
         try:
             query = {"token": self.token, **outcome}
-            self._peer.ask("DELETE", self._path, query, retry_for=0, timeout=FAREWELL)
+            self._peer.ask("DELETE", self._path, query, time_left=within(FAREWELL))
         except Error as error:
             log.info("the lock %r ends with its ttl: %s", self.name, error)
 
@@ -130,7 +131,7 @@ def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:
         wait = min(max(end - sent, 0), _LONGEST_WAIT)
         path, query = "/claims/" + quote(name, safe=""), {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
         try:
-            grant = peer.ask("PUT", path, query, retry_for=0, timeout=wait + _LATE_GRANT)
+            grant = peer.ask("PUT", path, query, time_left=within(wait + _LATE_GRANT))
             held = Held(peer, name, grant, ttl)
             held._valid_until = sent + _SAFE_SHARE * ttl
             # After a wait, the time of the grant is unknown. That of a renewal is known.

@@ -7,9 +7,10 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+from ._connection import within
 from ._errors import Error, log
-from ._peer import FAREWELL, Peer, key_path, ttl_text
-from ._waiting import PAUSES
+from ._peer import FAREWELL, Peer, key_path, retry, ttl_text
+from ._waiting import LONGEST_PAUSE
 
 
 def register(peer: Peer, key: str, value: Any, ttl: float, retry_for: float) -> Iterator[None]:
@@ -20,13 +21,13 @@ def register(peer: Peer, key: str, value: Any, ttl: float, retry_for: float) -> 
         while not ended.wait(pause):
             try:
                 # Without metadata, a write replaces all values of its key.
-                peer.ask("PUT", path, {}, body, retry_for=0)
+                peer.ask("PUT", path, {}, body)
                 pause = ttl / 3
             except Error as error:
                 log.info("the registration %r is not renewed yet: %s", key, error)
-                pause = min(ttl / 10, PAUSES[1])
+                pause = min(ttl / 10, LONGEST_PAUSE)
 
-    peer.ask("PUT", path, {}, body, retry_for=retry_for)
+    retry(lambda: peer.ask("PUT", path, {}, body), retry_for)
     keeper = threading.Thread(target=keep, name=f"rumormill registration {key}", daemon=True)
     keeper.start()
     try:
@@ -37,4 +38,4 @@ def register(peer: Peer, key: str, value: Any, ttl: float, retry_for: float) -> 
         # A renewal that is still under way could follow the delete.
         if not keeper.is_alive():
             with contextlib.suppress(Error):
-                peer.ask("DELETE", path, {}, retry_for=0, timeout=FAREWELL)
+                peer.ask("DELETE", path, {}, time_left=within(FAREWELL))

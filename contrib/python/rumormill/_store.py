@@ -9,7 +9,7 @@ from typing import Any
 
 from ._data import Entry
 from ._errors import Error, Refused
-from ._peer import Peer, Query, key_path, ttl_text
+from ._peer import Peer, Query, key_path, retry, ttl_text
 
 
 class Store:
@@ -32,7 +32,7 @@ class Store:
             else:
                 content = {**body, "causal-metadata": self.metadata}
             try:
-                answer = self._peer.ask(method, path, query, content, retry_for=self._retry_for)
+                answer = retry(lambda: self._peer.ask(method, path, query, content), self._retry_for)
             except Error as error:
                 # The metadata of other errors may cover values that the caller has not seen.
                 if error.status in (404, 504):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
-import socket
 import threading
 from collections.abc import Iterator
 from typing import Any, Generic, TypeVar
 
+from ._connection import Connection
 from ._errors import Error, Refused, log
 from ._peer import Peer, Query
 from ._waiting import backoff, now
@@ -23,15 +22,14 @@ class Stream(Generic[_Item]):
         self._peer, self._path, self._query = peer, path, query
         self._last_id: str | None = None
         self._events: Iterator[dict[str, str]] | None = None
-        self._socket: socket.socket | None = None
+        self._connection: Connection | None = None
         self._closed = threading.Event()
 
     def close(self) -> None:
         """Ends the iteration. Any thread may call this."""
         self._closed.set()
-        if self._socket is not None:
-            with contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
+        if self._connection is not None:
+            self._connection.hang_up()
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -42,8 +40,8 @@ class Stream(Generic[_Item]):
     def __next__(self) -> _Item:
         raise NotImplementedError
 
-    def _opened(self, opened: socket.socket) -> None:
-        self._socket = opened
+    def _opened(self, opened: Connection) -> None:
+        self._connection = opened
         if self._closed.is_set():
             self.close()
 
@@ -61,6 +59,8 @@ class Stream(Generic[_Item]):
                 name = self._query.get("prefix", self._query.get("topic"))
                 log.info("the stream of %r has broken, and connects again: %s", name, error)
                 self._closed.wait(next(pauses))
+                continue
+            if not event:
                 continue
             self._last_id = event.get("id", self._last_id)
             return event.get("event", ""), json.loads(event.get("data", "null"))

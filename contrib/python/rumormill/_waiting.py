@@ -1,12 +1,26 @@
-"""The clock, and waits."""
+"""The clock, and waits.
+
+Any code may use the client: a signal handler that has interrupted a call, or a child that was forked in the middle of
+one. And an exception such as KeyboardInterrupt may end a call at any point. So no call holds a mutex while it waits,
+and `threading.Event` is not used: its `set` in a signal handler can wait for ever for the code that it has interrupted.
+
+Names such as `threading.Lock` are looked up at each use, because gevent may replace them after this import.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-# First and longest pause between two attempts.
-PAUSES = (0.05, 1.0)
+FOR_EVER = float("inf")
+# First and longest pause between two attempts, in seconds.
+FIRST_PAUSE = 0.05
+LONGEST_PAUSE = 1.0
+# Longest wait in one system call, in seconds. The system's timers stop while the machine sleeps. On Windows they also
+# delay Ctrl-C, and overflow after 24.8 days.
+LONGEST_SLEEP = 1.0
 
 
 def now() -> float:
@@ -14,8 +28,39 @@ def now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
+def deadline(seconds: float | None) -> float:
+    return FOR_EVER if seconds is None else now() + seconds
+
+
 def backoff() -> Iterator[float]:
-    pause, longest = PAUSES
+    pause = FIRST_PAUSE
     while True:
         yield pause
-        pause = min(2 * pause, longest)
+        pause = min(2 * pause, LONGEST_PAUSE)
+
+
+class Wakeup:
+    """A condition variable without a mutex. Change the state first, and then call `notify`."""
+
+    def __init__(self) -> None:
+        self._waiters: set[threading.Lock] = set()
+
+    def notify(self) -> None:
+        for waiter in self._waiters.copy():
+            # Another thread may have woken this waiter already.
+            with contextlib.suppress(RuntimeError):
+                waiter.release()
+
+    def wait_for(self, is_done: Callable[[], object], end: float = FOR_EVER) -> bool:
+        """Waits until `is_done` or the time `end`, and returns whether it is done."""
+        waiter = threading.Lock()
+        waiter.acquire()
+        try:
+            self._waiters.add(waiter)
+            while not is_done():
+                if (left := end - now()) <= 0:
+                    return False
+                waiter.acquire(timeout=min(left, LONGEST_SLEEP))
+            return True
+        finally:
+            self._waiters.discard(waiter)

@@ -1,15 +1,19 @@
 """A seed and peers as real processes, in a folder of their own. PROGRAMS names the folder of the two programs."""
 
+import contextlib
 import os
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
+import textwrap
+import threading
 import time
 import unittest
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +30,20 @@ def until(what: str, check: Callable[[], Any]) -> Any:
         assert time.monotonic() < end, f"not in time: {what}"
         time.sleep(0.02)
     return result
+
+
+def in_thread(call: Callable[[], Any]) -> "Future[Any]":
+    """Unlike that of an executor, this thread does not keep a failed test from ending."""
+    future: Future[Any] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(call())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
 
 
 def answers(url: str) -> bool:
@@ -46,7 +64,7 @@ def freeze(process: "subprocess.Popen[str]") -> None:
 class Node:
     """A process that serves HTTP at its own address."""
 
-    def __init__(self, case: "NetworkCase", program: str) -> None:
+    def __init__(self, case: "PeerCase", program: str) -> None:
         # A socket that never listens keeps the port while the process is down.
         self.reserved = socket.socket()
         self.reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -74,11 +92,12 @@ class Node:
         return client
 
 
-class NetworkCase(unittest.TestCase):
-    """A test with one seed and two peers."""
+class PeerCase(unittest.TestCase):
+    """A test with one seed and one peer."""
 
     def setUp(self) -> None:
-        # A test that hangs ends the run.
+        # A test that hangs fails.
+        signal.signal(signal.SIGALRM, lambda *_: self.fail("the test hangs"))
         signal.alarm(4 * TIMEOUT)
         self.addCleanup(signal.alarm, 0)
         folder = tempfile.TemporaryDirectory()
@@ -86,12 +105,19 @@ class NetworkCase(unittest.TestCase):
         self.folder, self.seed = Path(folder.name), Node(self, "seed")
         (self.folder / "config.txt").write_text(self.seed.address)
         self.seed.start()
-        self.peer, self.other = Node(self, "peer").start("--tag", "role=web"), Node(self, "peer").start()
+        self.peer = Node(self, "peer").start("--tag", "role=web")
 
     def run_process(self, words: list[str], stdout: int) -> "subprocess.Popen[str]":
-        process = subprocess.Popen(words, cwd=self.folder, stdin=subprocess.PIPE, stdout=stdout, text=True)
-        self.addCleanup(process.communicate)
-        self.addCleanup(process.kill)
+        process = subprocess.Popen(
+            words, cwd=self.folder, stdin=subprocess.PIPE, stdout=stdout, text=True, start_new_session=True
+        )
+
+        def end() -> None:
+            # The group has the children that the process has forked.
+            with process, contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+        self.addCleanup(end)
         return process
 
     def run_client(self, script: str) -> "subprocess.Popen[str]":
@@ -100,3 +126,20 @@ class NetworkCase(unittest.TestCase):
         process = self.run_process([sys.executable, "-u", "-c", start + script], subprocess.PIPE)
         assert process.stdout and process.stdout.readline()
         return process
+
+    def output_of(self, script: str, first: str = "") -> list[str]:
+        """Runs a script to its end, with `client` at the first peer and `first` before all else. Returns its lines."""
+        start = f"{first}\nimport os, signal, sys, threading, time, rumormill\naddress = {self.peer.address!r}\n"
+        script = f"{start}client = rumormill.Client(address)\n{textwrap.dedent(script)}"
+        process = self.run_process([sys.executable, "-u", "-c", script], subprocess.PIPE)
+        output = process.communicate(timeout=3 * TIMEOUT)[0]
+        self.assertEqual(process.returncode, 0, output)
+        return output.splitlines()
+
+
+class NetworkCase(PeerCase):
+    """A test with one seed and two peers."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.other = Node(self, "peer").start()

@@ -1,0 +1,59 @@
+"""A proxy in front of a peer, which shows the requests of a client and can answer in the peer's place."""
+
+import contextlib
+import json
+import socket
+import threading
+import time
+
+from network import PeerCase
+
+
+class Proxy:
+    def __init__(self, case: PeerCase) -> None:
+        #: The first line of each request.
+        self.requests: list[str] = []
+        #: The status and the error with which each new connection is answered, unless it is None.
+        self.refusal: tuple[int, str] | None = None
+        #: The pause before each byte of an answer, in seconds.
+        self.pause = 0.0
+        #: The sockets of the clients that are connected.
+        self.clients: list[socket.socket] = []
+        self._port = case.peer.reserved.getsockname()[1]
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        case.addCleanup(self.cut)
+        case.addCleanup(self._listener.shutdown, socket.SHUT_RDWR)
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def cut(self) -> None:
+        for client in list(self.clients):
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self) -> None:
+        with self._listener, contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=[self._listener.accept()[0]], daemon=True).start()
+
+    def _serve(self, client: socket.socket) -> None:
+        self.clients.append(client)
+        with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self._port)) as peer:
+            threading.Thread(target=self._answer, args=[peer, client], daemon=True).start()
+            while data := client.recv(1 << 16):
+                self.requests.append(data.partition(b"\r\n")[0].decode(errors="replace"))
+                if refusal := self.refusal:
+                    body = json.dumps({"error": refusal[1]})
+                    head = f"HTTP/1.1 {refusal[0]} No\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+                    client.sendall(f"{head}\r\n\r\n{body}".encode())
+                else:
+                    peer.sendall(data)
+            peer.shutdown(socket.SHUT_RDWR)
+        self.clients.remove(client)
+
+    def _answer(self, peer: socket.socket, client: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := peer.recv(1 if self.pause else 1 << 16):
+                time.sleep(self.pause)
+                client.sendall(data)
+            client.shutdown(socket.SHUT_RDWR)
