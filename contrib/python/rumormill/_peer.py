@@ -74,7 +74,8 @@ class Peer:
             "Content-Type": "application/json",
         }
         if token is not None:
-            token = token.strip()
+            # The programs skip a byte order mark. Windows reads it as three letters, unless the caller asks for UTF-8.
+            token = token.removeprefix("\ufeff").removeprefix("ï»¿").strip()
             if "\n" in token or "\r" in token:
                 raise ValueError("the token has several lines; give the content of the peer's --http-token-file")
             self._headers["Authorization"] = f"Bearer {token}"

@@ -73,9 +73,11 @@ class Node:
         self.case, self.program = case, program
         self.address = f"127.0.0.1:{self.reserved.getsockname()[1]}"
 
+    def command(self) -> list[str]:
+        return [str(PROGRAMS / self.program), self.address, "config.txt", "--http", self.address]
+
     def start(self, *options: str) -> "Node":
-        words = [str(PROGRAMS / self.program), self.address, "config.txt", "--http", self.address, *options]
-        self.process = self.case.run_process(words, subprocess.DEVNULL)
+        self.process = self.case.run_process([*self.command(), *options], subprocess.DEVNULL)
         until(f"{self.address} is ready", lambda: answers(f"http://{self.address}/ready"))
         return self
 

@@ -1,13 +1,14 @@
 """The client against real processes, which are frozen, killed and restarted."""
 
 import signal
+import subprocess
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import rumormill
-from network import NetworkCase, freeze, until
+from network import TIMEOUT, NetworkCase, freeze, until
 from rumormill import Change
 
 
@@ -60,6 +61,20 @@ class StoreTest(NetworkCase):
         for fix, mistake in mistakes.items():
             with self.assertRaisesRegex((ValueError, rumormill.Refused), fix):
                 mistake()
+
+    def test_a_token_is_read_as_the_peer_reads_its_file(self) -> None:
+        file = self.folder / "token"
+        file.write_bytes(b"\xef\xbb\xbf \r\n0123456789abcdef\t\r\n\r\n")
+        file.chmod(0o600)
+        self.peer.kill()
+        self.run_process([*self.peer.command(), "--http-token-file", "token"], subprocess.DEVNULL)
+        for encoding in ["utf-8", "cp1252"]:
+            with rumormill.Client(self.peer.address, token=file.read_text(encoding), retry_for=TIMEOUT) as client:
+                self.assertTrue(client.put(encoding, 1))
+        with self.assertRaises(rumormill.Refused):
+            self.peer.client().get("utf-8")
+        with self.assertRaisesRegex(ValueError, "several lines"):
+            rumormill.Client(self.peer.address, token="0123456789abcdef\nmore")
 
     def test_an_error_says_whether_a_write_may_have_taken_effect(self) -> None:
         client = self.peer.client(retry_for=0)
