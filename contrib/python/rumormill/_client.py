@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any
 
+from ._connection import TimeLeft
 from ._data import Member
+from ._errors import Error
 from ._lock import Held, hold
-from ._peer import Peer, retry
+from ._peer import Peer, Query, retry
 from ._registration import register
 from ._store import Store
 from ._subscription import Subscription
+from ._turns import Turns
 from ._watch import Watch
 
 
@@ -24,6 +29,27 @@ class Client(Store):
 
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         super().__init__(Peer(address, token), retry_for)
+        self._turns = Turns()
+
+    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
+        # Each request needs the metadata of the last answer. Between two attempts, other threads have their turn.
+        return retry(lambda: self._turns.run(partial(self._ask_in_turn, method, path, query, body)), self._retry_for)
+
+    def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], time_left: TimeLeft) -> Any:
+        if method == "GET":
+            # Some balancers refuse a GET with a body.
+            query, content = {**query, "causal-metadata": json.dumps(self.metadata, separators=(",", ":"))}, None
+        else:
+            content = {**body, "causal-metadata": self.metadata}
+        try:
+            answer = self._peer.ask(method, path, query, content, time_left)
+        except Error as error:
+            # The metadata of other errors may cover values that the caller has not seen.
+            if error.status in (404, 504):
+                self.metadata = error.body.get("causal-metadata", self.metadata)
+            raise
+        self.metadata = answer["causal-metadata"]
+        return answer
 
     def close(self) -> None:
         """Closes the idle connections. A later request opens a new one."""

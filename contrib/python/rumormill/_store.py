@@ -2,44 +2,25 @@
 
 from __future__ import annotations
 
-import json
-import threading
 from collections.abc import Mapping
 from typing import Any
 
 from ._data import Entry
-from ._errors import Error, Refused
+from ._errors import Refused
 from ._peer import Peer, Query, key_path, retry, ttl_text
 
 
 class Store:
-    """The keys of the network. A write replaces the values that this object has seen, and a first request sees all.
+    """The keys of the network. A request without metadata counts as having seen all that its peer has."""
 
-    Its requests run one at a time, because each needs the metadata of the last answer.
-    """
+    #: The writes that a session has seen. Another `Client` that is given them sees nothing older.
+    metadata: Any = None
 
     def __init__(self, peer: Peer, retry_for: float) -> None:
         self._peer, self._retry_for = peer, retry_for
-        self._turn = threading.Lock()
-        #: The writes that this object has seen. Another client that is given them sees nothing older.
-        self.metadata: Any = None
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
-        with self._turn:
-            if method == "GET":
-                # Some balancers refuse a GET with a body.
-                query, content = {**query, "causal-metadata": json.dumps(self.metadata, separators=(",", ":"))}, None
-            else:
-                content = {**body, "causal-metadata": self.metadata}
-            try:
-                answer = retry(lambda: self._peer.ask(method, path, query, content), self._retry_for)
-            except Error as error:
-                # The metadata of other errors may cover values that the caller has not seen.
-                if error.status in (404, 504):
-                    self.metadata = error.body.get("causal-metadata", self.metadata)
-                raise
-            self.metadata = answer["causal-metadata"]
-            return answer
+        return retry(lambda: self._peer.ask(method, path, query, body or None), self._retry_for)
 
     def _ask_key(self, method: str, key: str, query: Query) -> Any:
         """None if the key is absent."""

@@ -15,3 +15,22 @@ class SignalTest(PeerCase):
                 except TimeoutError as error: print(error)
         """
         self.assertEqual(self.output_of(script), ["the program's own"])
+
+    def test_a_handler_uses_the_client_that_it_has_interrupted(self) -> None:
+        script = """
+            numbers = []
+            def handler(*_):
+                client.put(f"key/{len(numbers)}", 1)
+                numbers.append(len(numbers))
+                signal.setitimer(signal.ITIMER_REAL, 0.01 * (len(numbers) < 20))
+            def read():
+                while len(numbers) < 20: client.get("other")
+            signal.signal(signal.SIGALRM, handler)
+            other = threading.Thread(target=read)
+            other.start()
+            signal.setitimer(signal.ITIMER_REAL, 0.01)
+            read()
+            other.join()
+            print(len(client.items("key/")))
+        """
+        self.assertEqual(self.output_of(script), ["20"])

@@ -1,5 +1,7 @@
 """Each call ends within its stated time. The limits here are far above that time, and far below that of the fault."""
 
+from concurrent.futures import wait
+
 import rumormill
 from network import TIMEOUT, PeerCase, in_thread
 from proxy import Proxy
@@ -12,3 +14,23 @@ class RequestTest(PeerCase):
         proxy.pause = 0.5
         request = in_thread(lambda: rumormill.Client(proxy.address).get("key"))
         self.assertIsInstance(request.exception(2 * TIMEOUT), rumormill.Unavailable)
+
+
+class ThreadTest(PeerCase):
+    def assert_threads_fail_together(self, client: rumormill.Client, threads: int) -> None:
+        requests = [in_thread(lambda: client.get("key")) for _ in range(threads)]
+        self.assertFalse(wait(requests, 2 * TIMEOUT).not_done)
+        self.assertEqual({type(request.exception()) for request in requests}, {rumormill.Unavailable})
+
+    def test_threads_of_a_session_fail_together_at_a_dead_peer(self) -> None:
+        self.peer.kill()
+        self.assert_threads_fail_together(self.peer.client(retry_for=2), 80)
+
+    def test_threads_of_a_session_fail_together_at_a_frozen_peer(self) -> None:
+        self.peer.freeze()
+        self.assert_threads_fail_together(self.peer.client(retry_for=0), 8)
+
+    def test_threads_of_a_session_wait_for_each_other_and_leave_no_sibling(self) -> None:
+        client = self.peer.client(retry_for=0)
+        writers = [in_thread(lambda: all(client.put("key", number) for number in range(20))) for _ in range(8)]
+        self.assertEqual([writer.result() for writer in writers], [True] * 8)
