@@ -3,7 +3,7 @@
 docs/python.md is the manual. Times are in seconds, and values are anything that `json` can write, except None.
 """
 
-from ._client import Client
+from ._client import Client, connect
 from ._data import Change, Entry, Member, Message
 from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain
 from ._lock import Held
@@ -28,6 +28,7 @@ __all__ = [
     "Unavailable",
     "Uncertain",
     "Watch",
+    "connect",
 ]
 
 # Tracebacks show an exception by the name under which programs import it.

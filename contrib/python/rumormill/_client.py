@@ -23,6 +23,9 @@ from ._watch import Watch
 class Client(Store):
     """A client of the peer that serves HTTP at `address`, as HOST:PORT. Threads may share it.
 
+    It is one session of the store: it sees nothing older than before, and a write replaces only the values that it has
+    seen. A program that stays at one peer and merges no siblings should use `connect` instead.
+
     `token` is the content of the peer's --http-token-file. A request that has changed nothing is repeated for up to
     `retry_for` seconds, which outlasts a restart of the peer.
     """
@@ -98,3 +101,25 @@ class Client(Store):
         block raises `LockLost` if the lock was lost before.
         """
         yield from hold(self._peer, name, ttl, wait)
+
+
+class _Sessionless(Client):
+    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
+        return Store._ask(self, method, path, query, body)
+
+    @property
+    def metadata(self) -> Any:
+        return None
+
+    @metadata.setter
+    def metadata(self, metadata: Any) -> None:
+        if metadata is not None:
+            raise ValueError("a client from connect() sends no metadata; use rumormill.Client(address) for a session")
+
+
+def connect(address: str, *, token: str | None = None, retry_for: float = 10) -> Client:
+    """Returns a client without a session: a write replaces all values that the peer has, and requests run side by side.
+
+    The arguments are those of `Client`. The first request opens the first connection.
+    """
+    return _Sessionless(address, token=token, retry_for=retry_for)

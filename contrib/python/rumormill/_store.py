@@ -49,7 +49,7 @@ class Store:
     def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int = 1) -> bool:
         """Writes a value, which is deleted after `ttl`. Waits until `copies` peers have it on disk, for up to 5 s.
 
-        Returns False if the value was written, but the key also keeps values that this object has not seen.
+        Returns False if the value was written, but the key also keeps values that this session has not seen.
         """
         if value is None:
             raise ValueError("None is no value; use delete to remove a key")
@@ -57,5 +57,5 @@ class Store:
         return "siblings" not in self._ask("PUT", key_path(key), {"copies": copies}, body)
 
     def delete(self, key: str, *, copies: int = 1) -> bool:
-        """Deletes the values of a key that this object has read or written. Returns False if the key is absent."""
+        """Deletes a key, or in a session the values that it has seen. Returns False if the key is absent."""
         return self._ask_key("DELETE", key, {"copies": copies}) is not None

@@ -88,6 +88,14 @@ class Node:
     def freeze(self) -> None:
         freeze(self.process)
 
+    def thaw(self) -> None:
+        self.process.send_signal(signal.SIGCONT)
+
+    def connect(self, retry_for: float = TIMEOUT) -> rumormill.Client:
+        client = rumormill.connect(self.address, retry_for=retry_for)
+        self.case.addCleanup(client.close)
+        return client
+
     def client(self, retry_for: float = TIMEOUT) -> rumormill.Client:
         client = rumormill.Client(self.address, retry_for=retry_for)
         self.case.addCleanup(client.close)
