@@ -9,6 +9,8 @@ from typing import Any
 
 log = logging.getLogger("rumormill")
 
+WITHOUT_SESSION = "use rumormill.connect(), which has no session"
+
 
 class Error(Exception):
     """A request has failed. `status` and `body` are those of the answer, if there was one."""
@@ -47,7 +49,8 @@ class LockLost(Refused):
     """The lock is no longer held, so another program may have it."""
 
 
-def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool) -> Error:
+def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool, has_session: bool) -> Error:
+    """The exception for an answer that is no success. No other place maps answers to exceptions."""
     status = answer.status
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
     if text.startswith("no such path") or text.endswith("ask a peer"):
@@ -55,6 +58,8 @@ def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write
     kind: type[Error] = Refused
     if status == 503 and answer.getheader("Retry-After"):
         kind = Unavailable
+        if has_session and text.startswith("Causal dependencies"):
+            text += f"; to do without those writes, set client.metadata = None, or {WITHOUT_SESSION}"
     elif status >= 500 and status not in (501, 507):
         kind = Uncertain if is_write else Unavailable
     elif status == 412:
@@ -63,4 +68,5 @@ def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write
         kind = LockTaken
     elif status == 409 and "causal-metadata" in body:
         kind = Conflict
+        text += f"; get the key first, or {WITHOUT_SESSION}"
     return kind(text, status, body)

@@ -121,7 +121,8 @@ class Peer:
                 answer.begin()
                 if answer.status >= 300:
                     is_json = answer.getheader("Content-Type") == "application/json"
-                    raise error_of(answer, json.load(answer) if is_json else {}, is_write)
+                    has_session = "causal-metadata" in (body or query)
+                    raise error_of(answer, json.load(answer) if is_json else {}, is_write, has_session)
                 yield connection, answer
         except BaseException as error:
             connection.close()

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ._data import Entry
-from ._errors import Refused
+from ._errors import WITHOUT_SESSION, Refused, log
 from ._peer import Peer, Query, key_path, retry, ttl_text
 
 
@@ -58,4 +58,8 @@ class Store:
 
     def delete(self, key: str, *, copies: int = 1) -> bool:
         """Deletes a key, or in a session the values that it has seen. Returns False if the key is absent."""
-        return self._ask_key("DELETE", key, {"copies": copies}) is not None
+        answer = self._ask_key("DELETE", key, {"copies": copies})
+        if answer is not None and "siblings" in answer:
+            text = "the deleted key %r keeps values that this session has not seen; get the key first, or %s"
+            log.warning(text, key, WITHOUT_SESSION)
+        return answer is not None

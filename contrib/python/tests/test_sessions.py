@@ -50,7 +50,19 @@ class ConnectTest(PeerCase):
         shutil.rmtree(next(self.folder.glob("data/peer-*")))
         self.peer.start("--causal-wait", "100ms")
         self.assertIsNone(client.get("key"))
-        with self.assertRaises(rumormill.Unavailable):
+        with self.assertRaisesRegex(rumormill.Unavailable, r"client\.metadata = None.*rumormill\.connect"):
             session.get("key")
         session.metadata = None
         self.assertIsNone(session.get("key"))
+
+    def test_a_session_that_cannot_delete_a_value_names_the_way_out(self) -> None:
+        one, two = self.peer.client(), self.peer.client()
+        self.assertEqual([one.get("flag"), two.get("flag")], [None, None])
+        one.put("flag", "on")
+        with self.assertRaisesRegex(rumormill.Conflict, r"rumormill\.connect"):
+            two.delete("flag")
+        two.put("flag", "off")
+        with self.assertLogs("rumormill", "WARNING") as log:
+            self.assertTrue(two.delete("flag"))
+        self.assertRegex(log.output[0], r"'flag' keeps values.*rumormill\.connect")
+        self.assertEqual(two.get("flag"), "on")
