@@ -13,7 +13,7 @@ from ._data import Member
 from ._errors import Error
 from ._lock import Held, hold
 from ._peer import Peer, Query, retry
-from ._registration import register
+from ._registration import Registration
 from ._store import Store
 from ._subscription import Subscription
 from ._turns import Turns
@@ -91,7 +91,7 @@ class Client(Store):
 
         A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
         """
-        yield from register(self._peer, key, value, ttl, self._retry_for)
+        yield from Registration(self._peer, key, value, ttl).hold(self._retry_for)
 
     @contextlib.contextmanager
     def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Iterator[Held]:

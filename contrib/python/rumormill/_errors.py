@@ -49,6 +49,10 @@ class LockLost(Refused):
     """The lock is no longer held, so another program may have it."""
 
 
+class WrongProcess(Refused):
+    """A forked child has used a lock or a stream of its parent. It has to make its own."""
+
+
 def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool, has_session: bool) -> Error:
     """The exception for an answer that is no success. No other place maps answers to exceptions."""
     status = answer.status

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote
 
 from ._connection import within
-from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, log
+from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WrongProcess, log
+from ._owner import Owner
 from ._peer import FAREWELL, TIMEOUT, Peer, Query, duration_text, ttl_text
 from ._store import Store
-from ._waiting import FIRST_PAUSE, LONGEST_PAUSE, backoff, now
+from ._waiting import FIRST_PAUSE, LONGEST_PAUSE, Wakeup, backoff, deadline, now
 
 # Share of a lock's ttl on which its holder relies, because the peer's clock may be 5 % faster.
 _SAFE_SHARE = 0.95
@@ -63,24 +64,26 @@ class Held:
         self.store: Store = _FencedStore(peer, self)
         self._peer, self._ttl, self._path = peer, ttl, "/claims/" + quote(name, safe="")
         self._valid_until = 0.0
-        self._ended = threading.Event()
+        self._owner, self._is_over, self._wakeup = Owner(f"the lock {name!r}"), False, Wakeup()
 
     @property
     def lost(self) -> bool:
         """Whether another program may hold the lock now. It reads the clock, so it is right after a pause too."""
+        self._owner.check()
         if now() >= self._valid_until:
-            self._lose()
-        return self._ended.is_set()
+            self._is_over = True
+        return self._is_over
 
     def wait(self, seconds: float | None = None) -> bool:
         """Sleeps for this time, or until the lock is lost. Returns `lost`."""
-        end = float("inf") if seconds is None else now() + seconds
+        end = deadline(seconds)
         while not self.lost and now() < end:
-            self._ended.wait(min(end, self._valid_until, now() + LONGEST_PAUSE) - now())
+            self._wakeup.wait_for(lambda: self.lost, min(end, self._valid_until))
         return self.lost
 
     def _lose(self) -> None:
-        self._ended.set()
+        self._is_over = True
+        self._wakeup.notify()
 
     def _error(self) -> LockLost:
         return LockLost(f"the lock {self.name!r} is lost")
@@ -92,15 +95,16 @@ class Held:
 
     def _keep(self) -> None:
         pause = self._ttl / 3
-        while not self.wait(pause):
-            try:
-                self._renew(max(self._valid_until - now(), FIRST_PAUSE))
-                pause = self._ttl / 3
-            except Refused:
-                self._lose()
-            except Error as error:
-                log.info("the lock %r is not renewed yet: %s", self.name, error)
-                pause = min(self._ttl / 10, LONGEST_PAUSE)
+        with contextlib.suppress(WrongProcess):
+            while not self.wait(pause):
+                try:
+                    self._renew(max(self._valid_until - now(), FIRST_PAUSE))
+                    pause = self._ttl / 3
+                except Refused:
+                    self._lose()
+                except Error as error:
+                    log.info("the lock %r is not renewed yet: %s", self.name, error)
+                    pause = min(self._ttl / 10, LONGEST_PAUSE)
 
     def _release(self, **outcome: bool) -> None:
         try:
@@ -111,17 +115,19 @@ class Held:
 
 
 def hold(peer: Peer, name: str, ttl: float, wait: float | None) -> Iterator[Held]:
-    held = _take(peer, name, ttl, float("inf") if wait is None else now() + wait)
-    threading.Thread(target=held._keep, name=f"rumormill lock {name}", daemon=True).start()
-    is_finished = False
+    held, is_finished = _take(peer, name, ttl, deadline(wait)), False
     try:
+        held._owner.start_thread(held._keep)
         yield held
-        if held.lost:
+        if held._owner.is_here and held.lost:
             raise held._error()
         is_finished = True
     finally:
-        held._lose()
-        held._release(finished=is_finished)
+        # No call comes first, because a signal's exception could end it. The renewals would then go on for ever.
+        held._is_over = True
+        held._wakeup.notify()
+        if held._owner.is_here:
+            held._release(finished=is_finished)
 
 
 def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:

@@ -22,6 +22,8 @@ import rumormill
 PROGRAMS = Path(os.environ["PROGRAMS"]).resolve()
 # The only upper bound on time in these tests.
 TIMEOUT = 30
+# The first line of a script whose threads are greenlets.
+GEVENT = "import gevent.monkey; gevent.monkey.patch_all()"
 
 
 def until(what: str, check: Callable[[], Any]) -> Any:

@@ -1,6 +1,6 @@
 """Processes that fork while they use the client."""
 
-from network import PeerCase
+from network import GEVENT, PeerCase
 
 
 class ForkTest(PeerCase):
@@ -22,3 +22,39 @@ class ForkTest(PeerCase):
             print(wrong)
         """
         self.assertEqual(self.output_of(script), ["child"] * 20 + ["[]"])
+
+    def test_the_end_of_a_block_in_a_child_leaves_the_lock_and_the_registration(self) -> None:
+        script = """
+            for end in [sys.exit, lambda: None]:
+                with client.register("here", 1, ttl=600), client.lock("job", ttl=600) as held:
+                    if child := os.fork():
+                        print(os.wait()[1], client.get("here"), held.store.put("key", 1))
+                    else:
+                        end()
+                if not child: sys.exit()
+                print(client.get("here"))
+        """
+        self.assertEqual(self.output_of(script), ["0 1 True", "None"] * 2)
+
+    def test_a_child_cannot_use_the_lock_of_its_parent(self) -> None:
+        script = """
+            with client.lock("job", ttl=600) as held:
+                if not os.fork():
+                    for use in [lambda: held.lost, lambda: held.wait(0), lambda: held.store.put("key", 1)]:
+                        try: use()
+                        except rumormill.WrongProcess as error: print("after the fork" in str(error))
+                    os._exit(0)
+                os.wait()
+            print(client.get("key"))
+        """
+        self.assertEqual(self.output_of(script), ["True", "True", "True", "None"])
+
+    def test_a_child_under_gevent_renews_nothing_for_its_dead_parent(self) -> None:
+        script = """
+            with client.register("here", 1, ttl=1), client.lock("job", ttl=1):
+                if os.fork(): os._exit(0)
+                with client.lock("job", wait=30) as own: print(own.last_holder)
+                while client.get("here"): time.sleep(0.05)
+                print("ended")
+        """
+        self.assertEqual(self.output_of(script, GEVENT), ["lost", "ended"])

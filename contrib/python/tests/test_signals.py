@@ -34,3 +34,32 @@ class SignalTest(PeerCase):
             print(len(client.items("key/")))
         """
         self.assertEqual(self.output_of(script), ["20"])
+
+    def test_exceptions_at_any_point_leave_no_turn_lock_or_registration_behind(self) -> None:
+        script = """
+            import gc, random
+            is_armed = False
+            def handler(*_):
+                if is_armed: raise KeyboardInterrupt
+            def work(name, ttl):
+                client.put("key", 1)
+                with client.register(name, 1, ttl=ttl), client.lock(name, ttl=ttl): client.get("key")
+            signal.signal(signal.SIGALRM, handler)
+            start = time.monotonic()
+            work("first", 600)
+            usual = time.monotonic() - start
+            for number in range(200):
+                try:
+                    is_armed = True
+                    signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, min(usual, 0.1)))
+                    work(f"left/{number}", 0.5)
+                    is_armed = False
+                except BaseException: is_armed = False
+            gc.collect()
+            while client.items("left/") or sum(each.is_alive() for each in threading.enumerate()) > 1:
+                time.sleep(0.05)
+            other = threading.Thread(target=lambda: print(client.get("key")))
+            other.start()
+            other.join()
+        """
+        self.assertEqual(self.output_of(script), ["1"])
