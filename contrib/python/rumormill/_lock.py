@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote
 
-from ._connection import within
+from ._connection import TimeLeft, within
 from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WrongProcess, log
 from ._owner import Owner
 from ._peer import FAREWELL, TIMEOUT, Peer, Query, duration_text, ttl_text
@@ -20,9 +20,14 @@ from ._waiting import FIRST_PAUSE, LONGEST_PAUSE, Wakeup, backoff, deadline, now
 _SAFE_SHARE = 0.95
 # Time for which a holder's request is repeated. A silent last holder is removed after about 15 s.
 _HOLDER_RETRY = 30.0
-# Longest wait for a lock in one request, and the time by which its answer may be late.
+# Longest wait for a lock in one request, in seconds.
 _LONGEST_WAIT = 30 * 24 * 3600.0
+# Time by which a grant may be late at a peer that still answers, in seconds. The peer does not count the time in which
+# it fetches the writes of the last holders.
 _LATE_GRANT = 60.0
+# Time after which the peer of a late grant is probed, and the time for its answer, in seconds.
+_PROBE_INTERVAL = 1.0
+_PROBE_TIMEOUT = 2.0
 
 
 class _FencedStore(Store):
@@ -130,6 +135,19 @@ def hold(peer: Peer, name: str, ttl: float, wait: float | None) -> Iterator[Held
             held._release(finished=is_finished)
 
 
+def _while_alive(peer: Peer, end: float) -> TimeLeft:
+    """The limit for a grant that is due at `end`. It tells a peer that fetches writes from one that hangs."""
+    probe_at = end + _PROBE_INTERVAL
+
+    def time_left() -> float:
+        nonlocal probe_at
+        if probe_at <= now() < end + _LATE_GRANT and peer.is_alive(within(_PROBE_TIMEOUT)):
+            probe_at = now() + _PROBE_INTERVAL
+        return probe_at - now()
+
+    return time_left
+
+
 def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:
     pauses, level = backoff(), logging.WARNING
     while True:
@@ -137,12 +155,11 @@ def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:
         wait = min(max(end - sent, 0), _LONGEST_WAIT)
         path, query = "/claims/" + quote(name, safe=""), {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
         try:
-            grant = peer.ask("PUT", path, query, time_left=within(wait + _LATE_GRANT))
-            held = Held(peer, name, grant, ttl)
+            held = Held(peer, name, peer.ask("PUT", path, query, time_left=_while_alive(peer, sent + wait)), ttl)
             held._valid_until = sent + _SAFE_SHARE * ttl
             # After a wait, the time of the grant is unknown. That of a renewal is known.
             if now() - sent > ttl / 10:
-                held._renew(ttl)
+                held._renew(min(ttl, max(end - now(), 0) + _PROBE_INTERVAL + _PROBE_TIMEOUT))
             return held
         except LockTaken:
             if end - sent <= _LONGEST_WAIT:
@@ -155,4 +172,4 @@ def _take(peer: Peer, name: str, ttl: float, end: float) -> Held:
             # Without a warning, a wrong address would look like a wait in line.
             log.log(level, "the lock %r is requested again: %s", name, error)
             level = logging.INFO
-            time.sleep(next(pauses))
+            time.sleep(max(min(next(pauses), end - now()), 0))

@@ -13,7 +13,7 @@ from typing import Any, cast
 from urllib.parse import quote, urlencode
 
 from ._connection import Broken, Connection, TimeLeft, within
-from ._errors import Unavailable, Uncertain, error_of
+from ._errors import Error, Unavailable, Uncertain, error_of
 from ._waiting import backoff, now
 
 # Time for a request and its whole answer. It exceeds the time for which a peer waits for missing writes.
@@ -141,6 +141,15 @@ class Peer:
             connection.last_used = now()
             self._idle.append(connection)
         return data
+
+    def is_alive(self, time_left: TimeLeft) -> bool:
+        """Whether the peer answers. No load of other clients delays this request."""
+        try:
+            with self._exchange("GET", "/health", {}, None, {}, time_left) as (connection, _):
+                connection.close()
+            return True
+        except Error:
+            return False
 
     def events(
         self, path: str, query: Query, last_id: str | None, opened: Callable[[Connection], None]

@@ -3,7 +3,7 @@
 from concurrent.futures import wait
 
 import rumormill
-from network import TIMEOUT, PeerCase, in_thread
+from network import TIMEOUT, NetworkCase, PeerCase, answers, in_thread, until
 from proxy import Proxy
 
 
@@ -34,3 +34,19 @@ class ThreadTest(PeerCase):
         client = self.peer.client(retry_for=0)
         writers = [in_thread(lambda: all(client.put("key", number) for number in range(20))) for _ in range(8)]
         self.assertEqual([writer.result() for writer in writers], [True] * 8)
+
+
+class LockTest(NetworkCase):
+    def test_the_wait_for_a_lock_ends_at_a_frozen_peer(self) -> None:
+        self.peer.freeze()
+        waiter = in_thread(lambda: self.peer.connect().lock("job", wait=1).__enter__())
+        self.assertIsInstance(waiter.exception(TIMEOUT), rumormill.Unavailable)
+
+    def test_a_grant_may_be_late_while_its_peer_waits_for_writes(self) -> None:
+        with self.assertRaises(rumormill.LockLost), self.other.connect().lock("job", ttl=2) as held:
+            self.other.freeze()
+            held.wait()
+        until("the name is free", lambda: not answers(f"http://{self.peer.address}/claims/job"))
+        # The frozen peer may have writes of the last holder, so the grant takes --delivery-wait, which is 5 s.
+        with self.peer.connect().lock("job", wait=0) as held:
+            self.assertEqual(held.last_holder, "lost")
