@@ -13,7 +13,10 @@ WITHOUT_SESSION = "use rumormill.connect(), which has no session"
 
 
 class Error(Exception):
-    """A request has failed. `status` and `body` are those of the answer, if there was one."""
+    """A request has failed. `status` and `body` are those of the answer, if there was one.
+
+    `may_have_taken_effect` is about that request. Once the error has left the block of a lock, it is about the block.
+    """
 
     may_have_taken_effect = False
 
@@ -46,7 +49,7 @@ class LockTaken(Refused):
 
 
 class LockLost(Refused):
-    """The lock is no longer held, so another program may have it."""
+    """The lock is no longer held, so another program may have it. Writes from before the loss stay."""
 
 
 class WrongProcess(Refused):

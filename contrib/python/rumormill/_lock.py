@@ -43,7 +43,10 @@ class _FencedStore(Store):
         while not held.lost:
             try:
                 timeout = min(held._ttl, TIMEOUT) if method == "GET" else TIMEOUT
-                return self._peer.ask(method, path, query, body or None, time_left=within(timeout))
+                answer = self._peer.ask(method, path, query, body or None, time_left=within(timeout))
+                if method != "GET":
+                    held._has_written = True
+                return answer
             except LockLost:
                 held._lose()
             except Unavailable as error:
@@ -51,6 +54,11 @@ class _FencedStore(Store):
                     raise
                 log.info("the store of the lock %r waits: %s", held.name, error)
                 held.wait(next(pauses))
+            except BaseException as error:
+                # The write is uncertain, or was interrupted.
+                if method != "GET" and not isinstance(error, Refused):
+                    held._has_written = True
+                raise
         raise held._error()
 
 
@@ -68,7 +76,7 @@ class Held:
         #: The store for the holder. Its requests raise `LockLost` once the lock is lost.
         self.store: Store = _FencedStore(peer, self)
         self._peer, self._ttl, self._path = peer, ttl, "/claims/" + quote(name, safe="")
-        self._valid_until = 0.0
+        self._valid_until, self._has_written = 0.0, False
         self._owner, self._is_over, self._wakeup = Owner(f"the lock {name!r}"), False, Wakeup()
 
     @property
@@ -125,8 +133,16 @@ def hold(peer: Peer, name: str, ttl: float, wait: float | None) -> Iterator[Held
         held._owner.start_thread(held._keep)
         yield held
         if held._owner.is_here and held.lost:
+            # The whole block has run, and may have written anywhere.
+            held._has_written = True
             raise held._error()
         is_finished = True
+    except Error as error:
+        # Outside of the block, a caller repeats the block and not the request that has failed.
+        if held._has_written and not error.may_have_taken_effect:
+            error.may_have_taken_effect = True
+            error.args = (f"{error}; earlier work under {held._owner.what} may have taken effect",)
+        raise
     finally:
         # No call comes first, because a signal's exception could end it. The renewals would then go on for ever.
         held._is_over = True

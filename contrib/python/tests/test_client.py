@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+import httpx
 import rumormill
 from network import TIMEOUT, NetworkCase, freeze, until
 from rumormill import Change
@@ -161,6 +162,29 @@ class LockTest(NetworkCase):
             self.peer.freeze()
             with self.other.client().lock("job") as successor:
                 self.assertTrue(held.lost and successor.token > held.token)
+
+    def test_a_lock_that_is_lost_after_a_write_says_that_the_block_has_taken_effect(self) -> None:
+        def lose(held: rumormill.Held) -> None:
+            httpx.delete(f"http://{self.peer.address}/claims/{held.name}", trust_env=False).raise_for_status()
+
+        client = self.peer.client()
+        with self.assertRaises(rumormill.LockLost) as at_the_end, client.lock("end", ttl=3) as held:
+            client.put("key", 1)
+            lose(held)
+            held.wait()
+        with self.assertRaises(rumormill.LockLost) as second_write, client.lock("second", ttl=60) as held:
+            held.store.put("key", 2)
+            lose(held)
+            with self.assertRaises(rumormill.LockLost) as inside:
+                held.store.put("key", 3)
+            held.store.put("key", 3)
+        with self.assertRaises(rumormill.LockLost) as first_write, client.lock("first", ttl=60) as held:
+            self.assertEqual(held.store.get("key"), 2)
+            lose(held)
+            held.store.put("key", 4)
+        errors = [at_the_end, second_write, inside, first_write]
+        self.assertEqual([error.exception.may_have_taken_effect for error in errors], [True, True, False, False])
+        self.assertIn("may have taken effect", str(second_write.exception))
 
     def test_a_waiter_outlasts_a_restart_of_its_peer(self) -> None:
         def take() -> int:
