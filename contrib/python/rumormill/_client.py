@@ -30,6 +30,9 @@ class Client(Store):
     `retry_for` seconds, which outlasts a restart of the peer.
     """
 
+    # Released programs may read the values of a closed watch.
+    _KEEPS_LAST_VALUES = True
+
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         super().__init__(Peer(address, token), retry_for)
         self._turns = Turns()
@@ -66,7 +69,7 @@ class Client(Store):
 
     def watch(self, prefix: str) -> Watch:
         """Follows the keys with this prefix. Returns once `Watch.values` has them all."""
-        return Watch(self._peer, prefix, self._retry_for)
+        return Watch(self._peer, prefix, self._retry_for, self._KEEPS_LAST_VALUES)
 
     def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
         """The present peers that have all these tags."""
@@ -104,6 +107,8 @@ class Client(Store):
 
 
 class _Sessionless(Client):
+    _KEEPS_LAST_VALUES = False
+
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
         return Store._ask(self, method, path, query, body)
 

@@ -8,7 +8,7 @@ import json
 import re
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, cast
 from urllib.parse import quote, urlencode
 
@@ -153,7 +153,7 @@ class Peer:
 
     def events(
         self, path: str, query: Query, last_id: str | None, opened: Callable[[Connection], None]
-    ) -> Iterator[dict[str, str]]:
+    ) -> Generator[dict[str, str], None, None]:
         """Yields the fields of each server-sent event, until the stream breaks. A sign of life has no fields."""
         headers = {} if last_id is None else {"Last-Event-ID": last_id}
         with self._exchange("GET", path, query, None, headers, within(TIMEOUT)) as (connection, answer):

@@ -1,35 +1,116 @@
-"""What watches and subscriptions share."""
+"""What watches and subscriptions share.
+
+A stream has two halves. The `Feed` has a thread, which reads the peer's events, connects again after a failure, and
+puts items into a queue. The program has the `Stream`, which only takes items from that queue. So an exception that
+interrupts the program, such as KeyboardInterrupt, leaves no event half read.
+"""
 
 from __future__ import annotations
 
-import json
-import threading
+import contextlib
+import weakref
+from collections import deque
 from collections.abc import Iterator
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar, overload
 
 from ._connection import Connection
-from ._errors import Error, Refused, log
+from ._errors import Error, Refused, Unavailable, log
+from ._owner import Owner
 from ._peer import Peer, Query
-from ._waiting import backoff, now
+from ._waiting import Wakeup, backoff, deadline, now
 
 _Item = TypeVar("_Item")
+
+
+class Feed(Generic[_Item]):
+    def __init__(self, peer: Peer, what: str, path: str, query: Query, retry_for: float) -> None:
+        self.owner, self.wakeup = Owner(what), Wakeup()
+        self.items: deque[_Item] = deque()
+        self.is_closed = False
+        #: Why the last connection has failed. It is None once a new one works.
+        self.failure: Error | None = None
+        #: The same, if the program has to correct something, and until `Stream.next` has raised it.
+        self.refusal: Refused | None = None
+        self._peer, self._path, self._query, self._retry_for = peer, path, query, retry_for
+        self._last_id: str | None = None
+        self._connection: Connection | None = None
+        self._has_begun, self._pauses = False, backoff()
+
+    def _read(self, events: Iterator[dict[str, str]]) -> None:
+        """Turns the events of one connection into items. Calls `_mark_working` once the connection is of use."""
+        raise NotImplementedError
+
+    def prepare_item(self) -> bool:
+        """Whether `items` has one. The program's thread calls this before it takes an item."""
+        return bool(self.items)
+
+    def start(self) -> None:
+        """Returns once the first connection works."""
+        try:
+            self.owner.start_thread(self._run)
+            self.wakeup.wait_for(lambda: self._has_begun or not self._is_wanted())
+            if not self._has_begun:
+                raise self.failure or Unavailable(f"{self.owner.what} has not begun")
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        if self.owner.is_here:
+            self.is_closed = True
+            self.wakeup.notify()
+            if connection := self._connection:
+                connection.hang_up()
+
+    def _is_wanted(self) -> bool:
+        return not self.is_closed and self.owner.is_here
+
+    def _mark_working(self) -> None:
+        self.failure = self.refusal = None
+        self._has_begun, self._pauses = True, backoff()
+        self.wakeup.notify()
+
+    def _opened(self, connection: Connection) -> None:
+        self._connection = connection
+        if self.is_closed:
+            connection.hang_up()
+
+    def _run(self) -> None:
+        end = deadline(self._retry_for)
+        while self._is_wanted():
+            try:
+                events = self._peer.events(self._path, self._query, self._last_id, self._opened)
+                with contextlib.closing(events):
+                    self._read(events)
+            except Error as error:
+                self._fail(error, end)
+            except Exception as error:
+                # This thread must outlast any answer, such as that of another program at the peer's port.
+                self._fail(Unavailable(f"the stream of {self._peer.address} cannot be read: {error!r}"), end)
+
+    def _fail(self, error: Error, first_end: float) -> None:
+        self.failure = error
+        self.refusal = error if isinstance(error, Refused) else None
+        if not self._has_begun and (isinstance(error, Refused) or now() > first_end):
+            self.close()
+        if self._is_wanted():
+            log.info("%s has broken, and connects again: %s", self.owner.what, error)
+            self.wakeup.notify()
+            self.wakeup.wait_for(lambda: self.is_closed, now() + next(self._pauses))
 
 
 class Stream(Generic[_Item]):
     """An iterator over a stream of the peer, which connects again for as long as it takes."""
 
-    def __init__(self, peer: Peer, path: str, query: Query) -> None:
-        self._peer, self._path, self._query = peer, path, query
-        self._last_id: str | None = None
-        self._events: Iterator[dict[str, str]] | None = None
-        self._connection: Connection | None = None
-        self._closed = threading.Event()
+    def __init__(self, feed: Feed[_Item]) -> None:
+        self._feed = feed
+        # The thread has no reference to this half, so a stream that the program has dropped is closed.
+        weakref.finalize(self, feed.close).atexit = False
+        feed.start()
 
     def close(self) -> None:
-        """Ends the iteration. Any thread may call this."""
-        self._closed.set()
-        if self._connection is not None:
-            self._connection.hang_up()
+        """Ends the iteration. Any thread or signal handler may call this. In a forked child it does nothing."""
+        self._feed.close()
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -37,32 +118,32 @@ class Stream(Generic[_Item]):
     def __iter__(self) -> Iterator[_Item]:
         return self
 
-    def __next__(self) -> _Item:
-        raise NotImplementedError
+    @overload
+    def next(self, timeout: None = None) -> _Item: ...
 
-    def _opened(self, opened: Connection) -> None:
-        self._connection = opened
-        if self._closed.is_set():
-            self.close()
+    @overload
+    def next(self, timeout: float) -> _Item | None: ...
 
-    def _next_event(self, retry_for: float = float("inf")) -> tuple[str, Any]:
-        """The kind and data of the next event. The data is None if the event has only an id."""
-        end, pauses = now() + retry_for, backoff()
-        while not self._closed.is_set():
-            self._events = self._events or self._peer.events(self._path, self._query, self._last_id, self._opened)
+    def next(self, timeout: float | None = None) -> _Item | None:
+        """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed."""
+        feed, end = self._feed, deadline(timeout)
+
+        def has_news() -> object:
+            feed.owner.check()
+            return feed.is_closed or feed.prepare_item() or feed.refusal
+
+        while feed.wakeup.wait_for(has_news, end):
+            if feed.is_closed:
+                raise StopIteration
             try:
-                event = next(self._events)
-            except Error as error:
-                self._events = None
-                if isinstance(error, Refused) or now() > end:
-                    raise
-                name = self._query.get("prefix", self._query.get("topic"))
-                log.info("the stream of %r has broken, and connects again: %s", name, error)
-                self._closed.wait(next(pauses))
-                continue
-            if not event:
-                continue
-            self._last_id = event.get("id", self._last_id)
-            return event.get("event", ""), json.loads(event.get("data", "null"))
-        self._events = None
-        raise StopIteration
+                # After a plain call of `popleft`, Python runs signal handlers, whose exception would lose the item.
+                for item in map(deque.popleft, [feed.items]):
+                    return item
+            except IndexError:
+                refusal, feed.refusal = feed.refusal, None
+            if refusal:
+                raise refusal
+        return None
+
+    # Not a method that calls `next`: Python 3.10 would run signal handlers after that call too.
+    __next__ = next

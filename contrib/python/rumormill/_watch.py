@@ -2,58 +2,159 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+import json
+import threading
+from collections import deque
+from collections.abc import Iterator
 from typing import Any
 
 from ._data import Change
+from ._errors import Refused, Unavailable, log
 from ._peer import Peer
-from ._stream import Stream
+from ._stream import Feed, Stream
+from ._waiting import now
+
+# Silence in seconds after which the values are no longer taken for current. A quiet stream has a comment every 3 s.
+_SILENCE = 5.0
+# Bytes of the changes that wait for the program, as many as the peer keeps. Later changes of one key are merged.
+_QUEUE_BYTES = 16 << 20
+# Bytes that are counted for the objects of a change, beside those of its JSON.
+_CHANGE_BYTES = 400
+
+
+def _is_same(one: Change, other: Change) -> bool:
+    # Python takes 1 and True for equal.
+    return one == other and repr(one) == repr(other)
+
+
+class _KeyFeed(Feed[Change]):
+    """Each connection begins with all keys. A resumed stream would not show from when on the copy is current again."""
+
+    def __init__(self, peer: Peer, prefix: str, retry_for: float) -> None:
+        query = {"watch": True, "initial": True, "changed": True, "prefix": prefix}
+        super().__init__(peer, f"the watch of {prefix!r}", "/kvs", query, retry_for)
+        self._is_synced, self._heard_at, self._broken_at = False, now(), now()
+        # It guards the fields below. A signal handler may enter it again, and no holder waits for anything.
+        self._mutex = threading.RLock()
+        self._known: dict[str, Change] = {}
+        self._values: dict[str, Any] = {}
+        # The size of each change in `items`, and their sum.
+        self._sizes: deque[int] = deque()
+        self._queued_bytes = 0
+        # The keys that have changed since the queue was full, each with its last state before that.
+        self._merged: dict[str, Change] = {}
+
+    def values(self) -> dict[str, Any]:
+        with self._mutex:
+            return self._values
+
+    def wait_until_current(self) -> None:
+        """Waits until `retry_for` has passed since the stream broke. Returns early if the watch is closed."""
+
+        def is_done() -> bool:
+            self.owner.check()
+            return self.is_closed or (self._is_synced and now() - self._heard_at < _SILENCE)
+
+        since = now() if self._is_synced else self._broken_at
+        if not is_done() and not self.wakeup.wait_for(is_done, since + self._retry_for):
+            reason = self.failure or f"{self._peer.address} is silent, or still sends the keys"
+            raise Unavailable(f"{self.owner.what} is not current, and keeps trying: {reason}")
+
+    def prepare_item(self) -> bool:
+        if self._merged and not self.items:
+            with self._mutex:
+                if not self.items:
+                    # One statement, so that an exception cannot come between the two.
+                    self.items, self._merged = deque(self._state_of(key) for key in self._merged), {}
+        return bool(self.items)
+
+    def _state_of(self, key: str) -> Change:
+        return self._known.get(key) or Change(key, None, [])
+
+    def _read(self, events: Iterator[dict[str, str]]) -> None:
+        listed: dict[str, tuple[Change, int]] = {}
+        try:
+            for event in events:
+                kind = event.get("event")
+                if kind == "missed" or not self._is_wanted():
+                    return
+                if kind == "synced":
+                    self._replace_all(listed)
+                    listed, self._heard_at, self._is_synced = {}, now(), True
+                    self._mark_working()
+                elif kind is None and "data" in event:
+                    data, size = json.loads(event["data"]), len(event["data"]) + _CHANGE_BYTES
+                    change = Change(data["key"], data["value"], data.get("siblings", []))
+                    if self._is_synced:
+                        self._apply(change, size)
+                    else:
+                        # The program gets each of the first keys, however many there are.
+                        listed[change.key] = change, size if self._has_begun else 0
+                if self._is_synced:
+                    self._heard_at = now()
+                    self.wakeup.notify()
+        finally:
+            if self._is_synced:
+                self._broken_at, self._is_synced = now(), False
+
+    def _replace_all(self, listed: dict[str, tuple[Change, int]]) -> None:
+        deleted = [(Change(key, None, []), _CHANGE_BYTES) for key in self._known if key not in listed]
+        for change, size in [*listed.values(), *deleted]:
+            self._apply(change, size)
+
+    def _apply(self, change: Change, size: int) -> None:
+        before = self._state_of(change.key)
+        if _is_same(change, before):
+            return
+        with self._mutex:
+            values = self._values_to_change()
+            if change.value is None:
+                self._known.pop(change.key, None)
+                values.pop(change.key, None)
+            else:
+                self._known[change.key], values[change.key] = change, change.value
+            self._enqueue(change, before, size)
+
+    def _values_to_change(self) -> dict[str, Any]:
+        if self._has_begun:
+            self._values = self._values.copy()
+        return self._values
+
+    def _enqueue(self, change: Change, before: Change, size: int) -> None:
+        while len(self._sizes) > len(self.items):
+            self._queued_bytes -= self._sizes.popleft()
+        if not self._merged and self._queued_bytes < _QUEUE_BYTES:
+            self.items.append(change)
+            self._sizes.append(size)
+            self._queued_bytes += size
+        elif _is_same(change, self._merged.setdefault(change.key, before)):
+            # Without this, keys that come and go would fill the memory of a program that never iterates.
+            del self._merged[change.key]
 
 
 class Watch(Stream[Change]):
     """Yields each key of a prefix, and then each change of their values."""
 
-    def __init__(self, peer: Peer, prefix: str, retry_for: float) -> None:
-        super().__init__(peer, "/kvs", {"watch": True, "initial": True, "changed": True, "prefix": prefix})
-        #: The value of each key. It is whole from the start. A change puts a new dict here, for other threads to read.
-        self.values: dict[str, Any] = {}
-        self._known: dict[str, Change] = {}
-        self._pending: OrderedDict[str, Change] = OrderedDict()
-        self._list(retry_for)
+    _feed: _KeyFeed
+
+    def __init__(self, peer: Peer, prefix: str, retry_for: float, keeps_last_values: bool) -> None:
+        self._keeps_last_values, self._has_warned = keeps_last_values, False
+        super().__init__(_KeyFeed(peer, prefix, retry_for))
 
     def __enter__(self) -> Watch:
         return self
 
-    def __next__(self) -> Change:
-        while not self._pending or self._closed.is_set():
-            kind, data = self._next_event()
-            if kind == "missed":
-                self._list(float("inf"))
-            elif not kind and data is not None:
-                self._apply([Change(data["key"], data["value"], data.get("siblings", []))])
-        return self._pending.popitem(last=False)[1]
+    @property
+    def values(self) -> dict[str, Any]:
+        """The present value of each key, whether or not the program iterates. The dict does not change afterwards.
 
-    def _list(self, retry_for: float) -> None:
-        """Reads all keys over a new stream. Only their differences from the known ones are changes."""
-        self._events, self._last_id = None, None
-        listed: dict[str, Change] = {}
-        while (event := self._next_event(retry_for))[0] != "synced":
-            kind, data = event
-            if kind == "missed":
-                # The stream has broken, and begins again with the first key.
-                listed.clear()
-            elif not kind and data is not None:
-                listed[data["key"]] = Change(data["key"], data["value"], data.get("siblings", []))
-        self._apply([*listed.values(), *(Change(key, None, []) for key in self._known if key not in listed)])
-
-    def _apply(self, changes: list[Change]) -> None:
-        values = dict(self.values)
-        for change in changes:
-            before = self._known.pop(change.key, Change(change.key, None, []))
-            values.pop(change.key, None)
-            if change.value is not None:
-                self._known[change.key], values[change.key] = change, change.value
-            # Python takes 1 and True for equal.
-            if repr(change) != repr(before):
-                self._pending[change.key] = change
-        self.values = values
+        While the stream is broken, this waits for up to `retry_for`, and then raises `Unavailable`.
+        """
+        self._feed.wait_until_current()
+        if self._feed.is_closed and not self._has_warned:
+            text = f"{self._feed.owner.what} is closed, so its values may be old; read them while it is open"
+            if not self._keeps_last_values:
+                raise Refused(text)
+            log.warning("%s", text)
+            self._has_warned = True
+        return self._feed.values()

@@ -58,3 +58,23 @@ class ForkTest(PeerCase):
                 print("ended")
         """
         self.assertEqual(self.output_of(script, GEVENT), ["lost", "ended"])
+
+    def test_a_child_neither_reads_nor_ends_the_streams_of_its_parent(self) -> None:
+        script = """
+            with client.watch("key") as watch, client.subscribe("news") as messages:
+                if not os.fork():
+                    for use in [lambda: watch.values, lambda: next(watch), lambda: next(messages)]:
+                        try: use()
+                        except rumormill.WrongProcess as error: print("after the fork" in str(error))
+                    with client.watch("key") as own:
+                        for number in range(20):
+                            client.put("key", number)
+                            client.publish("news", str(number))
+                            assert next(own).value == number
+                    sys.exit()
+                print(os.wait()[1], *{next(watch).value - int(next(messages).payload) for _ in range(20)})
+                client.delete("key")
+                print(next(watch).value)
+        """
+        for first in ["", GEVENT]:
+            self.assertEqual(self.output_of(script, first), ["True", "True", "True", "0 0", "None"])

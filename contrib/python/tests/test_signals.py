@@ -1,6 +1,6 @@
 """Signal handlers that use the client, and exceptions that interrupt it."""
 
-from network import PeerCase
+from network import GEVENT, PeerCase
 
 
 class SignalTest(PeerCase):
@@ -63,3 +63,49 @@ class SignalTest(PeerCase):
             other.join()
         """
         self.assertEqual(self.output_of(script), ["1"])
+
+    def test_an_interrupted_stream_goes_on(self) -> None:
+        script = """
+            import gevent
+            def alarm():
+                signal.signal(signal.SIGALRM, signal.default_int_handler)
+                signal.setitimer(signal.ITIMER_REAL, 0.2)
+            interrupt = gevent.Timeout(0.2).start if "gevent.monkey" in sys.modules else alarm
+            with client.watch("new/") as watch, client.subscribe("news") as messages:
+                for stream in [watch, messages]:
+                    try:
+                        interrupt()
+                        next(stream)
+                    except (KeyboardInterrupt, gevent.Timeout) as error: print(type(error).__name__)
+                client.put("new/key", "value")
+                client.publish("news", "text")
+                print(next(watch).value, next(messages).payload)
+            client.delete("new/key")
+        """
+        self.assertEqual(self.output_of(script), ["KeyboardInterrupt"] * 2 + ["value text"])
+        self.assertEqual(self.output_of(script, GEVENT), ["Timeout"] * 2 + ["value text"])
+
+    def test_a_storm_of_exceptions_loses_no_change(self) -> None:
+        script = """
+            def handler(_, frame):
+                if frame.f_globals["__name__"].startswith("rumormill"): raise KeyboardInterrupt
+            watch, values = client.watch("key"), []
+            threading.Thread(target=lambda: [client.put("key", value) for value in range(300)]).start()
+            signal.signal(signal.SIGALRM, handler)
+            signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+            while len(values) < 300:
+                try: values.append(next(watch).value)
+                except KeyboardInterrupt: pass
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            print(values == list(range(300)))
+        """
+        self.assertEqual(self.output_of(script), ["True"])
+
+    def test_a_handler_closes_the_stream_that_it_has_interrupted(self) -> None:
+        script = """
+            watch = client.watch("")
+            signal.signal(signal.SIGALRM, lambda *_: (print(watch.values), watch.close()))
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            print(list(watch))
+        """
+        self.assertEqual(self.output_of(script), ["{}", "[]"])
