@@ -10,6 +10,7 @@ from typing import Any
 log = logging.getLogger("rumormill")
 
 WITHOUT_SESSION = "use rumormill.connect(), which has no session"
+_UNKNOWN_PARAMETER = "unknown query parameter"
 
 
 class Error(Exception):
@@ -56,12 +57,18 @@ class WrongProcess(Refused):
     """A forked child has used a lock or a stream of its parent. It has to make its own."""
 
 
+def is_from_earlier_release(error: Error) -> bool:
+    return str(error).startswith(_UNKNOWN_PARAMETER)
+
+
 def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool, has_session: bool) -> Error:
     """The exception for an answer that is no success. No other place maps answers to exceptions."""
     status = answer.status
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
     if text.startswith("no such path") or text.endswith("ask a peer"):
         text = "this address is that of a seed or of another program; use the --http of a peer"
+    elif text.startswith(_UNKNOWN_PARAMETER):
+        text += "; this client needs a peer of release 0.1.4 or later"
     kind: type[Error] = Refused
     if status == 503 and answer.getheader("Retry-After"):
         kind = Unavailable

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Generic, TypeVar, overload
 
 from ._connection import Connection
-from ._errors import Error, Refused, Unavailable, log
+from ._errors import Error, Refused, Unavailable, is_from_earlier_release, log
 from ._owner import Owner
 from ._peer import Peer, Query
 from ._waiting import Wakeup, backoff, deadline, now
@@ -90,7 +90,8 @@ class Feed(Generic[_Item]):
 
     def _fail(self, error: Error, first_end: float) -> None:
         self.failure = error
-        self.refusal = error if isinstance(error, Refused) else None
+        # An earlier release at the peer's port is an outage, as during an upgrade that is taken back.
+        self.refusal = error if isinstance(error, Refused) and not is_from_earlier_release(error) else None
         if not self._has_begun and (isinstance(error, Refused) or now() > first_end):
             self.close()
         if self._is_wanted():
