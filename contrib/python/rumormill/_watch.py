@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import threading
 from collections import deque
 from collections.abc import Iterator
@@ -38,6 +39,8 @@ class _KeyFeed(Feed[Change]):
         self._mutex = threading.RLock()
         self._known: dict[str, Change] = {}
         self._values: dict[str, Any] = {}
+        # Whether the program has got that dict, and the number of its references while the program has none.
+        self._is_lent, self._own_references = False, self._references()
         # The size of each change in `items`, and their sum.
         self._sizes: deque[int] = deque()
         self._queued_bytes = 0
@@ -46,6 +49,7 @@ class _KeyFeed(Feed[Change]):
 
     def values(self) -> dict[str, Any]:
         with self._mutex:
+            self._is_lent = True
             return self._values
 
     def wait_until_current(self) -> None:
@@ -115,9 +119,17 @@ class _KeyFeed(Feed[Change]):
                 self._known[change.key], values[change.key] = change, change.value
             self._enqueue(change, before, size)
 
+    def _references(self) -> int | None:
+        return sys.getrefcount(self._values) if hasattr(sys, "getrefcount") else None
+
     def _values_to_change(self) -> dict[str, Any]:
-        if self._has_begun:
+        """A dict that the program still has must not change.
+
+        After `watch.values[key]` it has none, so no copy is made.
+        """
+        if self._is_lent and (self._own_references is None or self._references() != self._own_references):
             self._values = self._values.copy()
+        self._is_lent = False
         return self._values
 
     def _enqueue(self, change: Change, before: Change, size: int) -> None:

@@ -126,3 +126,12 @@ class StreamTest(PeerCase):
             self.assertEqual(follower.result(), Change("key", 1, []))
             until("the values are back", lambda: not is_unavailable(watch))
             self.assertEqual(watch.values, {"key": 1})
+
+    def test_a_change_does_not_copy_the_other_keys(self) -> None:
+        client = self.peer.client()
+        with client.watch("") as watch:
+            # The address of the dict shows a copy on any machine, which time would not.
+            address = id(watch.values)
+            for value in range(3):
+                client.put("key", value)
+                self.assertEqual((next(watch).value, watch.values["key"], id(watch.values)), (value, value, address))
