@@ -119,9 +119,9 @@ class PeerCase(unittest.TestCase):
         self.seed.start()
         self.peer = Node(self, "peer").start("--tag", "role=web")
 
-    def run_process(self, words: list[str], stdout: int) -> "subprocess.Popen[str]":
+    def run_process(self, words: list[str], stdout: int, **settings: Any) -> "subprocess.Popen[str]":
         process = subprocess.Popen(
-            words, cwd=self.folder, stdin=subprocess.PIPE, stdout=stdout, text=True, start_new_session=True
+            words, cwd=self.folder, stdin=subprocess.PIPE, stdout=stdout, text=True, start_new_session=True, **settings
         )
 
         def end() -> None:
