@@ -33,9 +33,14 @@ pub fn peer_addr(place: u32) -> Addr {
     ([10, 1 + high, middle, low], 6000).into()
 }
 
-fn start_peer(world: &mut World, network: &Network, place: u32) -> NodeId {
+/// Adds a default peer, which does not run yet.
+pub fn add_peer(world: &mut World, network: &Network, place: u32) -> NodeId {
     let config = PeerConfig::new(peer_addr(place), network.clone());
-    let id = world.add(config.me, Kind::Peer(config.gossip_count(0)));
+    world.add(config.me, Kind::Peer(config.gossip_count(0)))
+}
+
+fn start_peer(world: &mut World, network: &Network, place: u32) -> NodeId {
+    let id = add_peer(world, network, place);
     world.start(id);
     id
 }

@@ -8,6 +8,7 @@
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
 //!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults. [`regions`] has the
 //!   promises over distance.
+//! - [`processors`] lets all nodes share some cores.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
@@ -97,6 +98,7 @@ pub(crate) mod overlay;
 mod partial;
 #[cfg(test)]
 mod planted;
+mod processors;
 mod programs;
 mod queue;
 #[cfg(test)]

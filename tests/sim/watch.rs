@@ -8,7 +8,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::{Event, Severity};
 use rumormill::proto::message::id::MessageId;
-use rumormill::proto::message::{Envelope, Inspection, Message, Records, ToPeer};
+use rumormill::proto::message::{Envelope, Inspection, Message, Purpose, Records, Role, ToPeer};
 
 /// The peers that a message has reached.
 #[derive(Clone, Debug)]
@@ -34,6 +34,8 @@ pub struct Watch {
     pub shown_lines: u64,
     /// How often a peer has asked another one for its writes.
     pub questions: usize,
+    /// The connections that were opened, by their purpose.
+    pub dials: SortedMap<String, u64>,
     frame: Vec<u8>,
     /// The last news of members that was measured, and its size. Thousands of peers are sent the
     /// same.
@@ -68,6 +70,12 @@ impl Watch {
                 self.news = Some((number, Arc::clone(records), weight));
             }
         }
+    }
+
+    /// Called when a node opens a connection.
+    pub fn count_dial(&mut self, role: Role, purpose: Purpose, is_for_near: bool) {
+        let kind = if is_for_near { "Near".to_owned() } else { format!("{role:?} {purpose:?}") };
+        *self.dials.entry(kind).or_default() += 1;
     }
 
     /// Called when a node logs a line.

@@ -187,6 +187,9 @@ impl World {
         // A probe for a near member has a shorter limit, which far members have to miss.
         let is_for_near = matches!(&self.nodes[id].kind, Kind::Peer(config) if within < config.detection.probe_timeout);
         self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
+        if let Some(watch) = &mut self.watch {
+            watch.count_dial(hello.base.role, hello.purpose, is_for_near);
+        }
         if resolved.is_none() {
             return self.schedule(self.now + Duration::from_millis(1), Action::Unresolved { link });
         }
@@ -203,7 +206,13 @@ impl World {
         let before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
         let trips = if self.conditions.regions.is_some() { before + 1 } else { 1 };
         let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
-        self.schedule(at + delay, Action::Knock { link, hello });
+        let mut next = Action::Knock { link, hello };
+        if let (Some(_), Some(target)) = (&self.processors, target) {
+            for node in [id, target] {
+                next = Action::HandshakeStep { node, next: Box::new(next) };
+            }
+        }
+        self.schedule(at + delay, next);
     }
 
     /// Handles an arriving hello, as the host does before it calls the machine.

@@ -27,6 +27,7 @@ use super::disk::{Disk, SeedState};
 use super::dns::Dns;
 use super::keys::SeedFiles;
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
+use super::processors::Processors;
 use super::programs::Programs;
 use super::queue::Queue;
 use super::stores::ReplicaDisk;
@@ -74,6 +75,10 @@ pub enum Action {
     Persisted { node: NodeId, life: u32, batch: u64 },
     /// The queue of a congested connection is empty again.
     Relieve { node: NodeId, life: u32, conn: Conn },
+    /// A process has to take a step of a handshake, which needs a core.
+    HandshakeStep { node: NodeId, next: Box<Action> },
+    /// A core is free, perhaps after the slice of a process.
+    CoreIsFree { after: Option<NodeId> },
 }
 
 /// The whole simulated world.
@@ -107,6 +112,8 @@ pub struct World {
     pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
     pub(super) bandwidth: Option<Box<Bandwidth>>,
+    /// The cores that all nodes share, or `None` if a turn takes no time.
+    pub processors: Option<Box<Processors>>,
     /// The nodes that speak only an earlier protocol version, as bits, and that version.
     pub old_nodes: u64,
     pub old_version: ProtocolVersion,
@@ -155,6 +162,7 @@ impl World {
             links: Vec::new(),
             conditions: Conditions::default(),
             bandwidth: None,
+            processors: None,
             old_nodes: old_nodes(number),
             old_version: old_version(number),
             rng: SmallRng::seed_from_u64(number),
@@ -235,6 +243,8 @@ impl World {
             Action::Resend { link, end } => self.resend(link, end),
             Action::Close { link, end } => self.close_arrives(link, end),
             Action::Break { link } => self.break_if_cut(link),
+            Action::HandshakeStep { node, next } => self.queue_handshake_step(node, next),
+            Action::CoreIsFree { after } => self.core_is_free(after),
         }
     }
 
@@ -410,6 +420,9 @@ impl World {
             programs.peer_ended(id, self.now);
         }
         self.drop_queues(id);
+        if let Some(processors) = &mut self.processors {
+            processors.drop_work(id);
+        }
         let node = &mut self.nodes[id];
         node.state = State::Down;
         node.body = None;
@@ -466,13 +479,14 @@ impl World {
     /// Hands an input to a node: now if it runs, later if it is stopped, never if it is down.
     pub(super) fn give(&mut self, id: NodeId, input: Input) {
         match self.nodes[id].state {
+            State::Up if self.processors.is_some() => self.queue_input(id, input),
             State::Up => self.feed(id, input),
             State::Hung => self.nodes[id].backlog.push_back(input),
             State::Down => {}
         }
     }
 
-    fn feed(&mut self, id: NodeId, input: Input) {
+    pub(super) fn feed(&mut self, id: NodeId, input: Input) {
         let now = self.now;
         let node = &mut self.nodes[id];
         self.trace.feed((now, id, &input));
@@ -485,6 +499,9 @@ impl World {
         }
         if let Some(watch) = &mut self.watch {
             watch.turns += 1;
+        }
+        if let Some(processors) = &mut self.processors {
+            processors.charge_input(&input);
         }
         let clock = node.clock(now);
         let Some(body) = &mut node.body else { return };
@@ -515,6 +532,9 @@ impl World {
             Effect::Reply(reply) => shortened(format_args!("-> {reply:?}")),
             effect => shortened(format_args!("-> {effect:?}")),
         });
+        if let Some(processors) = &mut self.processors {
+            processors.charge_effect(&effect);
+        }
         if let Some(watch) = &mut self.watch {
             match &effect {
                 Effect::Log(event) => watch.log(event),
@@ -594,13 +614,15 @@ impl World {
             return;
         }
         node.wake = None;
-        if node.is_up() {
+        if node.is_up() && self.processors.is_some() {
+            self.line_up(id);
+        } else if node.is_up() {
             self.tick_if_due(id);
             self.rearm(id);
         }
     }
 
-    fn tick_if_due(&mut self, id: NodeId) {
+    pub(super) fn tick_if_due(&mut self, id: NodeId) {
         let wanted = self.nodes[id].wake_at();
         if wanted.is_some_and(|at| at <= self.now) {
             let node = &mut self.nodes[id];
@@ -613,7 +635,7 @@ impl World {
     }
 
     /// Queues the machine's next tick if it is earlier than the queued one.
-    fn rearm(&mut self, id: NodeId) {
+    pub(super) fn rearm(&mut self, id: NodeId) {
         let now = self.now;
         let node = &mut self.nodes[id];
         let Some(at) = node.wake_at() else { return };

@@ -1,0 +1,171 @@
+//! The cores that all nodes share, so that more work causes more delay (docs/testing.md).
+//!
+//! Without them a turn takes no time. With them a process that has inputs waits in line for a core, runs for at most
+//! a slice, and goes to the end of the line. Its timers are as late as its inputs. The costs are estimates of the
+//! right order. They show whether work grows with delay, and predict no time.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use rand::RngExt;
+use rumormill::proto::message::{Envelope, Message, ToPeer};
+
+use super::node::{Effect, Input, NodeId};
+use super::world::{Action, World};
+
+/// Time for which a process keeps its core while others wait.
+const SLICE: Duration = Duration::from_millis(3);
+/// The start of a process.
+const START: Duration = Duration::from_millis(8);
+/// One input, with the system calls that bring it.
+const TURN: Duration = Duration::from_micros(50);
+/// One frame that is sent.
+const FRAME: Duration = Duration::from_micros(25);
+/// One record of a member that is received.
+const RECORD: Duration = Duration::from_micros(3);
+/// One of the four steps of a new connection. Its two ends take turns.
+const HANDSHAKE_STEP: Duration = Duration::from_micros(400);
+
+/// What a process has to do.
+enum Work {
+    Input(Input),
+    /// A step of a handshake, which the host takes without the machine. The action is the next step.
+    Handshake(Box<Action>),
+}
+
+#[derive(Default)]
+struct Process {
+    work: VecDeque<Work>,
+    /// Whether it runs, or waits for a core.
+    is_busy: bool,
+}
+
+/// A machine on which all nodes run.
+pub struct Processors {
+    free_cores: usize,
+    /// The factor by which all work takes longer than the constants above say.
+    slowness: f64,
+    processes: Vec<Process>,
+    line: VecDeque<NodeId>,
+    /// The work of all processes so far, without the slowness.
+    pub work_done: Duration,
+}
+
+impl Processors {
+    pub fn new(cores: usize, slowness: f64) -> Self {
+        let (processes, line, work_done) = Default::default();
+        Self { free_cores: cores, slowness, processes, line, work_done }
+    }
+
+    fn process(&mut self, id: NodeId) -> &mut Process {
+        if self.processes.len() <= id {
+            self.processes.resize_with(id + 1, Process::default);
+        }
+        &mut self.processes[id]
+    }
+
+    pub(super) fn charge_effect(&mut self, effect: &Effect) {
+        self.work_done += match effect {
+            Effect::Send { .. } | Effect::Answer { .. } | Effect::Log(_) => FRAME,
+            Effect::SendMany { conns, .. } => FRAME * conns.len() as u32,
+            _ => Duration::ZERO,
+        };
+    }
+
+    pub(super) fn charge_input(&mut self, input: &Input) {
+        self.work_done += match input {
+            Input::Start => START,
+            Input::Incoming { .. } | Input::Opened { .. } => HANDSHAKE_STEP,
+            Input::Received { message: Envelope::Base(Message::ToPeer(message)), .. } => {
+                match message {
+                    ToPeer::List { records, .. }
+                    | ToPeer::News { records, .. }
+                    | ToPeer::Update(records) => TURN + RECORD * records.len() as u32,
+                    _ => TURN,
+                }
+            }
+            _ => TURN,
+        };
+    }
+
+    /// Drops the work of a process that has ended.
+    pub(super) fn drop_work(&mut self, id: NodeId) {
+        self.process(id).work.clear();
+    }
+}
+
+impl World {
+    fn processors(&mut self) -> &mut Processors {
+        self.processors.as_mut().expect("only they cause this")
+    }
+
+    /// Lets an input wait until its process runs.
+    pub(super) fn queue_input(&mut self, id: NodeId, input: Input) {
+        self.processors().process(id).work.push_back(Work::Input(input));
+        self.line_up(id);
+    }
+
+    /// Lets a process take a step of a handshake, before the next one follows.
+    pub(super) fn queue_handshake_step(&mut self, id: NodeId, next: Box<Action>) {
+        if !self.nodes[id].is_up() {
+            return self.schedule(self.now, *next);
+        }
+        self.processors().process(id).work.push_back(Work::Handshake(next));
+        self.line_up(id);
+    }
+
+    /// Puts a process into the line for a core.
+    pub(super) fn line_up(&mut self, id: NodeId) {
+        let processors = self.processors();
+        if !std::mem::replace(&mut processors.process(id).is_busy, true) {
+            processors.line.push_back(id);
+        }
+        if processors.free_cores > 0 {
+            processors.free_cores -= 1;
+            self.schedule(self.now, Action::CoreIsFree { after: None });
+        }
+    }
+
+    /// Gives a core to the next process. `after` has had it until now.
+    pub(super) fn core_is_free(&mut self, after: Option<NodeId>) {
+        if let Some(id) = after {
+            let is_due = self.nodes[id].wake_at().is_some_and(|at| at <= self.now);
+            let processors = self.processors();
+            let process = processors.process(id);
+            process.is_busy = is_due || !process.work.is_empty();
+            if process.is_busy {
+                processors.line.push_back(id);
+            }
+        }
+        let Some(id) = self.processors().line.pop_front() else {
+            return self.processors().free_cores += 1;
+        };
+        let took = self.run_slice(id);
+        self.schedule(self.now + took, Action::CoreIsFree { after: Some(id) });
+    }
+
+    /// Returns the time that the slice takes. All of its effects happen at its beginning.
+    fn run_slice(&mut self, id: NodeId) -> Duration {
+        assert!(self.nodes[id].backlog.is_empty(), "a process on shared cores cannot be stopped");
+        let before = self.processors().work_done;
+        let took = |it: &Processors| (it.work_done - before).mul_f64(it.slowness);
+        // A host sees its timers and its sockets in no fixed order.
+        if self.rng.random() {
+            self.tick_if_due(id);
+        }
+        while took(self.processors()) < SLICE
+            && let Some(work) = self.processors().process(id).work.pop_front()
+        {
+            match work {
+                Work::Input(input) => self.feed(id, input),
+                Work::Handshake(next) => {
+                    self.processors().work_done += HANDSHAKE_STEP;
+                    self.schedule(self.now, *next);
+                }
+            }
+        }
+        self.tick_if_due(id);
+        self.rearm(id);
+        took(self.processors())
+    }
+}
