@@ -5,7 +5,7 @@ docs/python.md is the manual. Times are in seconds, and values are anything that
 
 from ._client import Client, connect
 from ._data import Change, Entry, Member, Message
-from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WrongProcess
+from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess
 from ._lock import Held
 from ._store import Store
 from ._subscription import Subscription
@@ -28,10 +28,11 @@ __all__ = [
     "Unavailable",
     "Uncertain",
     "Watch",
+    "WritesLost",
     "WrongProcess",
     "connect",
 ]
 
 # Tracebacks show an exception by the name under which programs import it.
-for _kind in (Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WrongProcess):
+for _kind in (Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess):
     _kind.__module__ = __name__

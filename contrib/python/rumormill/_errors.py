@@ -31,6 +31,10 @@ class Unavailable(Error):
     """The peer could not be reached, or could not serve the request in time. Nothing has changed."""
 
 
+class WritesLost(Unavailable):
+    """No member has a write of the lock's last holders, so waiting helps only if their peer returns with its data."""
+
+
 class Uncertain(Error):
     """A write or message was sent and not confirmed. It may have taken effect, so it was not repeated."""
 
@@ -70,7 +74,13 @@ def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write
     elif text.startswith(_UNKNOWN_PARAMETER):
         text += "; this client needs a peer of release 0.1.4 or later"
     kind: type[Error] = Refused
-    if status == 503 and answer.getheader("Retry-After"):
+    if body.get("lost_writes"):
+        kind = WritesLost
+        text = (
+            "no member has the last writes of this lock's holders; start their peer again with its data,"
+            " or go on without them: held.give_up_lost_writes()"
+        )
+    elif status == 503 and answer.getheader("Retry-After"):
         kind = Unavailable
         if has_session and text.startswith("Causal dependencies"):
             text += f"; to do without those writes, set client.metadata = None, or {WITHOUT_SESSION}"

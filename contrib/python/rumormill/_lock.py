@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ._connection import TimeLeft, within
-from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WrongProcess, log
+from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess, log
 from ._owner import Owner
 from ._peer import FAREWELL, TIMEOUT, Peer, Query, duration_text, ttl_text
 from ._store import Store
@@ -50,7 +50,7 @@ class _FencedStore(Store):
             except LockLost:
                 held._lose()
             except Unavailable as error:
-                if now() > end:
+                if isinstance(error, WritesLost) or now() > end:
                     raise
                 log.info("the store of the lock %r waits: %s", held.name, error)
                 held.wait(next(pauses))
@@ -93,6 +93,10 @@ class Held:
         while not self.lost and now() < end:
             self._wakeup.wait_for(lambda: self.lost, min(end, self._valid_until))
         return self.lost
+
+    def give_up_lost_writes(self) -> None:
+        """Lets `store` go on after `WritesLost`. It gives up no write that a member has."""
+        self.store._ask("DELETE", "/lost-writes", {}, {})
 
     def _lose(self) -> None:
         self._is_over = True

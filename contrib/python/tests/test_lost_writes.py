@@ -1,0 +1,46 @@
+"""A holder whose store lacks writes that no member has."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import rumormill
+from network import Node, PeerCase
+
+PAGE = Path(__file__).parents[3] / "docs" / "python.md"
+
+
+class LostWritesTest(PeerCase):
+    def lose_a_write_under(self, name: str) -> None:
+        with self.peer.connect().lock(name) as held:
+            held.store.put("rounds", 7)
+        self.peer.kill()
+        shutil.rmtree(next(self.folder.glob("data/peer-*")))
+        self.peer.start("--delivery-wait", "500ms")
+
+    def test_each_holder_learns_of_the_loss_until_one_gives_the_writes_up(self) -> None:
+        self.lose_a_write_under("job")
+        client = self.peer.connect()
+        with self.assertRaisesRegex(rumormill.WritesLost, "give_up_lost_writes") as raised, client.lock("job") as held:
+            held.store.put("rounds", 1)
+        self.assertFalse(raised.exception.may_have_taken_effect)
+        with client.lock("job") as held:
+            self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
+            held.give_up_lost_writes()
+            self.assertIsNone(held.store.get("rounds"))
+        self.assertRaises(rumormill.LockLost, held.give_up_lost_writes)
+        with client.lock("job") as held:
+            self.assertFalse(held.incomplete)
+            self.assertIsNone(held.store.get("rounds"))
+
+    def test_the_service_of_the_manual_reports_the_loss_and_goes_on(self) -> None:
+        self.lose_a_write_under("leader")
+        Node(self, "peer").start()
+        script = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[0]
+        service = self.run_process([sys.executable, "-c", script, self.peer.address, "one"], subprocess.PIPE)
+        assert service.stdout
+        lines = (line for line in service.stdout if not line.startswith("instances/"))
+        self.assertRegex(next(lines), "^going on without lost writes: no member has")
+        self.assertRegex(next(lines), "^round 1 ")
