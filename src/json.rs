@@ -94,6 +94,18 @@ pub(crate) fn marked(mut shown: Value, is_incomplete: bool) -> Value {
     shown
 }
 
+/// Whether an optional field counts as left out: it is null, an empty text or an empty list. Generated clients send
+/// those for fields that their program has not set. An empty object is no such case, because it is valid metadata.
+pub(crate) fn is_unset(field: &Value) -> bool {
+    field.is_null() || field == "" || field.as_array().is_some_and(Vec::is_empty)
+}
+
+/// An optional field of an object, unless it is missing or [unset](is_unset).
+#[cfg(feature = "http")]
+pub(crate) fn optional<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object.get(name).filter(|field| !is_unset(field))
+}
+
 /// The field with the time to live of a value, such as `30s`.
 pub const TTL: &str = "ttl";
 
@@ -140,7 +152,7 @@ pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, St
 /// Gives a value the time to live in a field, if there is one.
 fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, String> {
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
-    let Some(ttl) = ttl.filter(|ttl| !ttl.is_null()) else { return Ok(value) };
+    let Some(ttl) = ttl.filter(|ttl| !is_unset(ttl)) else { return Ok(value) };
     let ttl = ttl.as_str().and_then(|text| parse_duration(text).ok());
     match ttl.ok_or(HOW)? {
         ttl if ttl < Duration::from_millis(1) => Err(format!("{HOW}; at least 1ms")),

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::config::fleet_args::Order;
-use crate::console::fleet::{failure_of, in_order};
+use crate::console::fleet::{check_topic, failure_of, in_order};
 use crate::console::{Failure, Style};
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::task;
@@ -66,6 +66,7 @@ pub(super) async fn run(
     order: Order,
     style: Style,
 ) -> Result<(), Failure> {
+    check_topic(topic)?;
     let mut lines = Lines { input: BufReader::with_capacity(BUFFER, io::stdin()), number: 0 };
     let (path, mut published) = (in_order("/gossip", order), 0);
     loop {

@@ -10,6 +10,7 @@ use crate::client::{Client, ClientError, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
 use crate::json::printable;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::commands::TopicError;
 
 const NO_TEXT: &str = "a TEXT is missing: publish --topic NAME TEXT";
 /// Time beyond the timeout of a query in which the peer has to answer.
@@ -89,8 +90,11 @@ pub async fn execute(
     command: &FleetCommand,
     show: &mut (dyn FnMut(Output) -> bool + Send),
 ) -> Result<(), Failure> {
-    if matches!(command, FleetCommand::Publish { text, .. } if text.concat().trim().is_empty()) {
-        return Err(Failure::mistake(NO_TEXT));
+    if let FleetCommand::Publish { topic, text, .. } = command {
+        if text.concat().trim().is_empty() {
+            return Err(Failure::mistake(NO_TEXT));
+        }
+        check_topic(topic.as_deref())?;
     }
     let answer = request(client, command).await.map_err(|error| failure_of(&error))?;
     let (output, failure) = match command {
@@ -102,6 +106,14 @@ pub async fn execute(
     };
     show(output);
     failure.map_or(Ok(()), |text| Err(Failure { text, is_mistake: false }))
+}
+
+/// Refuses an empty topic, such as an unset variable of a script. The peer would publish without a topic.
+pub fn check_topic(topic: Option<&str>) -> Result<(), Failure> {
+    match topic {
+        Some("") => Err(Failure::mistake(TopicError::Length.to_string())),
+        _ => Ok(()),
+    }
 }
 
 /// The failure of a request that seeds and earlier releases do not know.

@@ -292,8 +292,7 @@ fn check_cid(
     value: &value::Value,
     body: &Value,
 ) -> Result<(), ApiError> {
-    let cid = body.get("cid").unwrap_or(&Value::Null);
-    if cid.is_null() || cid.as_str() == Some(&value.cid().to_string()) {
+    if json::optional(body, "cid").is_none_or(|cid| *cid == value.cid().to_string()) {
         return Ok(());
     }
     let reason = "the cid is not that of the value";

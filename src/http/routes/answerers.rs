@@ -50,6 +50,32 @@ pub enum Answer {
     Error(String),
 }
 
+impl Answer {
+    /// Reads the body of `PUT /answers`. An empty text counts as unset only beside the other field.
+    fn of_body(body: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Fields {
+            answer: Option<String>,
+            error: Option<String>,
+        }
+        // Serde would also take a list for the fields.
+        let object = without_mark(body).trim_ascii_start();
+        let fields = object.starts_with(b"{").then(|| serde_json::from_slice(object).ok())??;
+        match fields {
+            Fields { answer: Some(text), error } if error.as_ref().is_none_or(String::is_empty) => {
+                Some(Self::Answer(text))
+            }
+            Fields { answer, error: Some(text) }
+                if answer.as_ref().is_none_or(String::is_empty) =>
+            {
+                Some(Self::Error(text))
+            }
+            _ => None,
+        }
+    }
+}
+
 pub fn not_served(query: &str) -> String {
     format!("no program answers {query} there")
 }
@@ -166,8 +192,8 @@ impl Answerers {
 
     /// Sends a program's answer to the member that has asked.
     pub async fn answer(&self, id: &str, body: &Bytes) -> Served {
-        let answer: Answer = serde_json::from_slice(without_mark(body))
-            .map_err(|_| bad("the body has to be {\"answer\": TEXT} or {\"error\": TEXT}"))?;
+        let answer = Answer::of_body(body)
+            .ok_or_else(|| bad("the body has to be {\"answer\": TEXT} or {\"error\": TEXT}"))?;
         let open =
             self.lock().open.remove(id).filter(|(_, request)| !request.time_left().is_zero());
         let Some((_, request)) = open else {

@@ -179,14 +179,19 @@ fn whole(message: &MessageView, published: Time) -> Value {
 async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let body = body_of(&body, &["payload", "payloads", "topic"])?;
-    let topic = match body.get("topic") {
-        None | Some(Value::Null) => None,
+    let topic = match json::optional(&body, "topic") {
+        None => None,
         Some(topic) => Some(topic.as_str().ok_or_else(|| bad("topic has to be a text"))?),
     };
-    let payload = match (body.get("payload"), body.get("payloads")) {
-        (None, Some(payloads)) => return publish_all(&peer, topic, payloads).await,
-        (Some(_), Some(_)) => return Err(bad("give either payload or payloads")),
-        (Some(Value::String(payload)), None) => payload,
+    // An empty text is a message, and an empty list publishes none. Each counts as unset only beside the other field.
+    let payload = match (&body["payload"], &body["payloads"]) {
+        (Value::String(payload), payloads) if json::is_unset(payloads) => payload,
+        (payload, payloads) if json::is_unset(payload) && !payloads.is_null() => {
+            return publish_all(&peer, topic, payloads).await;
+        }
+        (_, payloads) if !json::is_unset(payloads) => {
+            return Err(bad("give either payload or payloads"));
+        }
         _ => return Err(bad("payload has to be a text")),
     };
     let published = match topic {

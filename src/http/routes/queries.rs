@@ -22,7 +22,7 @@ use crate::http::guards::cross_site::refuse_navigation;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::server::client_socket::ClientSocket;
-use crate::json::{marked, parse_duration};
+use crate::json::{is_unset, marked, parse_duration};
 use crate::node::{PeerHandle, RequestError};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
@@ -89,7 +89,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
     let payload = match body_of(&body, &["payload"])?.json {
         Value::Null => String::new(),
-        Value::Object(mut body) => match body.remove("payload") {
+        Value::Object(mut body) => match body.remove("payload").filter(|it| !is_unset(it)) {
             None => String::new(),
             Some(Value::String(text)) => text,
             Some(_) => return Err(bad("payload has to be a text")),

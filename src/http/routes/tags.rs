@@ -66,7 +66,9 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
     let _charge = Tree::charge(&body, "the body")?;
-    let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    let fields: SortedMap<Arc<str>, Option<Arc<str>>> =
+        serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    let new: TagMap = fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
     edit(&peer, &uri, TagEdit::Replace(new)).await
 }

@@ -84,7 +84,7 @@ fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredVa
         return Err("it has no value".to_owned());
     }
     let value = json::value_of_text(text, Some(ttl))?;
-    if expires.is_null() {
+    if json::is_unset(expires) {
         return Ok(Some(value));
     }
     let deadline = expires.as_str().and_then(|text| humantime::parse_rfc3339(text).ok());
@@ -114,7 +114,7 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
     }
     let key: Arc<str> = field("key")?.as_str().ok_or("it has no key that is a text")?.into();
     let mut values: Vec<&[u8]> = match text("siblings") {
-        b"null" => Vec::new(),
+        b"null" | b"\"\"" => Vec::new(),
         list if list.starts_with(b"[") => json::items(list).take(MAX_SIBLINGS + 1).collect(),
         _ => return Err("siblings has to be a list of values".to_owned()),
     };
@@ -124,14 +124,14 @@ fn parse(line: &[u8]) -> Result<ImportLine, String> {
         _ => return Err(format!("it has more than {MAX_SIBLINGS} siblings")),
     }
     let [ttl, expires] = [TTL, EXPIRES].map(|name| match field(name)? {
-        Value::Array(times) if times.len() != values.len() => {
+        Value::Array(times) if !times.is_empty() && times.len() != values.len() => {
             Err(format!("a list in {name} needs one entry for each sibling"))
         }
         time => Ok(time),
     });
     let (ttl, expires) = (ttl?, expires?);
-    let adds = fields.contains_key("add")
-        && field("add")?.as_bool().ok_or("add has to be true or false")?;
+    let add = field("add")?;
+    let adds = !json::is_unset(&add) && add.as_bool().ok_or("add has to be true or false")?;
     let oldest_first = values.into_iter().enumerate().rev().map(|(index, text)| {
         value_of(text, ttl.get(index).unwrap_or(&ttl), expires.get(index).unwrap_or(&expires))
     });

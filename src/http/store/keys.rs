@@ -114,7 +114,7 @@ pub async fn read(
 fn condition_in(write: &Value) -> Result<Condition, String> {
     let mut headers = HeaderMap::new();
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-        if let Some(tags) = write.get(name.as_str()) {
+        if let Some(tags) = json::optional(write, name.as_str()) {
             let tags = tags.as_str().and_then(|tags| HeaderValue::from_str(tags).ok());
             headers.insert(&name, tags.ok_or_else(|| format!("has no text as {name}"))?);
         }
@@ -133,14 +133,14 @@ fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), Str
     }
     let key = fields.get("key").and_then(Value::as_str).filter(|key| !key.is_empty());
     let key = key.ok_or("has no key that is a text")?;
-    let value = match (value, fields.get("delete")) {
-        (None, Some(Value::Bool(true))) if fields.get(TTL).is_none_or(Value::is_null) => None,
+    let value = match (value.filter(|text| *text != b"null"), json::optional(write, "delete")) {
+        (None, Some(Value::Bool(true))) if json::optional(write, TTL).is_none() => None,
         (None, Some(Value::Bool(true))) => {
             return Err(
                 "has a ttl, but a delete is done at once; write the value with that ttl".to_owned()
             );
         }
-        (Some(text), None | Some(Value::Bool(false))) if text != b"null" => {
+        (Some(text), None | Some(Value::Bool(false))) => {
             let value = json::value_of_text(text, fields.get(TTL));
             Some(value.map_err(|error| format!("cannot be done: {error}"))?)
         }

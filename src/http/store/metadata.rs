@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::http::answer::{ApiError, bad, is_import, json_of, parameters_of};
 use crate::http::guards::request_body::{Tree, body_of, split_body, take_field};
+use crate::json::is_unset;
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
@@ -89,8 +90,8 @@ impl RequestMetadata {
     }
 }
 
-/// Removes what clients of similar stores send before they have metadata: the string `"null"`, or a key
-/// `null` without a packed list. Metadata with no other key counts as none.
+/// Removes what clients of similar stores send before they have metadata: an unset field, the string `"null"`,
+/// or a key `null` without a packed list. Metadata with no other key counts as none.
 fn without_null(mut metadata: Value) -> Value {
     let is_none = match &mut metadata {
         Value::Object(counts) => {
@@ -98,7 +99,7 @@ fn without_null(mut metadata: Value) -> Value {
                 && counts.remove(PACKED).is_some()
                 && counts.is_empty()
         }
-        other => *other == "null",
+        other => *other == "null" || is_unset(other),
     };
     if is_none { Value::Null } else { metadata }
 }

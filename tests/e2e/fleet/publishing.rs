@@ -12,7 +12,7 @@ fn a_list_of_payloads_arrives_in_order_with_the_ids_of_the_answer() {
     for wrong in [json!(["a", 1]), json!("a"), json!(vec![""; 10_001])] {
         assert_eq!(peer.ask("POST /gossip", &json!({ "topic": "t", "payloads": wrong })).0, 400);
     }
-    assert_eq!(peer.ask("POST /gossip", &json!({ "payload": "a", "payloads": [] })).0, 400);
+    assert_eq!(peer.ask("POST /gossip", &json!({ "payload": "a", "payloads": ["b"] })).0, 400);
     let payloads: Vec<String> = (0..200).map(|number| number.to_string()).collect();
     let (status, answer) = peer.ask("POST /gossip", &json!({ "topic": "t", "payloads": payloads }));
     assert_eq!((status, &answer["accepted"]), (202, &json!(200)));
@@ -53,4 +53,16 @@ fn each_line_of_stdin_becomes_a_message() {
     let (code, _, error) = fleet.attach(&peer, "publish --lines < lines");
     assert!(code == 2 && error.contains("after 1 messages: line 2 is not valid UTF-8"), "{error}");
     assert_eq!(peer.get("/gossip?last=1")["messages"][0]["message"], "good");
+}
+
+#[test]
+fn an_empty_topic_at_the_shell_is_a_mistake() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    fleet.sandbox.write("lines", "text\n");
+    for words in ["publish --topic '' text", "publish --topic '' --lines < lines"] {
+        let (code, _, error) = fleet.attach(&peer, words);
+        assert!(code == 2 && error.contains("topic"), "{words}: {error}");
+    }
+    assert_eq!(peer.get("/gossip")["messages"], json!([]));
 }

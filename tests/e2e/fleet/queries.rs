@@ -93,3 +93,35 @@ fn an_answerer_follows_a_balancer_that_has_moved_it_to_another_peer() {
         fleet.attach(&new, "query load --timeout 5s").1.contains(": 7").then_some(())
     });
 }
+
+#[test]
+fn the_unset_fields_of_a_query_and_an_answer_count_as_left_out() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut queries = peer.follow("/queries/load", None);
+    assert_eq!(queries.event().0, "serving");
+    for (body, field, text) in [
+        (json!({ "answer": "1", "error": null }), "/answers/0/answer", "1"),
+        (json!({ "answer": "1", "error": "" }), "/answers/0/answer", "1"),
+        (json!({ "answer": "", "error": "" }), "/answers/0/answer", ""),
+        (json!({ "answer": null, "error": "no" }), "/unanswered/0/reason", "no"),
+        (json!({ "answer": "", "error": "no" }), "/unanswered/0/reason", "no"),
+    ] {
+        let (_, results) = std::thread::scope(|scope| {
+            let asking = scope.spawn(|| {
+                peer.ask(
+                    &format!("POST /queries/load?timeout={NEVER}"),
+                    &json!({ "payload": null }),
+                )
+            });
+            let request = format!("PUT /answers/{}", queries.event().1["id"].as_str().unwrap());
+            let both = json!({ "answer": "1", "error": "no" });
+            for wrong in [both, json!({ "answer": null }), json!(["1", null])] {
+                assert_eq!(peer.ask(&request, &wrong).0, 400, "{wrong}");
+            }
+            assert_eq!(peer.ask(&request, &body).0, 200, "{body}");
+            asking.join().unwrap()
+        });
+        assert_eq!(results.pointer(field), Some(&json!(text)), "{body}: {results}");
+    }
+}

@@ -208,3 +208,54 @@ fn an_error_names_the_fix() {
     assert_eq!(body["error"], "PUT request does not specify a value");
     assert!(body["reason"].as_str().unwrap().contains(r#"{"value": "blue"}"#), "{body}");
 }
+
+#[test]
+fn an_empty_or_null_optional_field_counts_as_left_out() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    let accepted = |method, path: &str, body: Value| {
+        let (status, answer) = ask(peer, method, path, &body);
+        assert!((200..300).contains(&status), "{method} {path} {body}: {answer}");
+        answer
+    };
+    for unset in [json!(null), json!(""), json!([])] {
+        for (body, text) in [
+            (json!({"payload": "one", "payloads": unset, "topic": unset}), "one"),
+            (json!({"payload": "", "payloads": unset}), ""),
+            (json!({"payload": unset, "payloads": ["list"], "topic": unset}), "list"),
+        ] {
+            accepted("POST", "/gossip", body);
+            let last = &get(peer, "/gossip?last=1").1["messages"][0];
+            assert_eq!((&last["message"], last.get("topic")), (&json!(text), None));
+        }
+        accepted("PUT", "/kvs/k", json!({"value": "", "ttl": unset, "causal-metadata": unset}));
+        accepted(
+            "PUT",
+            "/replica/kvs/k",
+            json!({"value": 1, "cid": unset, "causal-metadata": unset}),
+        );
+        let line = json!({"key": "k", "value": 2, "siblings": unset, "add": unset, "ttl": unset, "expires": unset});
+        accepted("POST", "/kvs/import", line);
+        let found = accepted("GET", "/kvs/k", json!({"causal-metadata": unset}));
+        assert_eq!(
+            (&found["value"], found.get("siblings"), found.get("ttl")),
+            (&json!(2), None, None)
+        );
+        let writes = json!([
+            {"key": "k", "value": null, "delete": true, "ttl": unset, "if-match": unset, "if-none-match": unset},
+            {"key": "other", "value": [], "delete": unset, "ttl": unset, "if-match": unset},
+        ]);
+        let done = accepted("POST", "/kvs", json!({"writes": writes, "causal-metadata": unset}));
+        assert_eq!(done["results"], json!(["deleted", "created"]));
+        accepted("DELETE", "/kvs/other", json!({"causal-metadata": unset}));
+        accepted("PUT", "/claims/job?wait=1m", json!({"causal-metadata": unset}));
+        accepted("DELETE", "/claims/job", json!({"causal-metadata": unset}));
+        accepted("POST", "/queries/q", json!({"payload": unset}));
+    }
+    assert_eq!(
+        accepted("POST", "/gossip", json!({"payload": null, "payloads": []}))["accepted"],
+        0
+    );
+    assert_eq!(ask(peer, "POST", "/gossip", &json!({"payload": null, "payloads": null})).0, 400);
+    assert_eq!(accepted("PUT", "/tags", json!({"a": null, "b": ""}))["tags"], json!({"b": ""}));
+}

@@ -479,7 +479,7 @@ fn the_forms_of_no_metadata_that_other_clients_send_are_accepted() {
     let put = |path: &str, value: &Value, metadata: &Value| {
         ask(peer, "PUT", path, &json!({"value": value, "causal-metadata": metadata})).0
     };
-    for none in [json!(null), json!("null"), json!({"null": null}), json!({"null": 0})] {
+    for none in [json!(null), json!(""), json!("null"), json!({"null": null}), json!({"null": 0})] {
         assert_eq!(put("/kvs/k", &json!(1), &none), 201, "{none}");
         assert_eq!(put("/replica/kvs/k", &json!(2), &none), 200, "{none}");
         let body = json!({"causal-metadata": none});
@@ -492,7 +492,7 @@ fn the_forms_of_no_metadata_that_other_clients_send_are_accepted() {
     let mut metadata = get(peer, "/kvs/k").1["causal-metadata"].take();
     metadata["null"] = json!(7);
     assert_eq!(put("/kvs/k", &json!(3), &metadata), 201);
-    for invalid in [json!("none"), json!(""), json!({"null": 0, "r1": "x"}), json!(["null"])] {
+    for invalid in [json!("none"), json!({"null": 0, "r1": "x"}), json!(["null"])] {
         assert_eq!(
             [put("/kvs/k", &invalid, &invalid), put("/replica/kvs/k", &invalid, &invalid)],
             [400; 2]
