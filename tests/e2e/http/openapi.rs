@@ -235,3 +235,15 @@ fn the_openapi_document_is_consistent() {
         }
     }
 }
+
+/// Generators make no class of an object that has both its own fields and alternatives.
+#[test]
+fn no_object_of_the_description_has_fields_beside_alternatives() {
+    fn check(part: &Value) {
+        let has_alternatives = part.get("oneOf").or(part.get("anyOf")).is_some();
+        assert!(!(has_alternatives && part.get("properties").is_some()), "{part}");
+        part.as_array().into_iter().flatten().for_each(check);
+        part.as_object().into_iter().flat_map(|fields| fields.values()).for_each(check);
+    }
+    DOCUMENTS.iter().for_each(check);
+}
