@@ -241,8 +241,10 @@ pub async fn wrong_method() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
 }
 
-/// The content type of a backup.
+/// The media type of a backup.
 pub const LINES: &str = "application/x-ndjson";
+/// The content type of an export. Without a charset, Python's `requests` guesses one.
+pub const LINES_IN_UTF8: &str = "application/x-ndjson; charset=utf-8";
 /// The path for importing a backup. The request body is streamed and has no size limit.
 pub const IMPORT: &str = "/kvs/import";
 

@@ -19,6 +19,8 @@ use super::text::{Parts, Text};
 use crate::http::guards::budget::BUDGET;
 
 pub const EVENTS: &str = "text/event-stream";
+/// The content type of a stream. Without a charset, Python's `requests` reads any `text/` type as Latin-1.
+pub const EVENTS_IN_UTF8: &str = "text/event-stream; charset=utf-8";
 /// Maximum number of writes that wait for one client. Older items wait in a buffer that all clients share.
 const WAITING: usize = 2;
 /// Bytes after which a write ends, if it has several events. A client that pauses keeps a few writes in memory.
@@ -32,7 +34,7 @@ pub const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
 pub const STILL_HERE_LINE: Bytes = Bytes::from_static(b": still here\n");
 /// The headers of a stream. nginx buffers an answer unless it has the last one.
 pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
-    (header::CONTENT_TYPE, HeaderValue::from_static(EVENTS)),
+    (header::CONTENT_TYPE, HeaderValue::from_static(EVENTS_IN_UTF8)),
     (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
 ];

@@ -160,7 +160,7 @@ async fn topology(State(seed): State<SeedHandle>, uri: Uri) -> Served {
         )
             .into_response()),
         Some("dot") => Ok((
-            [(header::CONTENT_TYPE, "text/vnd.graphviz")],
+            [(header::CONTENT_TYPE, "text/vnd.graphviz; charset=utf-8")],
             Body::from(Text::from(topology.to_dot())),
         )
             .into_response()),

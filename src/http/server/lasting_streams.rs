@@ -21,7 +21,7 @@ use tokio_stream::{Stream, StreamExt};
 use super::client_socket::{ClientSocket, VANISHED_AFTER};
 use super::stages::CurrentRoutes;
 use crate::http::answer::is_overloaded;
-use crate::http::answer::sse::{EVENTS, Form, HEADERS, STILL_HERE, STILL_HERE_LINE};
+use crate::http::answer::sse::{EVENTS_IN_UTF8, Form, HEADERS, STILL_HERE, STILL_HERE_LINE};
 use crate::http::route::Route;
 use crate::task;
 
@@ -62,7 +62,8 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
         headers.remove(header::CONTENT_LENGTH);
         headers.extend(HEADERS);
     }
-    let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS);
+    let is_stream =
+        response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS_IN_UTF8);
     let (true, Some(socket)) = (is_stream, socket) else { return response };
     socket.give_up_after(VANISHED_AFTER);
     if kind.watches_client { response } else { response.map(|body| probed(body, socket)) }

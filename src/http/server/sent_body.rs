@@ -11,8 +11,8 @@ use axum::response::Response;
 use bytes::{Buf, Bytes};
 use hyper::body::{Frame, SizeHint};
 
-use crate::http::answer::LINES;
-use crate::http::answer::sse::EVENTS;
+use crate::http::answer::LINES_IN_UTF8;
+use crate::http::answer::sse::EVENTS_IN_UTF8;
 use crate::http::guards::connection_limits::ActiveRequest;
 
 /// A body whose request counts as under way until it ends, because a stream of events lasts.
@@ -34,7 +34,7 @@ impl SentBody {
         let has_lines = answer
             .headers()
             .get(header::CONTENT_TYPE)
-            .is_some_and(|kind| kind == EVENTS || kind == LINES);
+            .is_some_and(|kind| kind == EVENTS_IN_UTF8 || kind == LINES_IN_UTF8);
         answer.map(|body| Self {
             body,
             has_lines,

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::dump::in_pieces;
 use super::store_routes::StoreRoutes;
 use crate::http::answer::text::Text;
-use crate::http::answer::{ApiError, LINES, Served};
+use crate::http::answer::{ApiError, LINES_IN_UTF8, Served};
 use crate::http::guards::request_body::MAX_BODY;
 use crate::json::{self, TTL};
 use crate::proto::base::version_vector::Seen;
@@ -59,7 +59,7 @@ pub async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -
         .entries(&Listing { values: true, ..Listing::default() })
         .map(move |entry| lines_of(entry, now));
     let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
-    let mut response = in_pieces(LINES, lines, open);
+    let mut response = in_pieces(LINES_IN_UTF8, lines, open);
     response.headers_mut().insert(KEYS, keys.into());
     Ok(response)
 }

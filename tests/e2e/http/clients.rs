@@ -1,6 +1,6 @@
 //! Requests of clients of all kinds: `nc`, load balancers, proxies, programs on Windows, pages of browsers.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use serde_json::{Value, json};
@@ -258,4 +258,29 @@ fn an_empty_or_null_optional_field_counts_as_left_out() {
     );
     assert_eq!(ask(peer, "POST", "/gossip", &json!({"payload": null, "payloads": null})).0, 400);
     assert_eq!(accepted("PUT", "/tags", json!({"a": null, "b": ""}))["tags"], json!({"b": ""}));
+}
+
+#[test]
+fn each_stream_names_its_charset() {
+    let network = Network::with_peers(1);
+    let (seed, peer) = (&network.seed, &network.peers[0]);
+    for (node, request) in [
+        (seed, "GET /events"),
+        (seed, "GET /topology?format=dot"),
+        (peer, "GET /events"),
+        (peer, "GET /members?watch=true"),
+        (peer, "GET /gossip?watch=true"),
+        (peer, "GET /kvs?watch=true"),
+        (peer, "GET /kvs/export"),
+        (peer, "GET /queries/q"),
+        (peer, "GET /claims/job?watch=true"),
+        (peer, "PUT /claims/job?hold=connection&wait=1m"),
+    ] {
+        let mut stream = TcpStream::connect(node.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+        let kind = lines.find(|line| line.starts_with("content-type: ")).unwrap();
+        assert!(kind.ends_with("; charset=utf-8"), "{request}: {kind}");
+    }
 }
