@@ -24,7 +24,7 @@ use crate::http::answer::{
 };
 use crate::http::openapi;
 use crate::http::route::Route;
-use crate::http::server::lanes::{Lane, MAX_URGENT_BODY, WantedLane};
+use crate::http::server::lanes::{Lane, WantedLane};
 use crate::json::{self, NotExactly, Structure, Taken};
 use crate::proto::base::limits::Limit;
 
@@ -49,6 +49,8 @@ const MAX_OBJECTS: usize = 16;
 const MAX_STRUCTURE_BYTES: usize = 128 << 10;
 /// Bytes that a tree of JSON and its copies may take for each byte of its structure.
 const TREE_BYTES: usize = 200;
+/// Bytes of structure up to which the budget refuses no tree of a claim. The longest metadata has fewer.
+const CLAIM_STRUCTURE_BYTES: usize = 1 << 10;
 
 pub fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
@@ -136,7 +138,7 @@ async fn read_parts(
         if bytes.is_empty() && Some(arrived) == length && body.is_end_stream() {
             return Ok(part);
         }
-        if let Some(lane) = lane.filter(|_| arrived as u64 > MAX_URGENT_BODY) {
+        if let Some(lane) = lane.filter(|lane| !lane.get().takes_body(arrived as u64)) {
             lane.enter(Lane::Bulk).await;
         }
         charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
@@ -203,6 +205,11 @@ pub fn without_mark(text: &[u8]) -> &[u8] {
 ///
 /// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
 pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+    body_in(Lane::Bulk, bytes, known)
+}
+
+/// As [`body_of`], for a request in this lane.
+pub fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
     let text = without_mark(bytes);
     if text.is_empty() {
         return Ok(Tree::NULL);
@@ -211,7 +218,7 @@ pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
     check_syntax(text)?;
     match json::fields(text).find(|(name, _)| !known.contains(&name.as_str())) {
         Some((name, _)) => Err(bad(format!("unknown field {name:?}"))),
-        None => Tree::of(text, "the body"),
+        None => Tree::of(lane, text, "the body"),
     }
 }
 
@@ -229,21 +236,24 @@ pub struct Tree {
 
 impl Tree {
     /// Parses JSON as [`json::exactly`] does. `what` names the text in an error.
-    pub fn of(text: &[u8], what: &str) -> Result<Self, ApiError> {
-        let _charge = Self::charge(text, what)?;
+    pub fn of(lane: Lane, text: &[u8], what: &str) -> Result<Self, ApiError> {
+        let _charge = Self::charge(lane, text, what)?;
         let json = json::exactly(text).map_err(|error| bad(format!("{what} {error}")))?;
         Ok(Self { json, _charge })
     }
 
     /// Charges the tree of a text that is about to be parsed.
-    pub fn charge(text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
+    pub fn charge(lane: Lane, text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
         let Structure { objects, bytes } = Structure::of(text);
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
         }
         match TREE_BYTES * bytes {
             ..=BodyCharge::SHORT => Ok(None),
-            bytes => BUDGET.try_charge(bytes).map(Some).ok_or_else(out_of_memory),
+            tree if lane == Lane::Claims && bytes <= CLAIM_STRUCTURE_BYTES => {
+                Ok(Some(BUDGET.charge(tree)))
+            }
+            tree => BUDGET.try_charge(tree).map(Some).ok_or_else(out_of_memory),
         }
     }
 

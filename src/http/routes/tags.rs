@@ -15,6 +15,7 @@ use crate::http::answer::{
     ApiError, Served, TAG, bad, ok, ordered_as_asked, pairs_of, parameters_of,
 };
 use crate::http::guards::request_body::{Tree, as_documented, without_mark};
+use crate::http::route::Lane;
 use crate::json;
 use crate::node::PeerHandle;
 use crate::node::callers::tag_keeper::{TagEdit, TagError};
@@ -65,7 +66,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 
 async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
-    let _charge = Tree::charge(&body, "the body")?;
+    let _charge = Tree::charge(Lane::Bulk, &body, "the body")?;
     let fields: SortedMap<Arc<str>, Option<Arc<str>>> =
         serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     let new: TagMap = fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
@@ -80,7 +81,7 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
-    let _charge = Tree::charge(&body, "the body")?;
+    let _charge = Tree::charge(Lane::Bulk, &body, "the body")?;
     let fields: Map<String, Value> =
         serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();

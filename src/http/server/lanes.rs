@@ -19,9 +19,11 @@ pub use crate::http::route::Lane;
 use crate::http::route::Route;
 use crate::task;
 
-/// Maximum bytes of the body of a request outside the bulk lane, such as `{}`. A body without a length moves
-/// there once it exceeds them.
-pub const MAX_URGENT_BODY: u64 = 64;
+/// Maximum bytes of a body in the front lane, such as `{}`.
+const MAX_FRONT_BODY: u64 = 64;
+/// Maximum bytes of a body in the lane of claims: the longest metadata, with room for white space. The charge of its
+/// connection covers such a body, so it never waits for the budget.
+const MAX_CLAIM_BODY: u64 = 4 << 10;
 /// Maximum number of lookups of a holder or of the metrics in the front lane. `lock` looks up its name before its
 /// command, but so may a thousand clients that want the leader. Further ones are bulk work.
 const MAX_URGENT_LOOKUPS: usize = 64;
@@ -32,15 +34,24 @@ impl Lane {
 
     /// The lane of a request. The permit of a lookup has to be kept until its answer.
     pub fn of(request: &Request<impl HttpBody>) -> (Self, Option<SemaphorePermit<'static>>) {
-        if request.body().size_hint().lower() > MAX_URGENT_BODY {
+        let route = Route::of(request.method(), request.uri());
+        if !route.lane.takes_body(request.body().size_hint().lower()) {
             return (Self::Bulk, None);
         }
-        let route = Route::of(request.method(), request.uri());
         if !route.is_lookup {
             return (route.lane, None);
         }
         let permit = URGENT_LOOKUPS.try_acquire().ok();
         (if permit.is_some() { route.lane } else { Self::Bulk }, permit)
+    }
+
+    /// Whether a body of so many bytes may use this lane. One without a length moves to the bulk lane once it may not.
+    pub fn takes_body(self, bytes: u64) -> bool {
+        match self {
+            Self::Front => bytes <= MAX_FRONT_BODY,
+            Self::Claims => bytes <= MAX_CLAIM_BODY,
+            Self::Bulk => true,
+        }
     }
 }
 

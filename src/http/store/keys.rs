@@ -19,6 +19,7 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
 use crate::http::guards::budget::BUDGET;
 use crate::http::guards::request_body::{Tree, take_field};
+use crate::http::route::Lane;
 use crate::json::{self, TTL};
 use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
@@ -171,7 +172,7 @@ pub async fn write(
     let mut edits = Vec::with_capacity(count);
     for (index, write) in json::items(writes).enumerate() {
         let (value, rest) = json::take_field(write, "value");
-        let edit = edit_of(&Tree::of(&rest, "a write")?.json, value);
+        let edit = edit_of(&Tree::of(Lane::Bulk, &rest, "a write")?.json, value);
         edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
     }
     let seen = seen_of(peer, &body).await?;

@@ -16,7 +16,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::http::answer::{ApiError, bad, is_import, json_of, parameters_of};
-use crate::http::guards::request_body::{Tree, body_of, split_body, take_field};
+use crate::http::guards::request_body::{Tree, body_in, split_body, take_field};
+use crate::http::route::{Lane, Route};
 use crate::json::is_unset;
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
@@ -27,11 +28,12 @@ use crate::proto::peer::PeerMachine;
 /// The field, header and query parameter with the metadata.
 pub const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
-/// The metadata in the header or the query of a request.
-pub struct RequestMetadata(Tree);
+/// The metadata in the header or the query of a request, and the lane of its route.
+pub struct RequestMetadata(Tree, Lane);
 
 impl RequestMetadata {
     fn read(
+        lane: Lane,
         uri: &Uri,
         headers: impl IntoIterator<Item: Borrow<HeaderValue>>,
     ) -> Result<Self, ApiError> {
@@ -39,11 +41,11 @@ impl RequestMetadata {
         for header in headers {
             texts.push(String::from_utf8_lossy(header.borrow().as_bytes()).into_owned());
         }
-        let mut brought = Self(Tree::NULL);
+        let mut brought = Self(Tree::NULL, lane);
         for text in texts.iter().filter(|text| !text.trim().is_empty()) {
             let advice = "; send it as the last answer had it";
-            let mut tree =
-                Tree::of(text.as_bytes(), METADATA).map_err(|error| error.advising(advice))?;
+            let mut tree = Tree::of(lane, text.as_bytes(), METADATA)
+                .map_err(|error| error.advising(advice))?;
             tree.json = brought.beside(tree.json.take())?;
             brought.0 = tree;
         }
@@ -68,10 +70,10 @@ impl RequestMetadata {
     ///
     /// # Errors
     ///
-    /// As [`body_of`], and if the body has metadata that differs from that in the header or the
+    /// As [`body_in`], and if the body has metadata that differs from that in the header or the
     /// query.
     pub fn with_body(&self, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
-        let mut body = body_of(bytes, known)?;
+        let mut body = body_in(self.1, bytes, known)?;
         match &mut body.json {
             Value::Null if !self.0.is_null() => body.json = json!({ METADATA: self.0.json }),
             Value::Object(fields) => {
@@ -108,7 +110,11 @@ impl<S: Sync> FromRequestParts<S> for RequestMetadata {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Self::read(&parts.uri, parts.headers.get_all(HEADER))
+        Self::read(
+            Route::of(&parts.method, &parts.uri).lane,
+            &parts.uri,
+            parts.headers.get_all(HEADER),
+        )
     }
 }
 
@@ -344,10 +350,12 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     let headers: Vec<HeaderValue> = request.headers().get_all(HEADER).iter().cloned().collect();
     let mut response = next(request).await;
     let brought = || {
-        let in_body =
-            take_field(&body, METADATA).ok().and_then(|(text, _)| Tree::of(text?, METADATA).ok());
+        let in_body = take_field(&body, METADATA)
+            .ok()
+            .and_then(|(text, _)| Tree::of(Lane::Bulk, text?, METADATA).ok());
         let in_body = in_body.map(|tree| without_null(tree.json)).filter(Value::is_object);
-        let elsewhere = || RequestMetadata::read(&uri, &headers).ok().map(|brought| brought.0.json);
+        let elsewhere =
+            || RequestMetadata::read(Lane::Bulk, &uri, &headers).ok().map(|brought| brought.0.json);
         in_body.or_else(elsewhere).filter(Value::is_object).unwrap_or_default()
     };
     let told = response.extensions_mut().remove::<AnswerMetadata>();

@@ -1,0 +1,35 @@
+//! Claims have room of their own at a busy peer, wherever they carry their metadata.
+
+use serde_json::{Value, json};
+
+use super::crowd::Manner::Waits;
+use super::crowd::{Crowd, request};
+use crate::fleet::members::{Fleet, Member};
+use crate::harness::{ask_json, free_address};
+use crate::support::process::PEER;
+use crate::support::wait::{NEVER, until};
+
+#[test]
+fn a_claim_with_metadata_in_its_body_is_served_while_other_requests_are_refused() {
+    let (fleet, addr) = (Fleet::new(), free_address());
+    // With 256 files the peer takes 192 connections, and 144 requests from one address.
+    let process = fleet.sandbox.start(&format!(
+        "ulimit -n 256; exec {PEER} 127.0.0.1 {} c --http {addr} --causal-wait {NEVER}",
+        addr.port()
+    ));
+    let peer = Member { addr, process }.once_it_serves("GET /ready");
+    let seen = peer.ask("PUT /kvs/k", &json!({ "value": 1 })).1["causal-metadata"].clone();
+    let body = format!("{:3000}", json!({ "causal-metadata": seen }).to_string());
+    let waits = request("GET /kvs/k", r#"{"causal-metadata": {"127.0.0.1:1@5": 1}}"#);
+    let _crowd = Crowd::start(addr, 160, Waits, waits);
+    let is_busy = || peer.ask("GET /tags", &Value::Null).0 == 503;
+    until("the peer refuses requests", || is_busy().then_some(()));
+    let (status, grant) = ask_json(addr, "PUT /claims/job?ttl=10m&wait=1m", &body);
+    assert_eq!(status, 200, "{grant}");
+    for line in ["PUT /claims/job?ttl=10m&", "DELETE /claims/job?"] {
+        let (status, answer) = ask_json(addr, &format!("{line}token={}", grant["token"]), &body);
+        assert_eq!(status, 200, "{line}: {answer}");
+    }
+    assert_eq!(ask_json(addr, "PUT /claims/job", &format!("{body:5000}")).0, 503, "a long body");
+    assert!(is_busy());
+}
