@@ -83,6 +83,7 @@ impl Servers {
     }
 
     pub fn set_token(&mut self, token: &str) -> Result<(), ClientError> {
+        let token = token.trim_start_matches('\u{feff}').trim();
         let mut header = HeaderValue::try_from(format!("Bearer {token}"))
             .map_err(|_| ClientError::Nonsense("a token is visible ASCII characters".to_owned()))?;
         header.set_sensitive(true);
@@ -216,6 +217,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[test]
+    fn the_text_of_a_token_file_is_accepted_as_the_programs_accept_it() {
+        let mut servers = Servers::new(Vec::new());
+        for text in ["secret", "secret\n", "\u{feff}secret\r\n", "\n\t secret\u{a0}\n\n"] {
+            servers.set_token(text).unwrap();
+            assert_eq!(servers.token.take().unwrap(), "Bearer secret", "{text:?}");
+        }
+        assert!(servers.set_token("two\nlines").is_err());
+    }
 
     #[tokio::test]
     async fn a_hung_replica_is_abandoned_even_if_each_request_is_cancelled() {

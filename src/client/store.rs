@@ -192,7 +192,8 @@ impl Client {
         self.fence.as_deref()
     }
 
-    /// Sets the token to send with each request (`--http-token-file`).
+    /// Sets the token to send with each request. It may be the whole text of `--http-token-file`: a byte order
+    /// mark and white space around the token are left out, as the programs do.
     ///
     /// # Errors
     ///
