@@ -64,12 +64,23 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
     answer(&peer.tags_of(peer.address()).await?)
 }
 
+/// The tags of a body by name. None stands for null.
+type Fields = SortedMap<Arc<str>, Option<Arc<str>>>;
+
+fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {
+    let _charge = Tree::charge(Lane::Bulk, body, "the body")?;
+    let fields: Map<String, Value> =
+        serde_json::from_slice(without_mark(body)).map_err(|_| wrong())?;
+    let field = |(name, value): (String, Value)| {
+        Ok((name.into(), serde_json::from_value(value).map_err(|_| wrong())?))
+    };
+    fields.into_iter().map(field).collect()
+}
+
 async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
-    let _charge = Tree::charge(Lane::Bulk, &body, "the body")?;
-    let fields: SortedMap<Arc<str>, Option<Arc<str>>> =
-        serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
-    let new: TagMap = fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let fields = fields_of(&body, wrong)?.into_iter();
+    let new: TagMap = fields.filter_map(|(name, value)| Some((name, value?))).collect();
     new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
     edit(&peer, &uri, TagEdit::Replace(new)).await
 }
@@ -81,13 +92,7 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
-    let _charge = Tree::charge(Lane::Bulk, &body, "the body")?;
-    let fields: Map<String, Value> =
-        serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
-    let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();
-    for (name, value) in fields {
-        patch.insert(name.into(), serde_json::from_value(value).map_err(|_| wrong())?);
-    }
+    let patch = fields_of(&body, wrong)?;
     patch.iter().try_for_each(|(name, value)| check(name, value.as_deref()))?;
     let ttl = parameters_of(&uri)?.remove("ttl").map(|text| {
         let ttl =
