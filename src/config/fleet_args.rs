@@ -59,7 +59,7 @@ pub(crate) enum ShellCommand {
     },
     /// Prints the whole store as lines of JSON, for a backup; exits with 1 unless all of it was printed
     Export,
-    /// Writes the keys of an export, and leaves all others; exits with 1 if it is cut or lines were left out
+    /// Writes the keys of an export, and leaves all others; exits with 1 if it is empty or cut, or lines were left out
     Import {
         /// The output of export; without it, stdin
         #[arg(value_name = "FILE")]

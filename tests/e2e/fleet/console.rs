@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::members::Fleet;
+use crate::support::wait::until;
 
 #[test]
 fn put_takes_a_ttl_and_members_takes_tags_on_the_command_line_and_at_the_prompt() {
@@ -74,4 +75,20 @@ fn an_export_is_imported_whole_and_a_damaged_one_is_reported() {
         assert!(code == 1 && error.contains(why), "{error}");
     }
     assert_eq!(fleet.attach(&target, "import nothing").0, 2);
+}
+
+#[test]
+fn the_file_of_a_failed_export_is_no_backup_but_that_of_an_empty_store_is() {
+    let fleet = Fleet::new();
+    let (mut gone, peer) = (fleet.start(""), fleet.start_seedless(None, ""));
+    gone.process.kill();
+    assert_eq!(fleet.attach(&gone, "export > backup").0, 1);
+    fleet.sandbox.write("blank", "\u{feff}\r\n \n");
+    for words in ["import backup", "import < backup", "--json import blank"] {
+        let (code, said, error) = fleet.attach(&peer, words);
+        assert!(code == 1 && said.is_empty() && error.contains("is empty"), "{words}: {error}");
+    }
+    assert_eq!(fleet.attach(&peer, "export > backup").0, 0);
+    let imported = (0, "imported written=0\n".to_owned(), String::new());
+    assert_eq!(fleet.attach(&peer, "import backup"), imported);
 }
