@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::exit_reason::warn;
 use crate::client::Client;
 use crate::console::fleet::failure_of;
-use crate::console::{Failure, Style};
+use crate::console::{Failure, Style, unless_silent};
 use crate::json::printable;
 
 const EMPTY: &str = "the export is empty, as after an export that has failed; use a whole copy, which has a first and a last line even for an empty store";
@@ -54,7 +54,9 @@ pub(super) async fn import(
     };
     let has_object = Arc::new(AtomicBool::new(false));
     let input = Input { file, has_object: Arc::clone(&has_object) };
-    let answer = client.import(input).await.map_err(|error| failure_of(&error))?;
+    let probed = client.clone();
+    let import = async { client.import(input).await.map_err(|error| failure_of(&error)) };
+    let answer = unless_silent(probed, import).await?;
     if !has_object.load(Ordering::Relaxed) && answer["error"].is_null() {
         return Err(Failure { text: EMPTY.to_owned(), is_mistake: false });
     }

@@ -109,6 +109,15 @@ pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failu
 
 /// Runs the command and prints its answer. With `wait` it fails unless another peer has the result in time.
 pub(super) async fn run(
+    client: Client,
+    command: &AnyCommand,
+    style: Style,
+    wait: Option<Duration>,
+) -> Result<(), Failure> {
+    console::unless_silent(client.clone(), run_and_confirm(client, command, style, wait)).await
+}
+
+async fn run_and_confirm(
     mut client: Client,
     command: &AnyCommand,
     style: Style,

@@ -387,6 +387,12 @@ impl Client {
         Ok(self.send(asked).await?.done()?.body)
     }
 
+    /// The address of the current server.
+    #[cfg(feature = "programs")]
+    pub(crate) fn address(&self) -> String {
+        self.servers.address()
+    }
+
     /// A client for requests that the server may take this long to answer.
     #[cfg(feature = "programs")]
     pub(crate) fn waiting_for(&self, delay: Duration) -> Self {

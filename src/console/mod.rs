@@ -13,6 +13,7 @@ mod answer;
 mod command;
 pub(crate) mod fleet;
 mod prompt;
+mod silence;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,6 +32,7 @@ pub use self::answer::{Failure, Style};
 pub use self::command::Command;
 pub(crate) use self::command::respelling;
 use self::prompt::{Completion, Prompt, prompt};
+pub(crate) use self::silence::unless_silent;
 use crate::client::Client;
 use crate::config::fleet_args::FleetCommand;
 use crate::json::printable;
@@ -376,7 +378,7 @@ impl CommandLoop {
             }
             printed.is_ok()
         };
-        let work = command.execute(client, &mut show);
+        let work = unless_silent(client.clone(), command.execute(client, &mut show));
         let done = match *is_guest || command.is_stream() {
             true => runtime.block_on(foreground.run(work)).unwrap_or(Ok(())),
             false => runtime.block_on(work),

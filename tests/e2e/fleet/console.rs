@@ -1,9 +1,13 @@
 //! The commands of `peer --attach` for expiry, tags, siblings and backups.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::json;
 
 use super::members::Fleet;
-use crate::support::wait::until;
+use crate::harness::Piped;
+use crate::support::process::PEER;
+use crate::support::wait::{NEVER, until};
 
 #[test]
 fn put_takes_a_ttl_and_members_takes_tags_on_the_command_line_and_at_the_prompt() {
@@ -91,4 +95,46 @@ fn the_file_of_a_failed_export_is_no_backup_but_that_of_an_empty_store_is() {
     assert_eq!(fleet.attach(&peer, "export > backup").0, 0);
     let imported = (0, "imported written=0\n".to_owned(), String::new());
     assert_eq!(fleet.attach(&peer, "import backup"), imported);
+}
+
+#[test]
+fn each_command_ends_with_a_message_if_its_peer_stops_answering() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let start = |words: &str| {
+        let mut command = fleet.sandbox.sh(&format!("exec {PEER} --attach {} {words}", peer.addr));
+        Piped::console(&mut command)
+    };
+    let mut streams = ["watch", "events", ""].map(start);
+    streams[2].say("watch");
+    let mut import = start("import");
+    import.say(r#"{"key": "a", "value": 1}"#);
+    // Each of these commands is under way once it has printed a line.
+    let mut wait = start(&format!("publish text --wait {NEVER}"));
+    wait.hear();
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until("each stream has an event", || {
+                peer.ask("PUT /kvs/k", &json!({ "value": 1 }));
+                peer.publish("t", "for the log");
+                is_done.load(Ordering::Relaxed).then_some(())
+            })
+        });
+        streams.iter_mut().for_each(|stream| drop(stream.hear()));
+        is_done.store(true, Ordering::Relaxed);
+    });
+    peer.process.signal("STOP");
+    fleet.sandbox.write("backup", &"{\"key\": \"b\", \"value\": 1}\n".repeat(1_000_000));
+    fleet.sandbox.write("line", "{\"key\": \"b\", \"value\": 1}\n");
+    let (put, query) = (format!("put k 1 --wait {NEVER}"), format!("query q --timeout {NEVER}"));
+    let later =
+        ["import backup", "import line", "export", "get k", "publish --lines < line", &put, &query]
+            .map(start);
+    let [watch, events, mut prompt] = streams;
+    for command in [watch, events, import, wait].into_iter().chain(later) {
+        let (code, error, _) = command.unheard().end();
+        assert!(code == Some(1) && error.contains(&peer.addr.to_string()), "{code:?}: {error}");
+    }
+    assert!(prompt.read_until("error: ").contains("has stopped answering"));
 }
