@@ -1,10 +1,13 @@
 //! `peer --attach ADDR publish --lines`: publishes each line of stdin. Lines that are there at once share a request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::time::Duration;
 
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use super::exit_reason::warn;
+use crate::client::{Client, ClientError, Unpublished};
 use crate::config::fleet_args::Order;
 use crate::console::fleet::{check_topic, failure_of, in_order};
 use crate::console::{Failure, Style};
@@ -15,6 +18,10 @@ use crate::task;
 const BUFFER: usize = 128 << 10;
 /// Maximum number of lines in one request.
 const MAX_LINES: usize = 1_000;
+/// Time for which lines are sent again while the peer accepts none. It outlasts a restart of the peer.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Pause before that, as the peer's `Retry-After` requests.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The lines of an input, without their endings.
 struct Lines<R> {
@@ -59,6 +66,40 @@ impl<R: Read> Lines<R> {
     }
 }
 
+/// Publishes these lines, and counts them. Lines that the peer is known not to have are sent again, and no others.
+async fn publish(
+    client: &mut Client,
+    (path, topic): (&str, Option<&str>),
+    mut lines: &[String],
+    published: &mut usize,
+) -> Result<(), Failure> {
+    let (mut progress, mut has_warned) = (Instant::now(), false);
+    while !lines.is_empty() {
+        let (accepted, error) = match client.publish_all(path, topic, lines).await {
+            Ok(()) => break,
+            Err(Unpublished::Rest { accepted, error }) => (accepted, error),
+            Err(Unpublished::Failed(error @ ClientError::Unanswered { .. })) => {
+                let text = format!("the next {} are in doubt: {error}", lines.len());
+                return Err(Failure { text, is_mistake: false });
+            }
+            Err(Unpublished::Failed(error)) => return Err(failure_of(&error)),
+        };
+        (lines, *published) = (&lines[accepted..], *published + accepted);
+        let failure = failure_of(&error);
+        if accepted > 0 {
+            progress = Instant::now();
+        } else if progress.elapsed() >= PATIENCE {
+            return Err(failure);
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            warn("peer", &format!("waiting up to {PATIENCE:?} for the peer: {}", failure.text));
+        }
+        sleep(PAUSE).await;
+    }
+    *published += lines.len();
+    Ok(())
+}
+
 /// Publishes until the input ends. An error says how many messages were published before it.
 pub(super) async fn run(
     mut client: Client,
@@ -76,14 +117,12 @@ pub(super) async fn run(
         let has_more;
         (has_more, lines, batch) =
             read.await.map_err(|_| Failure::mistake("stdin cannot be read"))?;
-        if !batch.is_empty() {
-            let body = json!({ "topic": topic, "payloads": batch });
-            client.ask("POST", &path, &body).await.map_err(|error| {
-                let Failure { text, is_mistake } = failure_of(&error);
-                Failure { text: format!("after {published} messages: {text}"), is_mistake }
-            })?;
-            published += batch.len();
-        }
+        publish(&mut client, (&path, topic), &batch, &mut published).await.map_err(
+            |Failure { text, is_mistake }| Failure {
+                text: format!("after {published} messages: {text}"),
+                is_mistake,
+            },
+        )?;
         let mistake = |why| {
             Failure::mistake(format!("after {published} messages: line {} {why}", lines.number))
         };

@@ -12,12 +12,16 @@ mod error;
 mod events;
 #[cfg(feature = "programs")]
 mod own_socket;
+#[cfg(feature = "programs")]
+mod publish;
 mod servers;
 mod store;
 mod watch;
 
 pub use self::error::ClientError;
 pub use self::events::{Event, Events};
+#[cfg(feature = "programs")]
+pub(crate) use self::publish::Unpublished;
 pub use self::store::{Attempt, Client, Found, Written};
 #[cfg(feature = "programs")]
 pub(crate) use self::store::{encoded, path_of};

@@ -185,7 +185,7 @@ impl Servers {
 }
 
 /// Whether a request may be repeated after this answer. A peer's 503 has `Retry-After` unless a write had begun.
-fn is_refused_for_now(method: &Method, answer: &Response<Incoming>) -> bool {
+pub(super) fn is_refused_for_now(method: &Method, answer: &Response<Incoming>) -> bool {
     let headers = answer.headers();
     let is_of_peer =
         headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");

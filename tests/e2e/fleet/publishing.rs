@@ -1,8 +1,15 @@
 //! Many messages in one request, and from the lines of stdin.
 
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::members::Fleet;
+use crate::harness::{Piped, Sandbox, free_address};
+use crate::support::process::PEER;
+use crate::support::wait::until;
 
 #[test]
 fn a_list_of_payloads_arrives_in_order_with_the_ids_of_the_answer() {
@@ -65,4 +72,79 @@ fn an_empty_topic_at_the_shell_is_a_mistake() {
         assert!(code == 2 && error.contains("topic"), "{words}: {error}");
     }
     assert_eq!(peer.get("/gossip")["messages"], json!([]));
+}
+
+#[test]
+fn lines_are_published_across_a_restart_of_the_peer() {
+    let fleet = Fleet::new();
+    let (mut peer, other) = (fleet.start(""), fleet.start(""));
+    let mut stream = other.follow("/gossip?watch=true&topic=t", None);
+    let line = format!("exec {PEER} --attach {} publish --lines --topic t 2> errors", peer.addr);
+    let mut publisher = Piped::console(&mut fleet.sandbox.sh(&line));
+    publisher.say("before");
+    assert_eq!(stream.event().1["message"], "before");
+    peer.process.stop("TERM");
+    publisher.say("meanwhile");
+    fleet.until_file("errors", |text| text.contains("waiting"));
+    let _peer = fleet.start_at(peer.addr, "");
+    publisher.end_input();
+    assert_eq!(publisher.hear(), "published messages=2");
+    assert_eq!(stream.event().1["message"], "meanwhile");
+}
+
+/// Publishes three lines at a server with these answers. Returns the payloads of each request, the exit code and stderr.
+fn publish_against(answers: &[(&str, &str)]) -> (Value, Option<i32>, String) {
+    let (sandbox, server) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    sandbox.write("lines", "a\nb\nc\n");
+    let address = server.local_addr().unwrap();
+    let mut publisher =
+        sandbox.start(&format!("exec {PEER} --attach {address} publish --lines < lines"));
+    server.set_nonblocking(true).unwrap();
+    let serve = |(head, body): &(&str, &str)| {
+        let mut stream = BufReader::new(until("a request", || server.accept().ok()).0);
+        let lines = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+        let length =
+            lines.filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).last();
+        let request: Value =
+            serde_json::from_reader(stream.by_ref().take(length.unwrap())).unwrap();
+        if !head.is_empty() {
+            let rest = "Content-Type: application/json\r\nConnection: close";
+            write!(stream.get_mut(), "HTTP/1.1 {head}\r\n{rest}\r\n\r\n{body}").unwrap();
+        }
+        request["payloads"].clone()
+    };
+    let requests = answers.iter().map(serve).collect();
+    let (code, error, _) = publisher.end();
+    assert!(server.accept().is_err(), "a further request after {answers:?}");
+    (requests, code, error)
+}
+
+#[test]
+fn only_lines_that_are_known_to_be_unpublished_are_sent_again() {
+    let busy = ("503 Busy\r\nRetry-After: 1", r#"{"error": "no room", "accepted": 0}"#);
+    let partly = ("504 Late", r#"{"error": "only one", "accepted": 1}"#);
+    let (requests, code, _) = publish_against(&[busy, partly, ("202 Accepted", "{}")]);
+    assert_eq!((requests, code), (json!([["a", "b", "c"], ["a", "b", "c"], ["b", "c"]]), Some(0)));
+    let uncertain = ("503 Busy", r#"{"error": "begun", "uncertain": true}"#);
+    for last in [("", ""), ("504 Late", "a proxy's page"), ("502 Bad", ""), uncertain] {
+        let (_, code, error) = publish_against(&[partly, last]);
+        assert!(
+            code == Some(1) && error.contains("after 1 messages: the next 2 are in doubt"),
+            "{error}"
+        );
+    }
+    let (_, code, error) = publish_against(&[("400 Bad", r#"{"error": "wrong"}"#)]);
+    assert!(code == Some(2) && error.contains("after 0 messages: wrong"), "{error}");
+}
+
+#[test]
+#[ignore = "deep suite"]
+fn publishing_lines_gives_up_on_a_peer_that_stays_away() {
+    let sandbox = Sandbox::new();
+    let mut publisher =
+        sandbox.start(&format!("echo a | {PEER} --attach {} publish --lines", free_address()));
+    std::thread::sleep(Duration::from_secs(30));
+    let (code, error, _) = publisher.end();
+    assert!(code == Some(1) && error.contains("after 0 messages: no answer from"), "{error}");
+    assert!(error.contains("waiting up to 30s"), "{error}");
 }
