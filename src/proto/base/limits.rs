@@ -64,7 +64,7 @@ limits! {
     Unfetched, "own_unfetched", "an own message was dropped before all neighbours had fetched it";
     Gone, "own_gone", "a neighbour asked for an own message that had been dropped";
     Held, "held_writes", "a write was dropped while it waited for the writes that it depends on: too many wait";
-    Unwritten, "unwritten_bytes", "writes of other replicas were dropped: too many bytes wait for the disk, or it has no room";
+    Unwritten, "unwritten_bytes", "writes were refused or dropped: the disk is full, or too many bytes wait for it; check the volume of the data directory";
     Seals, "seals", "a seal of ended replicas was put off: too many arrived within a minute";
     Replicas, "replicas", "a write was refused: there are too many replicas, or its name is too long";
     Waiting, "waiting_requests", "a request was answered without waiting for missing writes: too many wait";

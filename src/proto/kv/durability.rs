@@ -19,6 +19,10 @@ use crate::proto::message::{Envelope, StoreSync};
 /// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
 const MAX_UNWRITTEN: usize = 64 << 20;
+/// Bytes of room below which a disk counts as full before it has refused a write. A short value takes half of them.
+const LEAST_ROOM: u64 = 1 << 10;
+/// Bytes of room with which a disk does not count as full, whatever it has refused. The longest value fits.
+const AMPLE_ROOM: u64 = 3 << 20;
 
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
@@ -66,7 +70,9 @@ pub(super) struct DurableQueue {
     unwritten: (VecDeque<usize>, usize),
     deferred: VecDeque<(u64, DeferredAction)>,
     /// None if the host does not report it.
-    pub room: Option<DiskRoom>,
+    room: Option<DiskRoom>,
+    /// Bytes of the last write of a client that the disk has refused, until it has room for them.
+    refused: u64,
     /// The payloads of the present turn.
     pub sent: Payloads,
     /// The writes in the answers and changes that have left this queue.
@@ -153,9 +159,30 @@ impl DurableQueue {
             .any(|(_, action)| matches!(action, DeferredAction::Send(conns, _) if *conns == [link]))
     }
 
-    /// Whether the disk has room for changes of this many bytes that a client requests.
-    pub fn has_room_for_client(&self, bytes: usize) -> bool {
-        self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_clients)
+    pub fn room(&self) -> Option<DiskRoom> {
+        self.room
+    }
+
+    pub fn set_room(&mut self, room: DiskRoom) {
+        self.room = Some(room);
+        if self.refused <= room.for_clients {
+            self.refused = 0;
+        }
+    }
+
+    /// Whether the disk has room for changes of this many bytes that a client requests. Remembers a refusal.
+    pub fn admit_for_client(&mut self, bytes: usize) -> bool {
+        let fits =
+            self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_clients);
+        if !fits {
+            self.refused = (bytes as u64).min(AMPLE_ROOM);
+        }
+        fits
+    }
+
+    /// Whether the disk has room for hardly any value of a client, or still has none for the last refused one.
+    pub fn is_full(&self) -> bool {
+        self.room.is_some_and(|room| room.for_clients < self.refused.max(LEAST_ROOM))
     }
 
     /// Whether the disk has room for changes of this many bytes that another replica has accepted.

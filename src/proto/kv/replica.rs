@@ -231,12 +231,16 @@ impl Replication {
     }
 
     pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
-        self.durability.room = Some(room);
+        self.durability.set_room(room);
     }
 
     /// The bytes that this replica takes on its disk.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.durability.room.map_or(0, |room| room.used)
+        self.durability.room().map_or(0, |room| room.used)
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.durability.is_full()
     }
 
     pub(crate) fn is_disk_stalled(&self) -> bool {

@@ -5,6 +5,10 @@ use super::data_state::Lack;
 use crate::proto::base::advice;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 
+/// The end of the reason while the disk is full. That is no obstacle, because the peer still reads and deletes.
+/// `health.js` of the dashboard recognises the first words.
+const DISK_FULL: &str = "; the disk is full, so writes of values are refused: delete keys, or free some space on the volume of the data directory";
+
 impl PeerMachine {
     /// Whether the peer is ready for use: it is a member, knows the others and their tags, and has their
     /// data.
@@ -22,7 +26,11 @@ impl PeerMachine {
         } else {
             "registered with a quorum of seeds"
         };
-        Readiness::new(self.obstacle(), state, reachable, of)
+        let mut readiness = Readiness::new(self.obstacle(), state, reachable, of);
+        if self.replica.is_disk_full() {
+            readiness.reason += DISK_FULL;
+        }
+        readiness
     }
 
     /// The first condition that this peer does not meet.

@@ -209,3 +209,22 @@ fn a_stop_on_a_full_volume_warns_that_the_store_still_needs_its_journal() {
     });
     assert!(has_warned);
 }
+
+#[test]
+fn a_full_disk_is_named_in_the_log_and_in_the_reason_of_a_ready_peer() {
+    require!(Mounts);
+    let fleet = crate::fleet::members::Fleet::new();
+    let volume = SmallVolume::at(&fleet.sandbox.path("small"));
+    let peer = fleet.start(&format!("--data-dir {}", volume.path.display()));
+    let is_full = || peer.get("/ready")["reason"].as_str().unwrap().contains("the disk is full");
+    let write = || peer.ask("PUT /kvs/k", &json!({ "value": 1 })).0;
+    assert!(!is_full());
+    volume.fill();
+    until("the reason names the disk before any write", || is_full().then_some(()));
+    assert_eq!(write(), 507);
+    let log = fleet.until_file("outputfile.txt", |log| log.contains("the disk is full"));
+    assert!(!log.contains("limit=store_bytes"), "{log}");
+    fs::remove_file(volume.path.join("other")).unwrap();
+    until("the disk has room", || (!is_full()).then_some(()));
+    assert_eq!(write(), 201);
+}

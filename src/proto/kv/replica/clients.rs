@@ -244,7 +244,7 @@ impl Replication {
     /// Begins the times to live of values that are about to be written, and checks that the disk has
     /// room for them. A delete needs none, so clients can always make room.
     fn admit<'a>(
-        &self,
+        &mut self,
         turn: &mut PeerTurn<'_>,
         values: impl Iterator<Item = (&'a str, &'a mut Value)>,
     ) -> Result<(), StoreError> {
@@ -253,8 +253,8 @@ impl Replication {
             value.begin_ttl(turn.now);
             bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
         }
-        if bytes > 0 && !self.durability.has_room_for_client(bytes) {
-            turn.over_limit(Limit::StoreBytes, None);
+        if bytes > 0 && !self.durability.admit_for_client(bytes) {
+            turn.over_limit(Limit::Unwritten, None);
             return Err(StoreError::DiskFull);
         }
         Ok(())

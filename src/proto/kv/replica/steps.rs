@@ -158,7 +158,7 @@ impl Replication {
         merging.changed.extend(keys);
         let missed = merging.changed.len().saturating_sub(MAX_CHANGES);
         merging.missed += merging.changed.drain(..missed).count() as u64;
-        if is_complete || changes.is_empty() || self.durability.room.is_none() {
+        if is_complete || changes.is_empty() || self.durability.room().is_none() {
             merging.changes.extend(changes);
         } else {
             // One batch with all changes would make every later request wait for it.

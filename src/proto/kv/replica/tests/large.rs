@@ -228,6 +228,19 @@ fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
 }
 
 #[test]
+fn a_disk_counts_as_full_until_it_has_room_for_the_last_refused_write() {
+    let mut mesh = Mesh::of(vec![StoreState::new("".into())]);
+    let is_full_with = |mesh: &mut Mesh, room| {
+        mesh.replicas[0].set_disk_room(DiskRoom { for_clients: room, for_replicas: room, used: 0 });
+        mesh.replicas[0].is_disk_full()
+    };
+    assert!(is_full_with(&mut mesh, 100) && !is_full_with(&mut mesh, 10_000));
+    mesh.request(0, Request::put("refused", value(json!("x".repeat(10_000)))));
+    assert!(is_full_with(&mut mesh, 15_000) && !is_full_with(&mut mesh, 30_000));
+    assert!(!is_full_with(&mut mesh, 15_000), "that refusal is over");
+}
+
+#[test]
 fn all_keys_are_sent_to_an_inspecting_peer_in_steps() {
     let mut stage = TestReplica::new();
     stage.replica = Replication::new(filled("127.0.0.1:0@7"), StoreConfig::default());
