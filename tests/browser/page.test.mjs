@@ -276,6 +276,22 @@ test('a dead seed and a dead member are visible on the first page', async (t) =>
   }
 });
 
+test('a full disk is named on the first page', async () => {
+  const page = await open(network.peers[0], 'overlay', LOOKS[2]);
+  // A small volume needs root, so the reason comes from the peer's source. `tests/e2e/store/disk.rs` fills a real one.
+  const [, full] = readFileSync(new URL('../../src/proto/peer/readiness.rs', import.meta.url), 'utf8').match(/DISK_FULL: &str =\s+"(.*)";/);
+  const state = await ask(network.peers[0], 'ready');
+  await page.route('**/ready', (route) => route.fulfill({ json: { ...state, reason: state.reason + full } }));
+  await page.locator('#feed.broken', { hasText: /^the disk is full.*free some space/ }).waitFor();
+  await page.locator('#health .dead', { hasText: '▲ disk full' }).waitFor();
+  await page.screenshot({ path: join(shots, 'disk-full.png') });
+  assert.ok(await excessWidth(page) <= 0);
+  await page.unroute('**/ready');
+  await header(page, /^live$/);
+  assert.equal(await page.getByText('disk full').count(), 0);
+  await page.context().close();
+});
+
 test('messages show their topic, and long text does not widen the page', async () => {
   for (const [topic, payload] of [['deploy', 'version 7'], [LONG, 'W'.repeat(500)], [undefined, 'no topic']]) {
     await ask(network.peers[0], 'gossip', 'POST', { topic, payload });

@@ -7,7 +7,7 @@ const facts = { seeds: [], members: [], ready: [] };
 
 const fact = (trouble, words) => el('li', { class: trouble || undefined }, trouble ? `▲ ${words}` : words);
 function show(name, ...items) {
-  facts[name] = items;
+  facts[name] = items.flat();
   byId('health').replaceChildren(...Object.values(facts).flat());
 }
 
@@ -27,12 +27,14 @@ const seeds = new Snapshot('seeds', 2000, ({ seeds: all }) => {
 const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
   const quorum = Math.floor(of / 2) + 1;
   const lost = of > 0 && reached < quorum;
+  const isFull = reason.includes('the disk is full');
   if (health.reached !== reached) seeds.soon();
   health.reached = reached;
   if (!ready || lost) health.state = `${ready ? 'no quorum' : 'not ready'}: ${reason}${lost ? `; ${reached} of ${of} seeds reachable` : ''}`;
+  else if (isFull) health.state = reason.slice(reason.indexOf('the disk is full'));
   else health.state = reached < of ? `degraded: ${count(of - reached, 'seed does', 'seeds do')} not answer` : 'live';
   show('seeds', of ? fact(lost ? 'dead' : reached < of && 'suspect', `${reached} of ${count(of, 'seed')}, quorum ${quorum}`) : fact(false, 'no seeds'));
-  show('ready', fact(!ready && 'dead', ready ? 'ready' : 'not ready'));
+  show('ready', fact(!ready && 'dead', ready ? 'ready' : 'not ready'), isFull ? fact('dead', 'disk full') : []);
 });
 
 export const health = {
