@@ -276,6 +276,22 @@ test('a dead seed and a dead member are visible on the first page', async (t) =>
   }
 });
 
+test('a dead member is the first row, in view on a phone', async (t) => {
+  const small = await Network.start({ seeds: 1, peers: 4 });
+  t.after(() => small.stop());
+  const [watcher, leaver, , victim] = small.peers.toSorted((a, b) => a.address.split(':')[1] - b.address.split(':')[1]);
+  await until('all are members', async () => (await ask(watcher, 'members')).members?.length === 4);
+  const pages = { seed: await open(small.seeds[0], 'overlay', LOOKS[2]), peer: await open(watcher, 'overlay', LOOKS[2]) };
+  victim.child.kill('SIGKILL');
+  leaver.child.kill('SIGTERM');
+  for (const [name, page] of Object.entries(pages)) {
+    const statuses = () => page.locator('#members td:nth-child(2)').allTextContents();
+    await until(`the order at a ${name}`, async () => (await statuses()).join() === 'dead,alive,alive,left');
+    await page.screenshot({ path: join(shots, `dead-first-${name}.png`) });
+    await page.context().close();
+  }
+});
+
 test('a full disk is named on the first page', async () => {
   const page = await open(network.peers[0], 'overlay', LOOKS[2]);
   // A small volume needs root, so the reason comes from the peer's source. `tests/e2e/store/disk.rs` fills a real one.

@@ -1,6 +1,6 @@
 // The health of the network, above each view: the seeds, the members, and whether this node is ready.
 
-import { Snapshot, byId, count, el, me, setNames } from './parts.js';
+import { Snapshot, byId, count, el, me, setMembers } from './parts.js';
 
 const RECENT = 600_000; // milliseconds for which a death counts as trouble
 const facts = { seeds: [], members: [], ready: [] };
@@ -12,7 +12,7 @@ function show(name, ...items) {
 }
 
 const members = new Snapshot('members', 3000, (said) => {
-  setNames(said);
+  setMembers(said);
   const [alive, suspect, dead] = ['alive', 'suspect', 'dead'].map((wanted) => said.members.filter(({ status }) => status === wanted));
   const hasNewDeath = dead.some(({ gone }) => Date.now() - new Date(gone) < RECENT);
   show('members', fact(false, `${alive.length} alive`), fact(suspect.length && 'suspect', `${suspect.length} suspected`), fact(hasNewDeath && 'dead', `${dead.length} dead`));

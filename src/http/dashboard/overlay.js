@@ -2,7 +2,7 @@
 
 import { degrees } from './charts.js';
 import { Graph } from './graph.js';
-import { Snapshot, ask, brief, byId, clock, count, day, el, entry, gently, isSeed, link, log, me, nameOf, renew, reveal, setNames, table } from './parts.js';
+import { Snapshot, ask, brief, byId, clock, count, day, el, entry, gently, goneAt, isSeed, link, log, me, nameOf, renew, reveal, setMembers, table } from './parts.js';
 
 const LASTS = 60_000; // so long somebody who is gone stays in the picture
 const FEW_GONE = 20;
@@ -17,7 +17,7 @@ let chosen, later;
 
 const network = new Snapshot(isSeed ? 'topology' : 'members', 1000, (said) => {
   if (isSeed) return show(said.nodes, said.links);
-  setNames(said);
+  setMembers(said);
   show(said.members, said.neighbours.map((other) => [me, other]));
 }, (reason) => { byId('found').textContent = reason; });
 
@@ -66,10 +66,18 @@ function surroundings(nodes, links) {
 
 const told = ({ tags = {} }, except) => Object.entries(tags).filter(([name]) => name !== except).map((tag) => tag.join('=')).join(', ');
 
+/** The order of the table: trouble comes first. Only the latest deaths count, so that old ones do not hide the living. */
+function byTrouble(all) {
+  const [suspect, dead, alive, left] = ['suspect', 'dead', 'alive', 'left'].map((wanted) => all.filter(({ status }) => status === wanted));
+  dead.sort((a, b) => goneAt(b.address) - goneAt(a.address));
+  alive.sort((a, b) => (b.degree ?? 0) - (a.degree ?? 0));
+  return [...suspect, ...dead.slice(0, FEW_GONE), ...alive, ...dead.slice(FEW_GONE), ...left];
+}
+
 function list() {
   const words = byId('find').value.trim();
   const tagged = members.some((member) => told(member, 'name'));
-  const found = members.filter((member) => `${member.address} ${told(member)}`.includes(words)).sort((a, b) => (b.degree ?? 0) - (a.degree ?? 0));
+  const found = byTrouble(members.filter((member) => `${member.address} ${told(member)}`.includes(words)));
   graph.sought = words ? found.map(({ address }) => graph.nodes.get(address)).filter(Boolean) : [];
   graph.paint();
   const rows = found.slice(0, ROWS).map((member) => {

@@ -178,10 +178,13 @@ export function reveal(place) {
 /** A user's text on one line, cut to fit. The tooltip has all of it. */
 export const brief = (kind, text) => text ? el('bdi', { class: `brief ${kind}`, title: text }, text) : '';
 
-/** The tag `name` of each member, by address. Seeds know no tags. */
-let names = new Map();
-export const nameOf = (address) => names.get(address);
-export function setNames({ members }) { names = new Map(members.map(({ address, tags }) => [address, tags?.name])); }
+/** The members of the last answer of `members`, by address. */
+let records = new Map();
+export function setMembers({ members }) { records = new Map(members.map((member) => [member.address, member])); }
+/** The tag `name` of a member. Seeds know no tags. */
+export const nameOf = (address) => records.get(address)?.tags?.name;
+/** The time of a member's death or leave in milliseconds. One that the last answer lacks has just happened. */
+export const goneAt = (address) => Date.parse(records.get(address)?.gone) || Number.MAX_SAFE_INTEGER;
 
 /** The address of a member, as a button that shows its details, and its name. */
 export const link = (address) => [el('button', { type: 'button', class: 'link', onclick: () => { location.hash = `overlay/${address}`; } }, address), brief('name', nameOf(address))];
