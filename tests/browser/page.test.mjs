@@ -105,6 +105,19 @@ test('concurrent values stand beside each other until one is kept', async () => 
   await page.context().close();
 });
 
+test('the kept sibling keeps its own ttl, or its lack of one', async () => {
+  const peer = network.peers[0];
+  for (const [kept, ttl] of [['brief', '1h 30m'], ['lasting', undefined]]) {
+    await ask(peer, `kvs/${kept}`, 'PUT', { value: 'brief', ttl: '90m', 'causal-metadata': {} });
+    await ask(peer, `kvs/${kept}`, 'PUT', { value: 'lasting', 'causal-metadata': {} });
+    const page = await open(peer, `store/${kept}`);
+    await page.locator('.version', { hasText: kept }).getByText('Keep this one').click();
+    const found = await until('one is left', async () => { const now = await ask(peer, `kvs/${kept}`); return !now.siblings && now; });
+    assert.deepEqual([found.value, found.ttl], [kept, ttl]);
+    await page.context().close();
+  }
+});
+
 test('the overlay is that of the seeds; a peer that dies is suspect, then dead, with the votes on its card', async () => {
   const [seed, victim] = [network.seeds[0], network.peers.at(-1)];
   const page = await open(seed, 'overlay');

@@ -33,7 +33,7 @@ const value = gently(async () => {
     const { versions, 'causal-metadata': metadata } = said;
     const keep = (version) => async () => {
       try {
-        await ask(path(key), 'PUT', { value: version.value, 'causal-metadata': metadata });
+        await ask(path(key), 'PUT', { value: version.value, ttl: version.ttl, 'causal-metadata': metadata });
         value();
       } catch (error) { failed('versions', error); }
     };
