@@ -60,7 +60,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    fn new(most: usize) -> Self {
+    pub(super) fn new(most: usize) -> Self {
         let (used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused) =
             Default::default();
         Self { most, used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused }

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt;
 
-use super::budget::{BUDGET, Charge};
+use super::budget::{BUDGET, Budget, Charge};
 use crate::http::answer::{
     ApiError, BodyCharge, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of,
     reserve,
@@ -244,6 +244,15 @@ impl Tree {
 
     /// Charges the tree of a text that is about to be parsed.
     pub fn charge(lane: Lane, text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
+        Self::charge_to(&BUDGET, lane, text, what)
+    }
+
+    fn charge_to(
+        budget: &'static Budget,
+        lane: Lane,
+        text: &[u8],
+        what: &str,
+    ) -> Result<Option<Charge>, ApiError> {
         let Structure { objects, bytes } = Structure::of(text);
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
@@ -251,9 +260,9 @@ impl Tree {
         match TREE_BYTES * bytes {
             ..=BodyCharge::SHORT => Ok(None),
             tree if lane == Lane::Claims && bytes <= CLAIM_STRUCTURE_BYTES => {
-                Ok(Some(BUDGET.charge(tree)))
+                Ok(Some(budget.charge(tree)))
             }
-            tree => BUDGET.try_charge(tree).map(Some).ok_or_else(out_of_memory),
+            tree => budget.try_charge(tree).map(Some).ok_or_else(out_of_memory),
         }
     }
 
@@ -279,4 +288,23 @@ pub fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError>
         check_syntax(body)?;
     }
     Ok(json::take_field(body, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::kv::metadata::MAX_METADATA;
+
+    #[test]
+    fn an_exhausted_budget_refuses_no_metadata_of_a_claim() {
+        let exhausted: &Budget = Box::leak(Box::new(Budget::new(0)));
+        let takes = |lane, entries: usize| {
+            let metadata: Value =
+                (0..entries).map(|run| (format!("1.2.3.4:5@{run:03}"), 1)).collect();
+            Tree::charge_to(exhausted, lane, metadata.to_string().as_bytes(), "it").is_ok()
+        };
+        let most = MAX_METADATA / r#""1.2.3.4:5@678":1,"#.len();
+        assert!(takes(Lane::Claims, most) && !takes(Lane::Bulk, most));
+        assert!(!takes(Lane::Claims, 2 * most));
+    }
 }
