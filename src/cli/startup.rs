@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::Router;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::exit_reason::ExitReason;
 use super::service_status::{self, Readiness};
@@ -174,7 +175,20 @@ impl Startup {
 }
 
 /// The HTTP API of a node, if there is one.
-pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>, [Threads; 3])>);
+pub(super) struct Api(Option<Server>);
+
+/// The task that serves HTTP. A port that it shares with links stays open while the node stops, and its requests then get
+/// 503. If their connections were only closed, a client could not know whether to repeat a write.
+struct Server {
+    /// Ends the node's routes.
+    stop: CancellationToken,
+    /// Ready once their last requests are answered.
+    stopped: oneshot::Receiver<()>,
+    /// Ends the refusals.
+    close: CancellationToken,
+    task: Task<()>,
+    _threads: [Threads; 3],
+}
 
 impl Api {
     fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
@@ -185,20 +199,30 @@ impl Api {
             Threads::start("http", BULK_THREADS)?,
         ];
         let lanes = Lanes(threads.each_ref().map(|lane| lane.handle().clone()));
-        let (stop, stopped) = oneshot::channel::<()>();
-        let stopped = async {
-            let _ = stopped.await;
-        };
-        let serve = http::serve_stages(source, stages.current(), lanes, stopped);
-        Ok(Self(Some((stop, task::spawn_on(threads[0].handle(), serve), threads))))
+        let (current, stopping) = (stages.current(), stages.stopping());
+        let ([stop, close], (has_stopped, stopped)) =
+            (<[CancellationToken; 2]>::default(), oneshot::channel());
+        let (is_stopped, is_closed) =
+            (stop.clone().cancelled_owned(), close.clone().cancelled_owned());
+        let task = task::spawn_on(threads[0].handle(), async move {
+            let shared = http::serve_stages(source, current, lanes.clone(), is_stopped).await;
+            let _ = has_stopped.send(());
+            if let Some(source) = shared {
+                http::serve_stages(source, stopping, lanes, is_closed).await;
+            }
+        });
+        Ok(Self(Some(Server { stop, stopped, close, task, _threads: threads })))
     }
 
     /// Stops the API, and then the node, so that open requests are still answered.
     pub async fn before<T>(self, node: impl Future<Output = T>) -> T {
-        let Some((stop, task, _threads)) = self.0 else { return node.await };
-        let _ = stop.send(());
-        let _ = task.await;
-        node.await
+        let Some(server) = self.0 else { return node.await };
+        server.stop.cancel();
+        let _ = server.stopped.await;
+        let ended = node.await;
+        server.close.cancel();
+        let _ = server.task.await;
+        ended
     }
 }
 

@@ -97,13 +97,13 @@ pub async fn serve(
     serve_stages(source, CurrentRoutes::fixed(routes), Lanes::current(), stop).await;
 }
 
-/// Like [`serve`], with routes that may be replaced.
+/// Like [`serve`], with routes that may be replaced. Returns the source if it is a shared port, which stays open.
 pub(crate) async fn serve_stages(
     mut source: Source,
     api: CurrentRoutes,
     lanes: Lanes,
     stop: impl Future<Output = ()>,
-) {
+) -> Option<Source> {
     let limits = ConnectionLimits::new();
     let room = Arc::new(Semaphore::new(MAX_WAITING_STREAMS));
     let stopping = CancellationToken::new();
@@ -135,9 +135,12 @@ pub(crate) async fn serve_stages(
         () = accept => {}
         () = stop => {}
     }
+    // A port of its own is closed at once. Otherwise clients would still send requests, and not learn whether those took effect.
+    let shared = matches!(source, Source::Shared(_)).then_some(source);
     stopping.cancel();
     connections.close();
     let _ = tokio::time::timeout(LAST_REQUESTS, connections.wait()).await;
+    shared
 }
 
 async fn serve_one(

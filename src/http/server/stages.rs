@@ -1,4 +1,4 @@
-//! The routes of a process before its node runs, and the change to those of the node.
+//! The routes of a process before its node runs and while it stops, and the change to those of the node.
 
 // Only the programs have stages.
 #![cfg_attr(not(feature = "programs"), allow(dead_code))]
@@ -90,6 +90,12 @@ impl Stages {
         self.stage.send_replace(Stage { routes, holds: false });
     }
 
+    /// The routes of a shared port while its node stops. They refuse all requests, also those for `/health`.
+    pub fn stopping(&self) -> CurrentRoutes {
+        let routes = refusing(self.seeds, "stopping", "it was asked to stop");
+        CurrentRoutes::fixed(CheckedRoutes::new(routes, Some(self.gate.clone()), Arc::new(|_| {})))
+    }
+
     /// Opens connections from this process to the node that runs.
     pub fn within(&self) -> impl Fn() -> DuplexStream + Send + Sync + use<> {
         let own = self.own.subscribe();
@@ -99,12 +105,18 @@ impl Stages {
 
 /// Answers `/health`, and all other requests with 503.
 fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
-    let what = format!("this process is starting: {why}");
+    let routes = refusing(seeds, "starting", why).route("/health", get(health));
+    // There is no node yet that could count what a limit keeps out.
+    CheckedRoutes::new(routes, Some(gate.clone()), Arc::new(|_| {}))
+}
+
+/// Answers each request with 503, because the process is in this `state`.
+fn refusing(seeds: usize, state: &str, why: &str) -> Router {
+    let what = format!("this process is {state}: {why}");
     let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
     let refuse = any(fallback(move || async move { ([(header::RETRY_AFTER, "1")], error) }));
     let why = why.to_owned();
-    let routes = Router::new()
-        .route("/health", get(health))
+    Router::new()
         .route(
             "/ready",
             get(move || async move {
@@ -112,7 +124,5 @@ fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
             }),
         )
         .route("/", refuse.clone())
-        .route("/{*path}", refuse);
-    // There is no node yet that could count what a limit keeps out.
-    CheckedRoutes::new(routes, Some(gate.clone()), Arc::new(|_| {}))
+        .route("/{*path}", refuse)
 }

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::members::Fleet;
 use crate::harness::{Piped, Sandbox, free_address};
+use crate::support::http::send;
 use crate::support::process::PEER;
-use crate::support::wait::until;
+use crate::support::wait::{NEVER, TIMEOUT, until};
 
 #[test]
 fn a_list_of_payloads_arrives_in_order_with_the_ids_of_the_answer() {
@@ -147,4 +148,23 @@ fn publishing_lines_gives_up_on_a_peer_that_stays_away() {
     let (code, error, _) = publisher.end();
     assert!(code == Some(1) && error.contains("after 0 messages: no answer from"), "{error}");
     assert!(error.contains("waiting up to 30s"), "{error}");
+}
+
+#[test]
+fn a_stopping_peer_refuses_requests_at_its_shared_port_instead_of_dropping_them() {
+    let fleet = Fleet::new();
+    let options = format!("--suspect-timeout 10m --drain-timeout {NEVER}");
+    let (mut peer, other) = (fleet.start(&options), fleet.start(&options));
+    peer.ask("PUT /kvs/k?copies=2&timeout=1m", &json!({ "value": 1 }));
+    // The stop lasts while the only other member lacks a write.
+    other.process.signal("STOP");
+    peer.ask("PUT /kvs/k", &json!({ "value": 2 }));
+    peer.process.signal("TERM");
+    for request in ["GET /health", "POST /gossip"] {
+        let answer = || send(peer.addr, request, &["Host: localhost"], b"", TIMEOUT).ok();
+        let refusal = until(request, || answer().filter(|answer| answer.status == 503));
+        assert!(refusal.head.contains("retry-after: 1") && refusal.body.contains("is stopping"));
+    }
+    other.process.signal("CONT");
+    assert_eq!(peer.process.end().0, Some(0));
 }
