@@ -15,6 +15,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
+use axum::http::{HeaderValue, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -49,6 +50,9 @@ const MAX_HEADERS: usize = 100;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for requests under way when the node stops.
 const LAST_REQUESTS: Duration = Duration::from_millis(300);
+/// Part of that time in which an idle connection still takes one request. If it were closed at once, a busy client's next
+/// request would often be on its way, and the client could not know whether that took effect.
+const LAST_CALL: Duration = Duration::from_millis(100);
 /// Pause before the next attempt to accept when the process is out of descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
@@ -164,14 +168,17 @@ async fn serve_one(
         if active.is_none() {
             request.extensions_mut().insert(TooManyRequests);
         }
-        let (wanted, api, room) = (&wanted, &api, &room);
+        let (wanted, api, room, stopping) = (&wanted, &api, &room, &stopping);
         // The box frees the memory of the request while the connection is idle or streams.
         Box::pin(async move {
             wanted.enter(lane).await;
-            let answer =
+            let mut answer =
                 lasting_streams::answer(api.clone(), Arc::clone(room), request.map(Body::new))
                     .await;
             drop(permit);
+            if stopping.is_cancelled() {
+                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
             Ok::<_, Infallible>(SentBody::of(answer, active))
         })
     });
@@ -195,9 +202,50 @@ async fn serve_one(
         _ = connection.as_mut() => {}
         () = slot.evicted() => {}
         () = stopping.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            let _ = connection.await;
+            if tokio::time::timeout(LAST_CALL, connection.as_mut()).await.is_err() {
+                connection.as_mut().graceful_shutdown();
+                let _ = connection.await;
+            }
         }
     }
     socket.end_sending();
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::http::answer::health;
+    use crate::http::routes::routing::get;
+
+    #[tokio::test]
+    async fn a_request_that_crosses_the_stop_is_answered_and_ends_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (at, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let (routes, gate) =
+            (Router::new().route("/health", get(health)), Gate::new(None, at.ip()));
+        let server = serve(Source::Own(listener), routes, gate, Arc::new(|_| {}), stop.cancelled());
+        let client = async {
+            let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            let mut stream = TcpStream::connect(at).await.unwrap();
+            stream.write_all(request).await.unwrap();
+            assert!(stream.read(&mut [0; 1]).await.unwrap() > 0);
+            // The clock stands still while a blocking task runs, so no delay of this thread ends the last call.
+            tokio::time::pause();
+            let (_running, ended) = std::sync::mpsc::channel::<()>();
+            crate::task::spawn_blocking(move || ended.recv());
+            stop.cancel();
+            while TcpStream::connect(at).await.is_ok() {}
+            stream.write_all(request).await.unwrap();
+            let mut answers = String::new();
+            stream.read_to_string(&mut answers).await.unwrap();
+            answers
+        };
+        let ((), answers) = tokio::join!(server, client);
+        assert!(
+            answers.matches(" 200 OK").count() == 2 && answers.contains("connection: close"),
+            "{answers}"
+        );
+    }
 }
