@@ -368,7 +368,7 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
     let own = get(peer, &format!("/kvs/{long}")).1["causal-metadata"].clone();
     let own = own.as_object().unwrap().keys().next().unwrap().clone();
     for metadata in [
-        json!([]),
+        json!([1]),
         json!("x"),
         json!({"a": -1}),
         json!({"nobody": 1}),
