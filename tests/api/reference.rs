@@ -74,6 +74,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("further requests from loopback", Count, "RESERVED", "http/"),
     ("long requests: streams", Count, "MAX_LONG_REQUESTS", ""),
     ("claims that wait or that a connection holds", Count, "MAX_LONG_CLAIMS", ""),
+    ("body of a claim, renewal or release", Bytes, "MAX_CLAIM_BODY", ""),
     ("requests that question other members", Count, "MAX_INQUIRIES", "http/"),
     ("objects in a request outside", Count, "MAX_OBJECTS", ""),
     ("memory of all clients", Bytes, "MAX_CLIENT_BYTES", ""),
