@@ -10,7 +10,7 @@ from typing import Any
 
 from ._connection import TimeLeft
 from ._data import Member
-from ._errors import Error
+from ._errors import Error, Refused
 from ._lock import Held, hold
 from ._peer import Peer, Query, retry
 from ._registration import Registration
@@ -81,6 +81,9 @@ class Client(Store):
 
     def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
+        if not topic:
+            # A peer takes an empty topic as none.
+            raise Refused("a topic cannot be empty")
         body = {"topic": topic, "payload": payload}
         return str(retry(lambda: self._peer.ask("POST", "/gossip", {}, body), self._retry_for)["id"])
 

@@ -235,6 +235,7 @@ class FleetTest(NetworkCase):
     def test_a_subscriber_gets_each_message_once_across_a_restart_of_its_peer(self) -> None:
         publisher = self.other.client()
         with self.peer.client().subscribe("news") as messages:
+            self.assertRaises(rumormill.Refused, publisher.publish, "", "without a topic")
             publisher.publish("other", "not wanted")
             sent = publisher.publish("news", "first\nü")
             self.assertEqual(next(messages), rumormill.Message(sent, "first\nü", self.other.address, False, False))
