@@ -192,8 +192,12 @@ impl Stage {
         self.give(Input::Tick);
     }
 
+    /// Whether the peer has warned of its message. It may do so only once.
     fn has_given_up(&self) -> bool {
-        self.events(|event| matches!(event, Event::Note { what: "gossip may be lost", .. })) > 0
+        let warnings =
+            self.events(|event| matches!(event, Event::Note { what: "gossip may be lost", .. }));
+        assert!(warnings <= 1, "{warnings} warnings");
+        warnings == 1
     }
 }
 
@@ -229,7 +233,27 @@ fn repeated_pauses_of_a_stopping_peer_do_not_renew_its_wait() {
             stage.pass(Duration::from_millis(running));
         }
         assert!(stage.has_given_up(), "it runs for {running} ms at a time");
+        stage.hold_up(Duration::from_millis(400));
+        stage.pass(Duration::from_secs(10));
+        assert!(stage.has_given_up());
     }
+}
+
+#[test]
+fn the_drain_timeout_ends_the_stop_of_a_far_peer_that_is_paused_again_and_again() {
+    // Its wait has 132 steps, which would take two minutes with these pauses.
+    let mut stage = Stage::stopping(Duration::from_millis(1_500));
+    let drained = stage.now + stage.peer.cx.config.drain_timeout;
+    while stage.now < drained {
+        assert!(!stage.has_given_up(), "the answer may still arrive");
+        stage.hold_up(Duration::from_millis(900));
+    }
+    assert!(stage.has_given_up());
+    let names_the_option = |event: &Event| {
+        matches!(event, Event::Note { what: "gossip may be lost", .. })
+            && event.to_string().contains("--drain-timeout")
+    };
+    assert_eq!(stage.events(names_the_option), 1);
 }
 
 #[test]
