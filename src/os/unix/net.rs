@@ -31,12 +31,13 @@ pub fn delay_acks(socket: &TcpSocket) {
 /// and only it has that option.
 ///
 /// The option also ends a connection whose other side is there, but has read nothing for that time. So it is off while
-/// that side pauses, and the caller has to repeat this call well within the time.
+/// that side pauses, and the caller has to repeat this call well within the time. It is also off if the kernel does not
+/// report pauses, as in some sandboxes.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
     {
-        let limit = (super::tcp_state::is_paused(stream) != Some(true)).then_some(time);
+        let limit = (super::tcp_state::is_paused(stream) == Some(false)).then_some(time);
         // After a failure the system's own limit applies.
         let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(limit);
     }

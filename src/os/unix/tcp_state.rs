@@ -60,6 +60,9 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use socket2::SockRef;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -75,5 +78,23 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(is_paused(&stream), Some(true));
+    }
+
+    #[tokio::test]
+    async fn the_short_limit_is_off_if_the_kernel_does_not_report_pauses() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let time = Duration::from_secs(10);
+        let limit = || {
+            crate::os::limit_retransmission(&stream, time);
+            SockRef::from(&stream).tcp_user_timeout().unwrap()
+        };
+        assert_eq!(limit(), Some(time));
+        // The kernel has no answer about a connection that was reset.
+        SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        stream.readable().await.unwrap();
+        assert_eq!((is_paused(&stream), limit()), (None, None));
     }
 }
