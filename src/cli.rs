@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::CommandFactory;
 
 use self::exit_reason::{ExitReason, finish, parse_node, told, warn, watch_panics};
-pub use self::free_memory::give_memory_back_with;
+pub use self::free_memory::{Allocator, give_memory_back_with};
 use self::signals::Signals;
 use self::threads::Threads;
 use crate::config::{

@@ -1,37 +1,139 @@
 //! Gives freed memory back to the system while a node runs (docs/design/load.md).
+//!
+//! A trim makes a system call for each hole in the heap, also for those that it has given back before. So it runs only
+//! after the *slack* has changed: the resident memory less the bytes in use. Neither figure would do alone. A delete leaves
+//! the resident memory as it is, and a burst between two checks leaves the bytes in use as they were.
 
 use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Least pause between two calls.
+use crate::os;
+
+/// Least pause between two checks.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// Greatest pause between two calls.
+/// Greatest pause between two checks.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// The pause after a call, as a multiple of its duration. Other threads may wait for the allocator during a call.
+/// The pause after a check with a trim, as a multiple of its duration. Other threads may wait for the allocator meanwhile.
 const PAUSE_FACTOR: u32 = 100;
+/// The same after a check without a trim. To count the bytes in use, glibc visits each hole too, but makes no system call.
+const IDLE_PAUSE_FACTOR: u32 = 1_000;
+/// The part of the resident memory by which the slack has to change. A trim of a larger heap takes longer.
+const CHANGED_PART: u64 = 64;
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;
 
-static GIVE_BACK: OnceLock<fn()> = OnceLock::new();
+static ALLOCATOR: OnceLock<Allocator> = OnceLock::new();
 
-/// Names the function with which the allocator gives its free memory back.
+/// The functions of an allocator that keeps freed memory.
 #[doc(hidden)]
-pub fn give_memory_back_with(function: fn()) {
-    let _ = GIVE_BACK.set(function);
+#[derive(Clone, Copy, Debug)]
+pub struct Allocator {
+    /// Returns the allocated bytes, modulo 4 GiB.
+    pub bytes_in_use: fn() -> u32,
+    /// Gives the free memory back.
+    pub trim: fn(),
 }
 
-/// Starts a thread that calls that function again and again. Without the thread the process only stays larger.
+/// Names the allocator of this program.
+#[doc(hidden)]
+pub fn give_memory_back_with(allocator: Allocator) {
+    let _ = ALLOCATOR.set(allocator);
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    resident: u64,
+    /// Modulo 4 GiB.
+    in_use: u32,
+}
+
+impl Usage {
+    /// None if the system does not report the resident memory.
+    fn measure(allocator: &Allocator) -> Option<Self> {
+        Some(Self { resident: os::resident_bytes()?, in_use: (allocator.bytes_in_use)() })
+    }
+
+    fn slack(self) -> u32 {
+        (self.resident as u32).wrapping_sub(self.in_use)
+    }
+
+    /// Whether the slack has changed. A fall counts too, because a growth by 3 GiB looks like one.
+    fn differs_from(self, earlier: Self) -> bool {
+        let change = self.slack().wrapping_sub(earlier.slack()).cast_signed().unsigned_abs();
+        u64::from(change) > self.resident / CHANGED_PART
+    }
+}
+
+/// Trims, unless the usage is known to be as it was after the last trim. Returns whether it has trimmed.
+fn trim_if_changed(
+    after_trim: &mut Option<Usage>,
+    measure: impl Fn() -> Option<Usage>,
+    trim: impl FnOnce(),
+) -> bool {
+    let is_due =
+        measure().zip(*after_trim).is_none_or(|(usage, earlier)| usage.differs_from(earlier));
+    if is_due {
+        trim();
+        *after_trim = measure();
+    }
+    is_due
+}
+
+/// Starts a thread that checks the memory again and again. Without the thread the process only stays larger.
 pub(super) fn start() {
-    let Some(give_back) = GIVE_BACK.get() else { return };
+    let Some(allocator) = ALLOCATOR.get() else { return };
     let _ =
         thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
-            let mut took = Duration::ZERO;
+            let (mut pause, mut after_trim) = (Duration::ZERO, None);
             loop {
-                thread::sleep((took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE));
+                thread::sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE));
                 let began = Instant::now();
-                give_back();
-                took = began.elapsed();
+                let has_trimmed =
+                    trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
+                pause =
+                    began.elapsed() * if has_trimmed { PAUSE_FACTOR } else { IDLE_PAUSE_FACTOR };
             }
         });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn memory_is_trimmed_once_after_each_change() {
+        // The resident MiB, those in use, and whether a trim is due. A trim leaves a slack of 100 MiB.
+        let steps = [
+            ("the start", 900, 800, true),
+            ("an idle peer", 900, 800, false),
+            ("half of the values are deleted", 900, 400, true),
+            ("the holes are the same", 500, 400, false),
+            ("a few more are deleted", 500, 395, false),
+            ("such deletes add up", 500, 390, true),
+            ("a burst has come and gone", 800, 390, true),
+            ("the store grows beyond 4 GiB", 5_100, 5_000, false),
+            ("3 GiB are deleted", 5_100, 1_928, true),
+        ];
+        let mut after_trim = None;
+        for (step, resident, in_use, is_due) in steps {
+            let (resident, in_use): (_, u64) = (Cell::new(resident << 20), in_use << 20);
+            let measure = || Some(Usage { resident: resident.get(), in_use: in_use as u32 });
+            let mut has_trimmed = false;
+            trim_if_changed(&mut after_trim, measure, || {
+                resident.set(in_use + (100 << 20));
+                has_trimmed = true;
+            });
+            assert_eq!(has_trimmed, is_due, "{step}");
+        }
+    }
+
+    #[test]
+    fn memory_that_cannot_be_measured_is_trimmed_each_time() {
+        let (mut after_trim, mut trims) = (None, 0);
+        (0..3).for_each(|_| _ = trim_if_changed(&mut after_trim, || None, || trims += 1));
+        assert_eq!(trims, 3);
+    }
 }

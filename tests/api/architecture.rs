@@ -279,7 +279,7 @@ fn advice_that_names_a_part_of_the_programs_has_words_for_the_library_too() {
 fn only_os_depends_on_the_operating_system() {
     let mut found = Vec::new();
     files(&root().join("src"), ".rs", &mut found);
-    // The library cannot make the unsafe call of `bin::allocator`.
+    // The library cannot make the unsafe calls of `bin::allocator`.
     found.retain(|file| {
         !is_test(file) && top(&module_of(file)) != "os" && module_of(file) != "bin::allocator"
     });

@@ -39,6 +39,14 @@ pub fn file_limit() -> usize {
     limit.unwrap_or(usize::MAX)
 }
 
+/// The resident memory of this process, without that of mapped files. Only Linux has this figure.
+pub fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
+}
+
 /// Returns the highest limit above `soft` that `set` has accepted.
 fn raise(soft: rlim_t, hard: rlim_t, set: impl Fn(rlim_t) -> bool) -> Option<rlim_t> {
     let limits = [hard].into_iter().chain(LOWER_LIMITS);

@@ -17,6 +17,10 @@ pub fn file_limit() -> usize {
     usize::MAX
 }
 
+pub fn resident_bytes() -> Option<u64> {
+    None
+}
+
 pub fn file_of(stream: &impl AsHandle) -> io::Result<File> {
     stream.as_handle().try_clone_to_owned().map(File::from)
 }
