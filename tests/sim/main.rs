@@ -13,7 +13,7 @@
 //!   network that had time to heal.
 //! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds.
-//! - [`stores`] knows what each replica of the store must show.
+//! - [`stores`] knows what each replica of the store must show. [`volume`] gives its disk a size, which is too small in [`small_volumes`].
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
@@ -115,6 +115,8 @@ mod sizes;
 mod slow_chaos;
 #[cfg(test)]
 mod slow_links;
+#[cfg(test)]
+mod small_volumes;
 mod stores;
 #[cfg(test)]
 #[path = "../support/mod.rs"]
@@ -124,6 +126,7 @@ mod trace;
 #[cfg(test)]
 mod turnover;
 mod versions;
+mod volume;
 pub(crate) mod watch;
 pub(crate) mod wire;
 #[cfg(test)]

@@ -22,6 +22,7 @@ use rumormill::proto::kv::store::StoreState;
 use rumormill::proto::kv::write::{Edited, Version, Write};
 
 use super::disk::Content;
+use super::volume::bytes_of;
 
 /// The disk of a peer's replica.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +71,11 @@ impl ReplicaDisk {
         let name = self.name.clone().unwrap_or_else(|| "".into());
         let seals = self.seals.iter().cloned();
         StoreState::recovered(name, self.context(), self.lamport, seals, self.versions.clone())
+    }
+
+    /// The bytes of the stored keys and values.
+    pub fn bytes(&self) -> u64 {
+        self.versions.iter().map(|(key, versions)| bytes_of(key, versions)).sum()
     }
 
     fn has(&mut self, name: Replica, count: u64) {

@@ -34,6 +34,7 @@ use super::stores::ReplicaDisk;
 use super::tally::Tally;
 use super::trace::{Trace, shortened};
 use super::versions::{old_nodes, old_version};
+use super::volume::Volume;
 use super::watch::Watch;
 use super::wire::{Conditions, Link};
 use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
@@ -90,6 +91,8 @@ pub struct World {
     pub disks: SortedMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
     pub replica_disks: SortedMap<NodeId, Disk<ReplicaDisk>>,
+    /// The sizes of those disks that have one.
+    pub(super) volumes: SortedMap<NodeId, Volume>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
     peer_files: SortedMap<NodeId, (String, Vec<Addr>)>,
     /// True if a peer without seeds dials the neighbours of its last run.
@@ -149,6 +152,7 @@ impl World {
             nodes: Vec::new(),
             disks: SortedMap::new(),
             replica_disks: SortedMap::new(),
+            volumes: SortedMap::new(),
             peer_files: SortedMap::new(),
             keeps_neighbours: false,
             disks_survive: false,
@@ -223,6 +227,7 @@ impl World {
                         self.check_disks();
                     } else {
                         self.replica_disks.entry(node).or_default().sync(batch);
+                        self.report_room(node);
                     }
                     self.give(node, Input::Persisted { batch });
                 }
@@ -340,6 +345,7 @@ impl World {
                 self.old_nodes != 0 && self.old_version < VERSION_13;
         }
         self.note(id, || format!("== starts, life {life}"));
+        self.mount_volume(id);
         self.give(id, Input::Start);
         // A host sends this once a program follows the members. Large networks have no programs, and save the memory.
         if !self.nodes[id].is_seed() && (self.checks.is_some() || self.replies.is_some()) {
@@ -579,6 +585,9 @@ impl World {
                         Change::Registry(change) => records.push(change),
                         Change::Store(change) => writes.push(change),
                     }
+                }
+                if let Some(volume) = self.volumes.get_mut(&id) {
+                    writes = volume.admit(writes);
                 }
                 let busy_until = if is_seed {
                     let disk = self.disks.entry(id).or_default();

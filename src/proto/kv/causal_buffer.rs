@@ -41,6 +41,10 @@ impl CausalBuffer {
         self.writes.is_empty()
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn contains(&self, dot: &Dot) -> bool {
         self.writes.contains_key(dot)
     }

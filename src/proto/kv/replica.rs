@@ -128,6 +128,8 @@ pub struct Replication {
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
     shortage: Option<shortage::Shortage>,
+    /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
+    offered_size: u64,
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
@@ -177,6 +179,7 @@ impl Replication {
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
             shortage: None,
+            offered_size: 0,
             announcements: progress::Announcements::default(),
             now: Time::default(),
             limits: Limits::default(),
@@ -698,11 +701,8 @@ impl Replication {
                     // Anti-entropy resends it, and the later writes, when there is room again.
                     let wanted =
                         [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
-                    self.note_shortage(
-                        turn,
-                        wanted,
-                        write.size() + writes.map(|write| write.size()).sum::<usize>(),
-                    );
+                    let wasted = write.size() + writes.map(|write| write.size()).sum::<usize>();
+                    self.note_shortage(turn, wanted, 2 * wasted as u64, wasted as u64);
                     return received;
                 }
                 if conn != backlog::NO_LINK {
@@ -721,10 +721,15 @@ impl Replication {
             if write.is_sane() {
                 self.rename_if_ended(turn, &write);
             }
-            let most = self.backlog.allowance(turn.now) - 1;
+            // The write may release others that have waited for it. Unless all of those fit, they go to the backlog, which
+            // checks the room for each one.
+            let all_fit = ready.is_empty()
+                && self.durability.has_room_for_replica(added + 2 * self.store.waiting_bytes());
+            let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
             match self.store.receive_some(write, most, &mut ready) {
                 Ok(ReceiveResult::Applied(writes)) => {
                     self.backlog.count(turn.now, writes.len());
+                    added += writes.iter().skip(1).map(|write| 2 * write.size()).sum::<usize>();
                     received.applied.extend(writes);
                 }
                 Ok(ReceiveResult::Known) => self.counters.duplicates += 1,

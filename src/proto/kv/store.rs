@@ -404,6 +404,11 @@ impl StoreState {
         Ok(ReceiveResult::Applied(applied))
     }
 
+    /// Bytes of the writes that wait for their causal past.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.buffer.bytes()
+    }
+
     /// Whether the context has room for each replica that has unseen writes in a relayed write's
     /// `clock`.
     pub(super) fn has_room_for(&self, clock: &VersionVector) -> bool {

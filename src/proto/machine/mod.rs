@@ -62,6 +62,13 @@ pub struct DiskRoom {
 impl DiskRoom {
     pub(crate) const UNLIMITED: Self =
         Self { for_clients: u64::MAX, for_replicas: u64::MAX, used: 0 };
+
+    /// The room of a simulated disk.
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    pub fn new(for_clients: u64, for_replicas: u64, used: u64) -> Self {
+        Self { for_clients, for_replicas, used }
+    }
 }
 
 /// Why a connection could not be opened.

@@ -42,6 +42,8 @@ struct Merging {
     /// The context of the snapshot, and the bytes of its versions.
     context: VersionVector,
     bytes: usize,
+    /// The room on the disk before the first piece.
+    room: u64,
     /// The batch with the last piece on its way to the disk. None before the first one.
     piece: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
@@ -127,8 +129,9 @@ impl Replication {
             Err(error) => return refuse(turn, context.len(), &error),
         };
         let (changes, changed) = (Vec::new(), VecDeque::new());
+        let room = self.durability.room_for_replicas();
         self.jobs.merging =
-            Some(Merging { merge, context, bytes, piece: None, changes, changed, missed: 0 });
+            Some(Merging { merge, context, bytes, room, piece: None, changes, changed, missed: 0 });
         self.continue_merge(turn, paths)
     }
 
@@ -151,7 +154,8 @@ impl Replication {
         let is_kept = |change: &&StoreChange| matches!(change, StoreChange::Versions(_, of) if !of.is_empty());
         let added: usize = changes.iter().filter(is_kept).map(StoreChange::size).sum();
         if added > 0 && !self.durability.has_room_for_replica(added) {
-            self.note_shortage(turn, merging.context.clone(), merging.bytes);
+            let (wanted, bytes) = (merging.context.clone(), merging.bytes as u64);
+            self.note_failed_snapshot(turn, wanted, bytes, merging.room);
             self.abandon_merge(turn, merging);
             return Ok(());
         }

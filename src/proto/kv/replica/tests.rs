@@ -112,21 +112,37 @@ fn writes(count: usize) -> Vec<Arc<Write>> {
 fn a_replica_without_room_fetches_a_store_that_has_shrunk_while_it_fetched_a_larger_one() {
     let mut stage = TestReplica::new();
     let wanted: VersionVector = [("127.0.0.1:2@7".into(), 9)].into_iter().collect();
+    stage.replica.set_disk_room(DiskRoom::new(0, 5 << 20, 0));
     let lacks_room = |stage: &mut TestReplica| {
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
         stage.replica.end_fetch(NOW);
-        stage.replica.note_shortage(turn, wanted.clone(), 8 << 20);
+        stage.replica.note_failed_snapshot(turn, wanted.clone(), 8 << 20, 5 << 20);
     };
     let fetches_after = |stage: &mut TestReplica, bytes| {
         let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
         stage.replica.on_store_size(turn, LINK, bytes, wanted.clone());
         stage.sent(|message| matches!(message, Message::StoreSync(StoreSync::SnapshotAsk { .. })))
     };
-    lacks_room(&mut stage);
+    let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
+    stage.replica.note_shortage(turn, wanted.clone(), 6 << 20, 3 << 20);
     assert_eq!(fetches_after(&mut stage, 8 << 20), 1);
     assert_eq!(fetches_after(&mut stage, 1 << 10), 1, "the first fetch still runs");
     lacks_room(&mut stage);
+    assert_eq!(fetches_after(&mut stage, 8 << 20), 1, "nothing has changed");
+    assert_eq!(fetches_after(&mut stage, 6 << 20), 1, "too little was deleted");
     assert_eq!(fetches_after(&mut stage, 1 << 10), 2);
+}
+
+#[test]
+fn a_snapshot_that_seemed_to_fit_and_has_failed_waits_for_more_room() {
+    let mut stage = TestReplica::new();
+    let wanted: VersionVector = [("127.0.0.1:2@7".into(), 9)].into_iter().collect();
+    let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
+    stage.replica.note_failed_snapshot(turn, wanted, 7 << 20, 8 << 20);
+    for (room, waits) in [(8 << 20, true), (9 << 20, true), (10 << 20, false)] {
+        stage.replica.set_disk_room(DiskRoom::new(0, room, 0));
+        assert_eq!(stage.replica.awaits_room(NOW), waits, "{room}");
+    }
 }
 
 #[test]
