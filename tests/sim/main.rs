@@ -22,7 +22,7 @@
 //! - [`bounds`] draws the bounds of each random run. [`sizes`] crosses the usual ones.
 //! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
-//! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
+//! - [`heal`] partitions a network for a minute, or loses a fifth of its messages. [`idle`] counts the bytes of a healed network.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
 //! - [`operator`] has an operator who replaces seeds, [`forced`] one who forces a new network.
 //! - [`clocks`] has clocks that differ, [`leaving`] peers that stop right after their start,
@@ -72,6 +72,8 @@ mod forged;
 mod heal;
 #[cfg(test)]
 mod holder_store;
+#[cfg(test)]
+mod idle;
 mod keys;
 pub(crate) mod large;
 #[cfg(test)]

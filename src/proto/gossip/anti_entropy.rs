@@ -9,6 +9,10 @@
 //! question is answered, everything that was sent before the question has arrived or was lost. If
 //! the answer shows that such a message is missing, it is sent again. Messages sent after the
 //! question are left alone. A step that answers no open question is ignored.
+//!
+//! A message that this peer has refused, or cannot check yet, is compared as a *placeholder*, so that no neighbour sends
+//! it again. A neighbour that has never received it would differ in each round, and no round could mend that. So the
+//! digests over a link leave out the placeholders that its last round has found missing at the other side.
 
 use std::time::Duration;
 
@@ -86,6 +90,7 @@ impl Plumtree {
 
     fn send_digest(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         self.list.settle(turn.now, all);
+        self.forget_surplus_refused();
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         let round = link.comparison.ask(turn.now, start);
@@ -93,9 +98,8 @@ impl Plumtree {
         link.comparison.digested_before = self.list.settled_before();
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
-        let index = self.list.index();
-        let (count, digest) = (index.len() as u64, index.digest());
-        turn.send(conn, AntiEntropy::Digest { round, count, digest, fresh: all });
+        let (count, digest) = self.list.index().digest_without(&link.comparison.unshared);
+        turn.send(conn, AntiEntropy::Digest { round, count: count as u64, digest, fresh: all });
         self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
     }
 
@@ -131,13 +135,15 @@ impl Plumtree {
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
         let index = self.list.index();
-        if count == index.len() as u64 && digest == index.digest() {
+        let (own_count, own_digest) = index.digest_without(&link.comparison.unshared);
+        if count == own_count as u64 && digest == own_digest {
             self.counters.sync.matched += 1;
             turn.send(conn, AntiEntropy::Matched(round));
             link.mark_synced(self.list.settled_before());
             self.log_comparison(turn, conn);
             return Ok(());
         }
+        link.comparison.unshared = Vec::new();
         let salt = rng.random();
         let parts = reconcile::open(index, salt);
         self.send_step(turn, conn, Ranges { to: round, round: 0, salt, floor: 0, parts });
@@ -182,8 +188,12 @@ impl Plumtree {
         // Index the messages that arrived since the last step. Otherwise they would seem to be
         // missing, and be requested.
         self.list.settle(turn.now, false);
+        if ranges.to == link.comparison.last_digest {
+            link.comparison.unshared = Vec::new();
+        }
+        let (index, unshared) = (self.list.index(), &mut link.comparison.unshared);
         let Findings { lacking, common, compared, reply, cut } =
-            reconcile::answer(self.list.index(), ranges.salt, &ranges.parts);
+            reconcile::answer_noting_placeholders(index, ranges.salt, &ranges.parts, unshared);
         link.comparison.compared += compared as u64;
         self.counters.sync.compared += compared as u64;
         // Skip the IDs that are indexed without a stored message (placeholders).

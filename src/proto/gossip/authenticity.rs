@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES_OF_PEER, Rejection};
+use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, Rejection};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::identity::Identity;
@@ -229,11 +229,11 @@ impl Author {
 const MAX_WAITING: usize = 256;
 /// Maximum payload bytes of waiting messages.
 const MAX_BYTES: usize = 4 << 20;
-/// Maximum number of refused message IDs remembered, at about 150 bytes each. Such messages come
-/// from members that later lost their disks, and with them their keys. All messages of one such
-/// member must fit, or anti-entropy would keep refetching the forgotten ones.
+/// Maximum number of refused message IDs remembered beside a full list, at about 150 bytes each. Such messages come
+/// from members that later lost their disks, and with them their keys. They also get the free places of the list, because
+/// all that a neighbour holds must fit. Otherwise anti-entropy would keep refetching the forgotten ones.
 const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
-/// Maximum number of placeholders: IDs in the anti-entropy index whose messages are not in the
+/// Maximum number of placeholders beside a full list: IDs in the anti-entropy index whose messages are not in the
 /// list.
 pub(super) const MAX_PLACEHOLDERS: usize = MAX_WAITING + MAX_REFUSED;
 /// Leaky-bucket cost of one refused message, which allows 1,000 a second. `REFUSAL_BURST` is the
@@ -317,10 +317,14 @@ impl UnverifiedMessages {
         self.paid_until.since(now) > REFUSAL_BURST
     }
 
-    /// Remembers a newly refused message. Returns the one that is forgotten to make room for it.
-    pub fn remember_refused(&mut self, published: Time, id: MessageId) -> Option<MessageId> {
+    /// Remembers a newly refused message.
+    pub fn remember_refused(&mut self, published: Time, id: MessageId) {
         self.refused.push_back((published, id));
-        let is_full = self.refused.len() > MAX_REFUSED;
+    }
+
+    /// Forgets and returns the oldest refused message, if they are too many beside the `held` messages of the list.
+    pub fn pop_surplus_refused(&mut self, held: usize) -> Option<MessageId> {
+        let is_full = held + self.refused.len() > MAX_MESSAGES + MAX_REFUSED;
         if is_full { self.refused.pop_front().map(|(_, id)| id) } else { None }
     }
 
@@ -484,9 +488,12 @@ mod tests {
         let start = Time::from_millis(1_000);
         let mut early = UnverifiedMessages::default();
         let id = |number: usize| MessageId([u8::try_from(number % 256).unwrap(); 32]);
-        assert!((0..MAX_REFUSED).all(|number| early.remember_refused(start, id(number)).is_none()));
+        (0..MAX_REFUSED).for_each(|number| early.remember_refused(start, id(number)));
+        assert_eq!(early.pop_surplus_refused(MAX_MESSAGES), None);
         let later = start + Duration::from_secs(60);
-        assert_eq!(early.remember_refused(later, id(9)), Some(id(0)));
+        early.remember_refused(later, id(9));
+        assert_eq!(early.pop_surplus_refused(MAX_MESSAGES - 1), None, "the list has a free place");
+        assert_eq!(early.pop_surplus_refused(MAX_MESSAGES), Some(id(0)));
         assert_eq!(early.expire_refused(start + MAX_COMPARED_AGE), []);
         assert_eq!(early.expire_refused(later + MAX_COMPARED_AGE).len(), MAX_REFUSED - 1);
     }

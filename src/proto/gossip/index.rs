@@ -106,6 +106,13 @@ enum RangeContent<'a> {
 /// The number stored with a placeholder: an ID that is indexed although its message is not held.
 pub(super) const PLACEHOLDER: u64 = u64::MAX;
 
+/// The first eight bytes of an identity. Each link lists placeholders in this form, which saves memory.
+pub(super) type ShortId = u64;
+
+pub(super) fn short_id(id: &MessageId) -> ShortId {
+    id.0.first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
 impl IdIndex {
     /// Adds an identity. Returns false if it is already in the set.
     pub fn insert(&mut self, id: MessageId, number: u64) -> bool {
@@ -165,6 +172,12 @@ impl IdIndex {
     /// zeros.
     pub fn digest(&mut self) -> [u8; 32] {
         self.root.hash(&self.slab)
+    }
+
+    /// The count and the digest that the set would have without some placeholders. `omitted` is in order. An identity
+    /// that is no placeholder always counts.
+    pub(super) fn digest_without(&mut self, omitted: &[ShortId]) -> (usize, [u8; 32]) {
+        self.root.hash_without(&self.slab, 0, omitted)
     }
 
     /// Number of identities that begin with `prefix`.
@@ -330,19 +343,39 @@ impl TrieNode {
         }
         let hash = match &mut self.body {
             TrieBody::Leaf(items) => leaf_hash(kept, items),
-            TrieBody::Inner(_, parts) => {
-                let mut hash = Sha256::new();
-                // Domain separation: a leaf hashes a multiple of 32 bytes, so this extra byte keeps
-                // the two kinds of input distinct.
-                hash.update([1]);
-                for part in parts.iter_mut() {
-                    hash.update(part.hash(kept));
-                }
-                hash.finalize().into()
-            }
+            TrieBody::Inner(_, parts) => inner_hash(parts.iter_mut().map(|part| part.hash(kept))),
         };
         self.hash = Some(hash);
         hash
+    }
+
+    /// The count and the hash of this node without the `omitted` placeholders, which are in its range.
+    fn hash_without(&mut self, kept: &IdSlab, depth: u8, omitted: &[ShortId]) -> (usize, [u8; 32]) {
+        if omitted.is_empty() {
+            return (self.len(), self.hash(kept));
+        }
+        if let TrieBody::Inner(_, parts) = &mut self.body {
+            let part_of = |id: &ShortId| id.checked_shl(4 * u32::from(depth)).unwrap_or(0) >> 60;
+            let (mut count, mut rest) = (0, omitted);
+            let hash = inner_hash(parts.iter_mut().zip(0..).map(|(part, nibble)| {
+                let (own, later) = rest.split_at(rest.partition_point(|id| part_of(id) <= nibble));
+                let (below, hash) = part.hash_without(kept, depth + 1, own);
+                (count, rest) = (count + below, later);
+                hash
+            }));
+            if count > MAX_LEAF {
+                return (count, hash);
+            }
+        }
+        let mut items = Vec::new();
+        self.visit(&mut |key| {
+            let (id, number) = kept.get(key);
+            if *number != PLACEHOLDER || omitted.binary_search(&short_id(id)).is_err() {
+                items.push(key);
+            }
+            true
+        });
+        (items.len(), leaf_hash(kept, &items))
     }
 
     fn visit(&self, visit: &mut impl FnMut(IdSlot) -> bool) -> bool {
@@ -372,6 +405,15 @@ fn first_nibbles(id: &MessageId, prefix: Prefix) -> u64 {
 fn nibble(id: &MessageId, depth: u8) -> usize {
     let byte = id.0.get(usize::from(depth / 2)).copied().unwrap_or(0);
     usize::from(if depth.is_multiple_of(2) { byte >> 4 } else { byte & 15 })
+}
+
+fn inner_hash(parts: impl Iterator<Item = [u8; 32]>) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    // Domain separation: a leaf hashes a multiple of 32 bytes, so this extra byte keeps
+    // the two kinds of input distinct.
+    hash.update([1]);
+    parts.for_each(|part| hash.update(part));
+    hash.finalize().into()
 }
 
 fn leaf_hash(kept: &IdSlab, items: &[IdSlot]) -> [u8; 32] {
@@ -425,6 +467,27 @@ mod tests {
             index.insert(id, 0);
         }
         index
+    }
+
+    #[test]
+    fn a_digest_without_placeholders_is_that_of_the_remaining_set() {
+        for (held, placeholders, listed) in [
+            (0, 9, 9),
+            (0, 900, 900),
+            (64, 900, 900),
+            (65, 900, 900),
+            (30, 90, 70),
+            (2_000, 900, 500),
+        ] {
+            let ids = |numbers: std::ops::Range<u16>| numbers.map(|number| id(number, false));
+            let mut index = of(ids(0..held));
+            assert!(ids(held..held + placeholders).all(|id| index.insert(id, PLACEHOLDER)));
+            // The list also names all held messages, which count nevertheless.
+            let mut omitted: Vec<ShortId> = ids(0..held + listed).map(|id| short_id(&id)).collect();
+            omitted.sort_unstable();
+            let mut rest = of(ids(0..held).chain(ids(held + listed..held + placeholders)));
+            assert_eq!(index.digest_without(&omitted), (rest.len(), rest.digest()), "{held} held");
+        }
     }
 
     proptest! {

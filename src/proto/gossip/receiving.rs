@@ -208,9 +208,15 @@ impl Plumtree {
             if self.missed.note_unprovable(published, gossip.origin, cause) {
                 self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
             }
-            if let Some(forgotten) = self.unverified.remember_refused(published, id) {
-                self.list.remove_placeholder(&forgotten);
-            }
+            self.unverified.remember_refused(published, id);
+            self.forget_surplus_refused();
+        }
+    }
+
+    /// Keeps the index within the count that a neighbour accepts in a digest.
+    pub(super) fn forget_surplus_refused(&mut self) {
+        while let Some(forgotten) = self.unverified.pop_surplus_refused(self.list.len()) {
+            self.list.remove_placeholder(&forgotten);
         }
     }
 

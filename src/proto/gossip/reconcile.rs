@@ -11,9 +11,11 @@
 
 use std::time::Duration;
 
-use super::index::{IdIndex, PLACEHOLDER, print};
+use super::index::{IdIndex, PLACEHOLDER, ShortId, print, short_id};
 use super::runs::BitWindow;
+use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
+use crate::proto::message::id::MessageId;
 use crate::proto::message::{FANOUT, Parts, Prefix, Print, Salt};
 
 /// Largest range, in IDs, that is listed instead of split. A split also takes sixteen fingerprints.
@@ -55,6 +57,16 @@ pub fn open(index: &mut IdIndex, salt: Salt) -> Parts {
 
 /// Answers a step of the other side.
 pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
+    answer_noting_placeholders(index, salt, parts, &mut Vec::new())
+}
+
+/// Answers a step, and adds the placeholders that the other side lacks to `unshared`.
+pub(super) fn answer_noting_placeholders(
+    index: &mut IdIndex,
+    salt: Salt,
+    parts: &Parts,
+    unshared: &mut Vec<ShortId>,
+) -> Findings {
     let mut findings = Findings::default();
     for (prefix, theirs) in &parts.splits {
         let ours = index.prints(*prefix, salt);
@@ -66,7 +78,7 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
             if *theirs == Print::default() {
                 // The other side holds nothing in this range, so it lacks everything that this peer
                 // holds there. No further step is needed.
-                findings.compare(index, salt, below, &[]);
+                findings.compare(index, salt, below, &[], unshared);
             } else {
                 findings.expand(index, salt, below);
             }
@@ -74,7 +86,7 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     }
     for (prefix, theirs) in &parts.lists {
         findings.compared += theirs.len();
-        findings.compare(index, salt, *prefix, theirs);
+        findings.compare(index, salt, *prefix, theirs, unshared);
     }
     for (prefix, wanted) in &parts.wants {
         findings.compared += wanted.len();
@@ -83,17 +95,26 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
         let mut left =
             if prefix.depth() < Prefix::DEEPEST { MAX_SHORT_LIST * 8 } else { MAX_DEEPEST_LIST };
         index.visit(*prefix, |id, number| {
-            if number != PLACEHOLDER && wanted.contains(&print(salt, &id.0)) {
-                findings.lacking.push(number);
+            if wanted.contains(&print(salt, &id.0)) {
+                findings.add_lacking(id, number, unshared);
             }
             left -= 1;
             left > 0
         });
     }
+    sort(unshared);
+    unshared.dedup();
     findings
 }
 
 impl Findings {
+    fn add_lacking(&mut self, id: &MessageId, number: u64, unshared: &mut Vec<ShortId>) {
+        match number {
+            PLACEHOLDER => unshared.push(short_id(id)),
+            position => self.lacking.push(position),
+        }
+    }
+
     /// Adds a range that differs to the reply. A large one is split, and a small one is listed.
     fn expand(&mut self, index: &mut IdIndex, salt: Salt, prefix: Prefix) {
         if index.count(prefix) > MAX_SHORT_LIST && prefix.depth() < Prefix::DEEPEST {
@@ -114,19 +135,25 @@ impl Findings {
 
     /// Compares the identities that the other side lists in a range with those that this peer
     /// holds.
-    fn compare(&mut self, index: &IdIndex, salt: Salt, prefix: Prefix, theirs: &[Print]) {
+    fn compare(
+        &mut self,
+        index: &IdIndex,
+        salt: Salt,
+        prefix: Prefix,
+        theirs: &[Print],
+        unshared: &mut Vec<ShortId>,
+    ) {
         let mut unknown = theirs.to_vec();
-        let (lacking, common, cut) = (&mut self.lacking, &mut self.common, &mut self.cut);
         index.visit(prefix, |id, number| {
             let name = (!theirs.is_empty()).then(|| print(salt, &id.0));
             if name.is_some_and(|name| theirs.contains(&name)) {
                 unknown.retain(|other| Some(*other) != name);
-                common.push(number);
-            } else if number != PLACEHOLDER {
-                lacking.push(number);
+                self.common.push(number);
+            } else {
+                self.add_lacking(id, number, unshared);
             }
-            *cut |= lacking.len() >= MAX_FOUND;
-            lacking.len() < MAX_FOUND
+            self.cut |= self.lacking.len() >= MAX_FOUND;
+            self.lacking.len() < MAX_FOUND
         });
         if !unknown.is_empty() {
             self.push_list(unknown, prefix, |reply| &mut reply.wants);
@@ -211,6 +238,9 @@ pub(super) struct Comparison {
     pub last_digest: u64,
     /// That digest covered the messages before this log position.
     pub digested_before: u64,
+    /// The placeholders that the other side lacked in the last round with a difference, in order. This peer cannot send
+    /// their messages, so its digests over this link leave them out.
+    pub unshared: Vec<ShortId>,
     /// Number of the last question.
     round: u64,
     /// Questions that are not answered yet.
