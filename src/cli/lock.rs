@@ -31,6 +31,8 @@ use crate::proto::message::claims::LEASES;
 const LINGER: Duration = Duration::from_secs(1);
 /// Time for the release of a name that may be lost. The peer may hang.
 const LAST_RELEASE: Duration = Duration::from_millis(500);
+/// Time for the answer to the request of [`keep_refusal`]. The peer holds it back while a member is silent.
+const FIRST_REFUSAL: Duration = Duration::from_millis(500);
 /// Longest time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 /// Shares of the lease that are left when the command gets SIGTERM, and SIGKILL. With working seeds
@@ -106,6 +108,19 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     }
 }
 
+/// Lets the store refuse one request of an incomplete grant. Otherwise a command that ends before its first request
+/// would give the missing writes up. The request counts once it has arrived.
+async fn keep_refusal(client: &mut Client, name: &str, grant: &mut GrantStream) {
+    let path = format!("/kvs/-?claim={}&token={}", encoded(name), grant.token);
+    let mut request = pin!(timeout(FIRST_REFUSAL, client.ask("GET", &path, &Value::Null)));
+    while grant.loss.is_none() {
+        tokio::select! {
+            _ = &mut request => return,
+            () = grant.follow() => {}
+        }
+    }
+}
+
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
@@ -146,22 +161,24 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             args.name
         )));
     }
+    // A lock inside a fenced one replaces its token, so it takes the fence over.
+    let is_fenced =
+        args.fenced || std::env::var_os(CLAIM_FENCE).is_some_and(|outer| !outer.is_empty());
     if grant.is_incomplete && !args.unordered {
-        warn(
-            "peer",
-            &format!(
-                "the peer may lack what the last holders of {:?} wrote; --require-data runs nothing then",
-                args.name
-            ),
-        );
+        let (name, lacks) = (&args.name, "the peer may lack what the last holders of");
+        let then = match is_fenced {
+            true => "the store refuses the command meanwhile",
+            false => "this run gives up those writes that no member has",
+        };
+        warn("peer", &format!("{lacks} {name:?} wrote; {then}; --require-data runs nothing then"));
+        if is_fenced {
+            keep_refusal(&mut client, name, &mut grant).await;
+        }
     }
     guard.parent.pass_on(&socket)?;
     let (linger, ends_leftovers) =
         if args.keep_children { (job::LINGER, false) } else { (LINGER, true) };
     let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
-    // A lock inside a fenced one replaces its token, so it takes the fence over.
-    let is_fenced =
-        args.fenced || std::env::var_os(CLAIM_FENCE).is_some_and(|outer| !outer.is_empty());
     let fence = if is_fenced { args.name.clone() } else { String::new() };
     // A lock inside the command is a part of a run that has begun.
     let variables = [

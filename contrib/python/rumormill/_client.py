@@ -32,6 +32,8 @@ class Client(Store):
 
     # Released programs may read the values of a closed watch.
     _KEEPS_LAST_VALUES = True
+    # Released programs may expect that the lock is no longer `incomplete` after one block.
+    _KEEPS_REFUSAL = False
 
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         super().__init__(Peer(address, token), retry_for)
@@ -106,11 +108,12 @@ class Client(Store):
         Waits in line for `wait`, and by default for ever, also while the peer or the seeds are down. The end of the
         block raises `LockLost` if the lock was lost before.
         """
-        yield from hold(self._peer, name, ttl, wait)
+        yield from hold(self._peer, name, ttl, wait, self._KEEPS_REFUSAL)
 
 
 class _Sessionless(Client):
     _KEEPS_LAST_VALUES = False
+    _KEEPS_REFUSAL = True
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
         return Store._ask(self, method, path, query, body)

@@ -28,6 +28,8 @@ _LATE_GRANT = 60.0
 # Time after which the peer of a late grant is probed, and the time for its answer, in seconds.
 _PROBE_INTERVAL = 1.0
 _PROBE_TIMEOUT = 2.0
+# Time for the answer to the request of `_keep_refusal`, in seconds. The peer holds it back while a member is silent.
+_FIRST_REFUSAL = 0.5
 
 
 class _FencedStore(Store):
@@ -123,6 +125,12 @@ class Held:
                     log.info("the lock %r is not renewed yet: %s", self.name, error)
                     pause = min(self._ttl / 10, LONGEST_PAUSE)
 
+    def _keep_refusal(self) -> None:
+        """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""
+        with contextlib.suppress(Error):
+            query = {"claim": self.name, "token": self.token}
+            self._peer.ask("GET", "/kvs/-", query, time_left=within(_FIRST_REFUSAL))
+
     def _release(self, **outcome: bool) -> None:
         try:
             query = {"token": self.token, **outcome}
@@ -131,10 +139,12 @@ class Held:
             log.info("the lock %r ends with its ttl: %s", self.name, error)
 
 
-def hold(peer: Peer, name: str, ttl: float, wait: float | None) -> Iterator[Held]:
+def hold(peer: Peer, name: str, ttl: float, wait: float | None, keeps_refusal: bool) -> Iterator[Held]:
     held, is_finished = _take(peer, name, ttl, deadline(wait)), False
     try:
         held._owner.start_thread(held._keep)
+        if held.incomplete and keeps_refusal:
+            held._keep_refusal()
         yield held
         if held._owner.is_here and held.lost:
             # The whole block has run, and may have written anywhere.

@@ -35,6 +35,18 @@ class LostWritesTest(PeerCase):
             self.assertFalse(held.incomplete)
             self.assertIsNone(held.store.get("rounds"))
 
+    def test_a_block_that_never_uses_the_store_gives_nothing_up_except_in_a_session(self) -> None:
+        self.lose_a_write_under("job")
+        client = self.peer.connect()
+        with client.lock("job"):
+            pass
+        with client.lock("job") as held:
+            self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
+        with self.peer.client().lock("job") as held:
+            self.assertTrue(held.incomplete)
+        with client.lock("job") as held:
+            self.assertFalse(held.incomplete)
+
     def test_the_service_of_the_manual_reports_the_loss_and_goes_on(self) -> None:
         self.lose_a_write_under("leader")
         Node(self, "peer").start()

@@ -66,6 +66,7 @@ fn a_restore_by_the_manual_leaves_no_lock_stuck() {
         let output = output(&mut cluster.attach(peer, &words));
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
     };
+    assert_eq!(read_under("job", "exit; ")[0], "", "a command without a request gives nothing up");
     let [printed, errors] = read_under("job", "");
     assert!(
         printed.is_empty() && errors.contains("give-up --all") && !errors.contains("try again"),

@@ -194,7 +194,9 @@ impl HolderData {
     pub fn ask_before_refusal(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
         let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost)
             && !self.inherited.given.is_written_off(store.write_off().as_ref());
-        if self.inherited.is_behind(store) && !is_final && !self.is_polling() {
+        // The grant may end while the request waits.
+        self.was_refused = self.inherited.is_behind(store);
+        if self.was_refused && !is_final && !self.is_polling() {
             self.ask(cx, held, Patience::PollOnly);
         }
     }
