@@ -77,8 +77,8 @@ def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write
     if body.get("lost_writes"):
         kind = WritesLost
         text = (
-            "no member has the last writes of this lock's holders; start their peer again with its data,"
-            " or go on without them: held.give_up_lost_writes()"
+            "no member has a write of the last holders' peer; start that peer again with its data,"
+            " or go on without the write: held.give_up_lost_writes()"
         )
     elif status == 503 and answer.getheader("Retry-After"):
         kind = Unavailable

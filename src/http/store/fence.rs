@@ -82,12 +82,12 @@ impl Fence {
 }
 
 /// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.
-fn refusal(HeldName { name, token }: &HeldName, missing: &MissingWrites) -> ApiError {
+fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiError {
     let reason = match missing.are_lost {
         true => format!(
             "writes of the last holders of {name:?} are lost: {missing}. Start the writer again with its data, or go on \
-             without them: `peer --attach ADDR lock NAME --wait 1m -- true` gives them up, and so does \
-             DELETE /lost-writes?claim=NAME&token={token}. After a restore, `peer --attach ADDR give-up --all` does that \
+             without them: `peer --attach ADDR give-up` inside `lock --fenced` gives them up, and so do one lock without \
+             that option, and a holder's DELETE /lost-writes with its claim and token. After a restore, `peer --attach ADDR give-up --all` does that \
              for all locks"
         ),
         false => format!("this peer may lack writes of the last holders of {name:?}: {missing}"),
