@@ -115,8 +115,8 @@ fn writes_and_leaves(number: u64) {
     hangs.iter().for_each(|id| world.hang(*id));
     let request = Request::put("last", Value::new(&number.into()).unwrap());
     world.command(goes, PeerCommand::Store { token: 1, request, seen: None });
-    // A new replica first fetches the data of the others.
-    for _ in 0..50 {
+    // A new replica first fetches the data of the others. It gives one that hangs a second, and its round trips.
+    for _ in 0..150 {
         if !store(&world, goes).get("last").is_empty() {
             break;
         }

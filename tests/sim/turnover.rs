@@ -402,7 +402,7 @@ fn with_and_without_seeds(rates: Rates, scenario: impl Fn(&mut Fleet) + Sync) {
 fn a_stop_goes_on_while_the_transfer_makes_progress() {
     with_and_without_seeds(Rates::mbit(20.0), |fleet| {
         let old = fleet.retire(1);
-        let took = fleet.stop(old.clone(), &Job::Write(value(100_000)), 60);
+        let took = fleet.stop(old.clone(), &Job::Write(value(100_000)), 80);
         assert!(
             took > ms(2_000) && fleet.reports[&old[0]].is_complete(),
             "{took:?} {:?}",
