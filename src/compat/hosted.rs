@@ -112,7 +112,7 @@ fn released_effect<R, S, K, L>(
 ) -> Option<Effect<S, L>> {
     use interface::Effect as New;
     Some(match effect {
-        New::Open { conn, to, hello, within } => {
+        New::Open { conn, to, hello, within, .. } => {
             Effect::Open { conn, to, hello: version_10::write_hello(hello), within }
         }
         New::Answer { conn, answer } => {

@@ -218,7 +218,8 @@ pub mod handshake {
     ) -> Result<(Opened, Welcome), OpenError> {
         let greeting = version_10::read_hello(hello.clone());
         let (tcp, to) = (Transport::default(), (to, Vec::new()));
-        let greeted = handshake::greet(&tcp, to, &greeting, within, security).await;
+        let greeted =
+            handshake::greet(&tcp, to, &greeting, (within, Duration::ZERO), security).await;
         let (opened, welcome) = greeted.map_err(released_error)?;
         Ok((over_tcp(opened).ok_or(OpenError::Local)?, welcome))
     }

@@ -168,7 +168,7 @@ impl NodeLinks {
     /// the effect fails immediately.
     pub fn perform<C, R, K>(&mut self, now: Time, effect: Effect<R, K>) -> Option<Input<C>> {
         match effect {
-            Effect::Open { conn, to, hello, within } => {
+            Effect::Open { conn, to, hello, within, .. } => {
                 let mut bytes = Vec::new();
                 let encoded = codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes);
                 let (Some(name), Ok(_)) = (self.names.get(&to).cloned(), encoded) else {

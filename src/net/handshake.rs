@@ -313,7 +313,8 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 
 /// Opens a link `within` the given time: connects, sends the hello, and reads the answer. With
 /// `security`, the link is encrypted. If the other side is known by the name of its host, the name
-/// is looked up now. All its addresses are tried, and then the `hints`.
+/// is looked up now. All its addresses are tried, and then the `hints`. On a connection that
+/// was accepted in time, the answer may be late by `patience`.
 ///
 /// # Errors
 ///
@@ -324,16 +325,15 @@ pub(crate) async fn greet(
     transport: &Transport,
     (to, hints): (Addr, Vec<SocketAddr>),
     hello: &Greeting,
-    within: Duration,
+    (within, patience): (Duration, Duration),
     security: Option<&Security>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let terms = Terms::ours(security);
+    let (terms, connect_by) = (Terms::ours(security), Instant::now() + within);
     let Some(at) = to.socket() else {
-        return open_by_name(transport, (to, hints), hello, within, terms).await;
+        return open_by_name(transport, (to, hints), hello, (connect_by, patience), terms).await;
     };
-    timeout(within, dial_until_answered(transport, (to, at), hello, terms))
-        .await
-        .unwrap_or(Err(OpenError::TimedOut.into()))
+    let dial = dial_until_answered(transport, (to, at), hello, connect_by, terms);
+    timeout_at(connect_by + patience, dial).await.unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
 /// Looks up a name, and opens a link with the first process that answers at one of its addresses.
@@ -341,13 +341,12 @@ async fn open_by_name(
     transport: &Transport,
     (to, hints): (Addr, Vec<SocketAddr>),
     hello: &Greeting,
-    within: Duration,
+    (connect_by, patience): (Instant, Duration),
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let end = Instant::now() + within;
     let open = async |addresses| {
-        let first = open_first(transport, to, addresses, hello, within, terms);
-        timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
+        let first = open_first(transport, to, addresses, hello, connect_by, terms);
+        timeout_at(connect_by + patience, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
     };
     let without_dns = async {
         tokio::time::sleep(NEXT_ADDRESS_DELAY).await;
@@ -356,7 +355,7 @@ async fn open_by_name(
     // The branch that loses is dropped with its connections.
     let looked_up = tokio::select! {
         biased;
-        looked_up = timeout_at(end, transport.look_up(to)) => looked_up,
+        looked_up = timeout_at(connect_by, transport.look_up(to)) => looked_up,
         Some(opened) = without_dns => return Ok(opened),
     };
     match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
@@ -376,9 +375,10 @@ async fn open_first(
     to: Addr,
     addresses: Vec<SocketAddr>,
     hello: &Greeting,
-    within: Duration,
+    connect_by: Instant,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
+    let within = connect_by.saturating_duration_since(Instant::now());
     let is_for_seed = matches!(hello.purpose, Purpose::Council | Purpose::Membership);
     let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
@@ -391,7 +391,7 @@ async fn open_first(
                 (transport.clone(), hello.clone(), security.cloned());
             dials.spawn(async move {
                 let terms = Terms { speaks, security: security.as_ref() };
-                dial_until_answered(&transport, (to, at), &hello, terms).await
+                dial_until_answered(&transport, (to, at), &hello, connect_by, terms).await
             });
         }
         // Both branches are cancel safe: a finished dial stays in the set until it is joined.
@@ -430,11 +430,12 @@ async fn dial_until_answered(
     transport: &Transport,
     to: (Addr, SocketAddr),
     hello: &Greeting,
+    connect_by: Instant,
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
     let mut key = 0;
-    loop {
-        match dial(transport, to, hello, terms, key).await {
+    while Instant::now() < connect_by {
+        match dial(transport, to, hello, connect_by, terms, key).await {
             Err(DialError::NoAnswer) => {}
             Err(DialError::Final(OpenError::Refused(Refusal {
                 reason: Refused::WrongKey,
@@ -449,6 +450,7 @@ async fn dial_until_answered(
         // Pause briefly, since nothing signals when the other side is ready again.
         tokio::time::sleep(REDIAL_PAUSE).await;
     }
+    Err(OpenError::TimedOut.into())
 }
 
 /// Why one attempt to dial has failed.
@@ -494,12 +496,14 @@ async fn dial(
     transport: &Transport,
     target: (Addr, SocketAddr),
     hello: &Greeting,
+    connect_by: Instant,
     Terms { speaks, security }: Terms<'_>,
     key: usize,
 ) -> Result<(Established, Welcome), DialError> {
     let (to, at) = target;
     let probe = hello.purpose == Purpose::Probe;
-    let connected = transport.connect(at, probe).await;
+    let connected = timeout_at(connect_by, transport.connect(at, probe)).await;
+    let connected = connected.map_err(|_| DialError::Final(OpenError::TimedOut))?;
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
     // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
     if !probe {

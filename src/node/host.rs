@@ -535,8 +535,9 @@ impl<M: Hosted> Host<M> {
             Effect::Reply(reply) => {
                 M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
             }
-            Effect::Open { conn, to, hello, within } => {
-                self.conns.open(conn, (to, self.machine.network().hints(&to)), hello, within);
+            Effect::Open { conn, to, hello, within, patience } => {
+                let to = (to, self.machine.network().hints(&to));
+                self.conns.open(conn, to, hello, (within, patience));
             }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),

@@ -492,8 +492,14 @@ mod tests {
             world.set_rates(id, RATES);
         }
         let hello = Network::without_seeds("a").hello(Role::Peer, peer_addr(0), 0, Purpose::Link);
-        world.dial(0, 2, peer_addr(1), hello.clone().into(), Duration::from_secs(1));
-        world.dial(0, 4, peer_addr(2), hello.into(), Duration::from_secs(1));
+        world.dial(
+            0,
+            2,
+            peer_addr(1),
+            hello.clone().into(),
+            (Duration::from_secs(1), Duration::ZERO),
+        );
+        world.dial(0, 4, peer_addr(2), hello.into(), (Duration::from_secs(1), Duration::ZERO));
         world.run_for(Duration::ZERO);
         (world, inputs)
     }

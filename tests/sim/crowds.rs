@@ -55,6 +55,7 @@ impl StateMachine for StubPeer {
                     to: self.seed,
                     hello: hello.into(),
                     within,
+                    patience: Duration::ZERO,
                 });
             }
             Input::Opened { conn, .. } => {

@@ -90,6 +90,7 @@ impl Liar {
             to,
             hello: hello.into(),
             within: Duration::from_secs(1),
+            patience: Duration::ZERO,
         });
     }
 

@@ -85,7 +85,9 @@ fn of_any<R, K>(
 ) -> Effect {
     use interface::Effect as Of;
     match effect {
-        Of::Open { conn, to, hello, within } => Effect::Open { conn, to, hello, within },
+        Of::Open { conn, to, hello, within, patience } => {
+            Effect::Open { conn, to, hello, within, patience }
+        }
         Of::Answer { conn, answer } => Effect::Answer { conn, answer },
         Of::Send { conn, message } => Effect::Send { conn, message },
         Of::SendMany { conns, message } => Effect::SendMany { conns, message },

@@ -124,6 +124,7 @@ impl Slanderer {
                 to,
                 hello: hello.into(),
                 within: secs(1),
+                patience: Duration::ZERO,
             });
         }
         self.others.rotate_left(1);

@@ -136,6 +136,8 @@ struct End {
 pub struct Link {
     ends: [End; 2],
     to: Addr,
+    /// The time for which the caller still waits after its timeout, once the called machine has accepted the connection.
+    patience: Duration,
     /// When the last message in order arrives at each end. The next one does not arrive before it.
     floor: [Time; 2],
     /// When the last message of all arrives at each end. A close arrives after it.
@@ -155,7 +157,7 @@ impl World {
         conn: Conn,
         to: Addr,
         mut hello: Greeting,
-        within: Duration,
+        (within, patience): (Duration, Duration),
     ) {
         hello.base.identity = self.identity(id);
         let hello = self.hello_on_wire(id, hello);
@@ -178,6 +180,7 @@ impl World {
         self.links.push(Link {
             ends,
             to,
+            patience: Duration::ZERO,
             floor,
             last,
             disorderly: false,
@@ -206,6 +209,13 @@ impl World {
         let before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
         let trips = if self.conditions.regions.is_some() { before + 1 } else { 1 };
         let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
+        let accepts = |node: NodeId| {
+            self.nodes[node].state != State::Down
+                && self.conditions.unaccepting.as_ref().is_none_or(|(full, _)| *full != node)
+        };
+        if target.is_some_and(accepts) {
+            self.links[link].patience = patience;
+        }
         let mut next = Action::Knock { link, hello };
         if let (Some(_), Some(target)) = (&self.processors, target) {
             for node in [id, target] {
@@ -305,7 +315,11 @@ impl World {
     }
 
     pub(super) fn give_up(&mut self, link: usize, is_for_near: bool) {
+        let patience = std::mem::take(&mut self.links[link].patience);
         if self.links[link].ends[0].phase == Phase::Calling {
+            if !patience.is_zero() {
+                return self.schedule(self.now + patience, Action::GiveUp { link, is_for_near });
+            }
             self.tally.one(if is_for_near {
                 "members that are not near"
             } else {

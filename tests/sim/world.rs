@@ -562,7 +562,9 @@ impl World {
             replies.push((self.now, id, reply.clone()));
         }
         match effect {
-            Effect::Open { conn, to, hello, within } => self.dial(id, conn, to, hello, within),
+            Effect::Open { conn, to, hello, within, patience } => {
+                self.dial(id, conn, to, hello, (within, patience))
+            }
             Effect::Answer { conn, answer } => self.answer(id, conn, answer),
             Effect::Send { conn, message } => self.send(id, conn, message),
             Effect::SendMany { conns, message } => {

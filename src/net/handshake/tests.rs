@@ -80,7 +80,10 @@ async fn meet_on(
         Ok((opened.version, hello.base))
     };
     let hello = &hello.clone().into();
-    let dial = timeout(TIMEOUT, dial_until_answered(&TCP, (to, at), hello, dialling));
+    let dial = timeout(
+        TIMEOUT,
+        dial_until_answered(&TCP, (to, at), hello, Instant::now() + TIMEOUT, dialling),
+    );
     let (opened, heard) = tokio::join!(dial, answering);
     (
         opened
@@ -149,7 +152,14 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     });
     let (at, to) = (between.local_addr().unwrap(), called.local_addr().unwrap());
     let hello = hello(Role::Peer, caller(), Purpose::Link).into();
-    let dials = dial(&TCP, (at.into(), at), &hello, Terms { speaks, security: Some(&ours) }, 0);
+    let dials = dial(
+        &TCP,
+        (at.into(), at),
+        &hello,
+        Instant::now() + TIMEOUT,
+        Terms { speaks, security: Some(&ours) },
+        0,
+    );
     let accepts = async {
         let (stream, _) = called.accept().await.unwrap();
         let terms = Terms { speaks, security: Some(&theirs) };
@@ -394,6 +404,29 @@ async fn welcoming() -> SocketAddr {
 }
 
 #[tokio::test]
+async fn patience_is_only_for_a_connection_that_stays_open() {
+    const WITHIN: Duration = Duration::from_millis(500);
+    let greeting = hello(Role::Peer, caller(), Purpose::Probe).into();
+    let dial = async |at: SocketAddr, patience| {
+        let dial = greet(&TCP, (at.into(), Vec::new()), &greeting, (WITHIN, patience), None);
+        timeout(TIMEOUT, dial).await.unwrap().map(drop).map_err(OpenFailure::into_error)
+    };
+    let (busy, endless) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), 100 * TIMEOUT);
+    let at = busy.local_addr().unwrap();
+    let answer_late = async {
+        let (mut stream, _) = busy.accept().await.unwrap();
+        tokio::time::sleep(2 * WITHIN).await;
+        let mut process = TcpStream::connect(welcoming().await).await.unwrap();
+        let _ = tokio::io::copy_bidirectional(&mut stream, &mut process).await;
+    };
+    assert_eq!(tokio::join!(dial(at, endless), answer_late).0, Ok(()));
+    assert_eq!(dial(at, Duration::ZERO).await, Err(OpenError::TimedOut));
+
+    tokio::spawn(async move { while busy.accept().await.is_ok() {} });
+    assert_eq!(dial(at, endless).await, Err(OpenError::TimedOut), "it closes each connection");
+}
+
+#[tokio::test]
 async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let name = Addr::named("several.test", 5000).unwrap();
     // The port is taken by a socket that does not listen, so connections to it are refused.
@@ -408,7 +441,14 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let within = Duration::from_secs(3_600);
     let dial = async |addresses: Vec<SocketAddr>| {
         let greeting = hello.clone().into();
-        let dial = open_first(&TCP, name, addresses, &greeting, within, Terms::ours(None));
+        let dial = open_first(
+            &TCP,
+            name,
+            addresses,
+            &greeting,
+            Instant::now() + within,
+            Terms::ours(None),
+        );
         timeout(TIMEOUT, dial).await.expect("nobody is waited for in vain").map(|(_, who)| who.from)
     };
     assert_eq!(dial(vec![refused, good]).await, Ok(seed()));
@@ -417,8 +457,15 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
     let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
-    let dial =
-        open_first(&TCP, name, vec![good, refused], &foreign, TIMEOUT, Terms::ours(None)).await;
+    let dial = open_first(
+        &TCP,
+        name,
+        vec![good, refused],
+        &foreign,
+        Instant::now() + TIMEOUT,
+        Terms::ours(None),
+    )
+    .await;
     assert_eq!(dial.err(), Some(refusal_of(Refused::Network).into()));
 }
 

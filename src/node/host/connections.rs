@@ -146,7 +146,7 @@ impl<M: Hosted> Conns<M> {
         conn: Conn,
         to: (Addr, Vec<SocketAddr>),
         hello: Greeting,
-        within: Duration,
+        limits: (Duration, Duration),
     ) {
         debug_assert!(
             !self.is_open(conn) && !self.dialling.contains_key(&conn),
@@ -155,7 +155,7 @@ impl<M: Hosted> Conns<M> {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
         let transport = self.transport.clone();
         let task = task::spawn(async move {
-            let result = handshake::greet(&transport, to, &hello, within, security.as_ref()).await;
+            let result = handshake::greet(&transport, to, &hello, limits, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

@@ -98,8 +98,9 @@ impl From<OpenError> for OpenFailure {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<R, K> {
     /// Open a connection and send a hello. `within` is the timeout for connecting and the answer
-    /// together. Answered with [`Input::Opened`] or [`Input::OpenFailed`].
-    Open { conn: Conn, to: Addr, hello: Greeting, within: Duration },
+    /// together. If the other machine has accepted the connection by then, a process runs there, and the answer
+    /// may be late by `patience`. Answered with [`Input::Opened`] or [`Input::OpenFailed`].
+    Open { conn: Conn, to: Addr, hello: Greeting, within: Duration, patience: Duration },
     /// Answer an incoming connection. If the answer is a refusal, the host then closes the
     /// connection.
     Answer { conn: Conn, answer: Response },

@@ -26,6 +26,8 @@ const SEARCH_ALLOWANCE: Duration = Duration::from_secs(6);
 /// Number of timeouts in a row of which one is followed by such a dial. The others stay short, so that the
 /// end of a partition is noticed soon.
 const SEARCH_EVERY: u32 = 4;
+/// Time for a busy process to answer a dial that its machine has accepted, in probe timeouts.
+const PATIENCE: u32 = 10;
 /// Maximum number of addresses that are remembered. The one that was used least recently gives way.
 const MAX_ADDRESSES: usize = 1_024;
 
@@ -70,6 +72,11 @@ impl TimeLimits {
             path.round_trip = path.round_trip.filter(stays).or(Some((sample, now)));
             path.timeouts = 0;
         }
+    }
+
+    /// Records that a handshake took this long.
+    pub fn add_handshake(&mut self, now: Time, to: Addr, took: Duration) {
+        self.add_round_trip(now, to, (took / HANDSHAKE).min(MAX_ROUND_TRIP));
     }
 
     /// Takes over the distance of a link, which is known better than by the dials.
@@ -117,6 +124,12 @@ impl TimeLimits {
         self.probe_timeout + self.allowance(to).max(least)
     }
 
+    /// The further time for a process whose machine has accepted a dial. It is for the dials of a start. A new dial
+    /// would only repeat the handshake, and make a busy machine busier.
+    pub fn patience(&self) -> Duration {
+        self.probe_timeout.saturating_mul(PATIENCE)
+    }
+
     pub fn begin_dial(&mut self, now: Time, conn: Conn, to: Addr) {
         // A dial that was given up has no end.
         while self.dials.first_key_value().is_some_and(|(_, (_, at))| now.since(*at) > LIFETIME) {
@@ -129,9 +142,7 @@ impl TimeLimits {
     pub fn end_dial(&mut self, now: Time, conn: Conn, error: Option<&OpenError>) {
         let Some((to, start)) = self.dials.remove(&conn) else { return };
         match error {
-            None | Some(OpenError::Refused(_)) => {
-                self.add_round_trip(now, to, (now.since(start) / HANDSHAKE).min(MAX_ROUND_TRIP));
-            }
+            None | Some(OpenError::Refused(_)) => self.add_handshake(now, to, now.since(start)),
             Some(OpenError::TimedOut) => {
                 let path = self.path(now, to);
                 path.timeouts = path.timeouts.wrapping_add(1);

@@ -52,10 +52,17 @@ impl<R, K> Turn<'_, R, K> {
         }
     }
 
-    /// Opens a connection, and adds the time to the hello.
-    pub fn open(&mut self, conn: Conn, to: Addr, mut hello: Greeting, within: Duration) {
+    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the two limits.
+    pub fn open(
+        &mut self,
+        conn: Conn,
+        to: Addr,
+        mut hello: Greeting,
+        within: Duration,
+        patience: Duration,
+    ) {
         hello.base.clock = self.wall().millis();
-        self.effects.push(Effect::Open { conn, to, hello, within });
+        self.effects.push(Effect::Open { conn, to, hello, within, patience });
     }
 
     pub fn close(&mut self, conn: Conn) {

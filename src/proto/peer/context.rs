@@ -56,6 +56,8 @@ pub(super) struct Context {
     pub neighbours: Neighbours,
     pub connections: Connections,
     pub limits: TimeLimits,
+    /// True until the replica is synced for the first time.
+    pub is_starting: bool,
     pub rng: SmallRng,
     /// The time of the present turn.
     now: Time,
@@ -77,6 +79,7 @@ impl Context {
     pub fn new(config: PeerConfig, rng: SmallRng) -> Self {
         Self {
             limits: TimeLimits::new(config.detection.probe_timeout),
+            is_starting: true,
             config: Settings::new(config),
             own: OwnState::default(),
             members: MemberList::default(),
@@ -209,24 +212,13 @@ impl Context {
 
     /// Opens a connection, with a time limit that follows the link. Returns its number.
     pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
-        self.dial_for_at_least(to, purpose, dial, Duration::ZERO)
-    }
-
-    /// As [`dial`](Self::dial), with a lower bound for the time limit.
-    pub fn dial_for_at_least(
-        &mut self,
-        to: Addr,
-        purpose: Purpose,
-        dial: Dial,
-        least: Duration,
-    ) -> Conn {
         // A probe of a host name only finds an address, so any network may answer it.
         let hello = self.hello(to, purpose, matches!(dial, Dial::Name(_)));
-        self.open_measured(to, hello, dial, least)
+        self.open_measured(to, hello, dial)
     }
 
-    fn open_measured(&mut self, to: Addr, hello: Greeting, dial: Dial, least: Duration) -> Conn {
-        let conn = self.open(to, hello, dial, self.limits.of_dial(self.now, &to).max(least));
+    fn open_measured(&mut self, to: Addr, hello: Greeting, dial: Dial) -> Conn {
+        let conn = self.open(to, hello, dial, self.limits.of_dial(self.now, &to));
         self.limits.begin_dial(self.now, conn, to);
         conn
     }
@@ -245,8 +237,21 @@ impl Context {
 
     fn open(&mut self, to: Addr, hello: Greeting, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
-        self.turn().open(conn, to, hello, within);
+        let patience = if self.is_patient(dial) { self.limits.patience() } else { Duration::ZERO };
+        self.turn().open(conn, to, hello, within, patience);
         conn
+    }
+
+    /// Whether a dial waits for a process that is only busy. Those of a start do, because a fleet that starts makes its
+    /// machines busy. The others have to find out soon whether a process hangs.
+    fn is_patient(&self, dial: Dial) -> bool {
+        match dial {
+            Dial::Seed(_) => true,
+            // Other overlays dial one member after the other. Without seeds, the dials show who may have the data.
+            Dial::Link(_) => self.is_starting && self.seeds_decide() && self.is_scale_free(),
+            Dial::Question { .. } => self.is_starting,
+            _ => false,
+        }
     }
 
     /// The hello for `to`. With `joins`, a peer of another network without seeds accepts it too.
@@ -271,7 +276,7 @@ impl Context {
         let dial = Dial::Link(peer);
         if !self.neighbours.contains_key(&peer) && !self.connections.is_dialling(dial) {
             let hello = self.hello(peer, Purpose::Link, joins);
-            self.open_measured(peer, hello, dial, Duration::ZERO);
+            self.open_measured(peer, hello, dial);
         }
     }
 

@@ -218,6 +218,7 @@ impl PeerMachine {
                 if cx.peers_decide() {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
+                cx.is_starting = false;
             }
 
             // Deliveries.

@@ -80,7 +80,8 @@ impl SyncRounds {
         // In a hub or full overlay, a random partner helps only while there are suspects.
         let is_useful = cx.is_scale_free() || detector.has_suspects();
         let share = if cx.is_large() { RANDOM_PARTNER_IF_LARGE } else { RANDOM_PARTNER_IF_SMALL };
-        let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
+        let awaits_links = cx.is_starting && cx.connections.dialled_links() > 0;
+        let calls = links.is_empty() && !awaits_links || is_useful && cx.rng.random_bool(share);
         // A random member makes no offers, so it would send messages that are on their way.
         let has_called =
             calls && !gossip.is_receiving(cx.now()) && call_random_member(cx, detector);

@@ -99,9 +99,18 @@ impl SeedContext<'_> {
 
     /// Opens a connection that only shows whether a peer answers.
     pub fn probe(&mut self, peer: Addr) -> Conn {
+        self.open_probe(peer, Duration::ZERO)
+    }
+
+    /// As [`probe`](Self::probe), for a peer that may be only busy, because a whole fleet starts.
+    pub fn probe_patiently(&mut self, peer: Addr) -> Conn {
+        self.open_probe(peer, self.connections.limits.patience())
+    }
+
+    fn open_probe(&mut self, peer: Addr, patience: Duration) -> Conn {
         let conn = self.connections.next_conn();
         let (hello, within) = (self.electorate.hello(Purpose::Probe), self.probe_time(&peer));
-        self.turn.open(conn, peer, hello.into(), within);
+        self.turn.open(conn, peer, hello.into(), within, patience);
         conn
     }
 

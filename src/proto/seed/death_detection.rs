@@ -536,7 +536,13 @@ impl DeathDetector {
     /// Begins as many probes as the limit allows.
     pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(suspect) = self.probes.next() {
-            let conn = cx.probe(suspect.peer);
+            // After a power cut the members start together with this seed.
+            let is_after_start = suspect.failures == 0 && !suspect.has_closed;
+            let conn = if is_after_start {
+                cx.probe_patiently(suspect.peer)
+            } else {
+                cx.probe(suspect.peer)
+            };
             self.probes.under_way.insert(conn, suspect);
         }
     }

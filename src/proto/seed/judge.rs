@@ -275,7 +275,8 @@ impl Judge {
     }
 
     fn probe(&mut self, cx: &mut SeedContext<'_>, key: ChangeKey) {
-        let conn = cx.probe(key.1);
+        let conn =
+            if key.0 == ChangeKind::Join { cx.probe_patiently(key.1) } else { cx.probe(key.1) };
         self.probes.insert(conn, key);
         if key.0 != ChangeKind::Dead {
             self.queue.begin(cx.turn.now, conn);
@@ -341,10 +342,13 @@ impl Judge {
         conn: Conn,
         result: &OpenResult,
     ) {
-        self.queue.end(conn);
-        if let Some(key) = self.probes.remove(&conn) {
-            self.conclude(cx, deaths, key, result);
+        let took = self.queue.end(conn).map(|began| cx.turn.now.since(began)).unwrap_or_default();
+        let Some(key) = self.probes.remove(&conn) else { return };
+        if result.is_ok() && took > cx.electorate.probe_timeout() {
+            // The peer may be far away. A later probe has no patience, and needs an allowance.
+            cx.connections.limits.add_handshake(cx.turn.now, key.1, took);
         }
+        self.conclude(cx, deaths, key, result);
     }
 
     fn conclude(

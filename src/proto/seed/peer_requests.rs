@@ -25,7 +25,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
 use crate::proto::membership::registry::{Registry, Status};
-use crate::proto::message::{Breach, Envelope, Records, Refused, ToPeer, ToSeed};
+use crate::proto::message::{Breach, Envelope, Message, Records, Refused, ToPeer, ToSeed};
 
 /// Batching delay for updates to peers. For a death it counts from the previous update, so an
 /// isolated death is sent immediately. Without batching, a thousand peers that join or die at once
@@ -237,6 +237,10 @@ impl PeerRequests {
             cx.turn.over_limit(Limit::Requests, Some(session.peer));
             deny(cx, request, "too many requests of this connection are open", 0);
             return Ok(());
+        }
+        if !is_change && !cx.connections.limits.measured_allowance(&session.peer).is_zero() {
+            // The peer may only have been busy when it was measured. Its death would then be found late.
+            cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
         }
         match message {
             // Any process may request to register, because the seeds verify its address with a

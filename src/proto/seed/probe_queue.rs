@@ -63,8 +63,9 @@ impl ProbeQueue {
         self.under_way.insert(conn, now);
     }
 
-    pub fn end(&mut self, conn: Conn) {
-        self.under_way.remove(&conn);
+    /// Returns when the probe began.
+    pub fn end(&mut self, conn: Conn) -> Option<Time> {
+        self.under_way.remove(&conn)
     }
 
     pub fn wait(&mut self, now: Time, key: ChangeKey) {

@@ -427,7 +427,8 @@ impl SeedConnections {
         if seed.dialling.is_none() && seed.conn.is_none() {
             seed.dialling = Some(conn);
             let hello = electorate.hello(Purpose::Council);
-            turn.open(conn, addr, hello.into(), self.limits.of_dial(turn.now, &addr));
+            let within = self.limits.of_dial(turn.now, &addr);
+            turn.open(conn, addr, hello.into(), within, self.limits.patience());
             self.limits.begin_dial(turn.now, conn, addr);
         }
     }

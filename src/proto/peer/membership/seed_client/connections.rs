@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Backoff, Time, track_since};
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
-use crate::proto::message::{Envelope, Message, Purpose, Refused};
+use crate::proto::message::{Envelope, Message, Purpose, Refused, ToSeed};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
@@ -28,8 +28,6 @@ struct KnownSeed {
     conn: Option<Conn>,
     /// Messages that wait for the connection.
     queue: Vec<Envelope>,
-    /// Number of consecutive dial timeouts.
-    timeouts: u32,
     /// When its last message about members arrived.
     heard: Time,
     /// When its last connection was opened.
@@ -41,13 +39,8 @@ struct KnownSeed {
 }
 
 impl KnownSeed {
-    /// The time limit doubles after each timeout, up to four times its usual value. Otherwise a thousand peers could
-    /// keep a busy seed from ever answering in time.
     fn dial(&mut self, cx: &mut Context, seed: Addr) {
-        let usual = cx.config.detection.probe_timeout;
-        let least = Backoff { first: usual, longest: usual.saturating_mul(4) }.after(self.timeouts);
-        self.dialling =
-            Some(cx.dial_for_at_least(seed, Purpose::Membership, Dial::Seed(seed), least));
+        self.dialling = Some(cx.dial(seed, Purpose::Membership, Dial::Seed(seed)));
     }
 }
 
@@ -112,11 +105,6 @@ impl SeedConnections {
         self.change(seed, |known| known.heard = now);
     }
 
-    /// Notes that a seed has served this peer, so that the next dial gets the usual time.
-    pub(super) fn mark_served(&mut self, seed: &Addr) {
-        self.change(seed, |known| known.timeouts = 0);
-    }
-
     /// Notes that any message of a seed has arrived.
     pub fn mark_answering(&mut self, seed: &Addr) {
         self.change(seed, |known| known.unanswered = None);
@@ -141,11 +129,19 @@ impl SeedConnections {
         }
     }
 
+    /// Takes back a request to register that still waits for the connection. A seed sends its list only once, so it
+    /// must not get an abandoned request before the next one.
+    pub(super) fn withdraw_registration(&mut self, seed: &Addr) {
+        let is_request = |message: &Envelope| {
+            matches!(message, Envelope::Base(Message::ToSeed(ToSeed::Register { .. })))
+        };
+        self.change(seed, |known| known.queue.retain(|message| !is_request(message)));
+    }
+
     /// Replaces a dial that is under way, because the seed has a new address. The old one may stay silent up to the
     /// time limit. The replacement runs to its end, or a seed could prevent each connection by reporting ever new addresses.
     pub(super) fn dial_anew(&mut self, cx: &mut Context, seed: Addr) {
         let Some(known) = self.seeds.get_mut(&seed) else { return };
-        known.timeouts = 0;
         if let Some(conn) = known.dialling
             && known.replacement != Some(conn)
         {
@@ -206,9 +202,6 @@ impl SeedConnections {
     pub(super) fn not_opened(&mut self, cx: &mut Context, seed: Addr, error: &OpenError) {
         log_unreachable(cx, seed, error);
         self.change(&seed, |known| {
-            if *error == OpenError::TimedOut {
-                known.timeouts = known.timeouts.saturating_add(1);
-            }
             known.dialling = None;
             known.queue.clear();
             known.refusal = match error {

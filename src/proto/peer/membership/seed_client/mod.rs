@@ -123,6 +123,7 @@ impl SeedClient {
         } else if due == self.requests.wake_at() {
             if let Some((id, seed)) = self.requests.wake(cx) {
                 cx.turn().timed_out("answer of a seed");
+                self.requests.connections.withdraw_registration(&seed);
                 self.hang_up(cx, seed);
                 self.request_failed(cx, id);
             }
@@ -444,14 +445,9 @@ impl SeedClient {
         // changed since, ignore the confirmation. The next poll compares again.
         if version == Some(self.view.version()) {
             cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
-            self.mark_list_received(&seed, id);
+            self.polling.mark_list_received(&seed, id);
         }
         cx.report(PeerEvent::PollAnswered(seed));
-    }
-
-    fn mark_list_received(&mut self, seed: &Addr, id: u64) {
-        self.requests.connections.mark_served(seed);
-        self.polling.mark_list_received(seed, id);
     }
 
     /// Handles one frame of a list. A list over the limits is a breach.
@@ -469,7 +465,7 @@ impl SeedClient {
             open.log_list(cx);
         }
         self.polling.answered();
-        self.mark_list_received(&seed, id);
+        self.polling.mark_list_received(&seed, id);
         cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
         if matches!(open.request, SeedRequest::Refresh(_)) {
             cx.report(PeerEvent::PollAnswered(seed));
