@@ -898,10 +898,7 @@ impl SeedParts {
                 Some(ConnectionTimer::Compare) => self.compare(cx),
                 None => {}
             },
-            Part::Requests => {
-                let proposals = &mut self.proposals;
-                self.requests.send_update(cx, |has_records| proposals.waiting_to_join(has_records));
-            }
+            Part::Requests => self.requests.send_update(cx, &self.proposals.waiting_to_join()),
             Part::Claims => self.claims.wake(cx),
             Part::Proposals => self.proposals.wake(cx),
             Part::Deaths => self.deaths.wake(cx, &self.links),

@@ -156,12 +156,8 @@ impl PeerRequests {
 
     /// Sends an update to all connected peers, except those that wait to be registered. Joining
     /// peers get the full list later. In a mass join, updates to them would be most of the traffic.
-    /// `waiting(has_records)` returns their connections.
-    pub fn send_update(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        waiting: impl FnOnce(bool) -> SortedSet<Conn>,
-    ) {
+    /// `waiting` has their connections.
+    pub fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &SortedSet<Conn>) {
         cx.registry.update_sent();
         let digest = cx.registry.status_digest();
         (self.update_at, self.sent.at) = (None, cx.turn.now);
@@ -172,7 +168,6 @@ impl PeerRequests {
                 None => dropped.push(peer),
             }
         }
-        let waiting = waiting(!records.is_empty());
         let peers: Vec<Conn> =
             cx.connections.peers().filter(|conn| !waiting.contains(conn)).collect();
         let mut dropped = Some(dropped).filter(|dropped| !dropped.is_empty());

@@ -15,9 +15,7 @@ use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::judge::WAVE_PAUSE;
 use super::pending_writes::PendingWrite;
-use super::seed_registry::MEMBERS_A_FRAME;
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::frames::frames;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -65,11 +63,25 @@ impl Proposals {
         self.deadlines.next()
     }
 
-    /// Rejects a ballot whose deadline has passed.
+    /// Rejects a ballot whose deadline has passed. A join goes on while its peer is connected, and enough seeds that may
+    /// accept it are. After a denial the peer would ask again, and all seeds would probe again.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
-        if let Some((_, ballot)) = self.deadlines.due(cx.turn.now) {
+        let Some((_, number)) = self.deadlines.due(cx.turn.now) else { return };
+        let Some(ballot) = self.ballots.get(&number) else { return };
+        let conns = ballot.requests.iter().map(|request| request.conn);
+        let waiting: Vec<Conn> =
+            conns.filter(|conn| cx.connections.session(*conn).is_some()).collect();
+        let may_accept = cx.connections.working().saturating_sub(ballot.rejects.len());
+        if ballot.change.kind == ChangeKind::Join
+            && !waiting.is_empty()
+            && may_accept >= cx.quorum()
+        {
+            self.deadlines.set(number, cx.turn.now + cx.electorate.probe_timeout());
+            // A peer waits longer for a seed from which it hears.
+            cx.turn.send_many(waiting, ToPeer::Update([].into()));
+        } else {
             cx.turn.timed_out("votes");
-            self.reject(cx, ballot);
+            self.reject(cx, number);
         }
     }
 
@@ -88,14 +100,10 @@ impl Proposals {
     }
 
     /// Returns the connections of peers that wait to be registered. These peers are not sent
-    /// registry changes. If `has_update`, their ballots record that they have missed some.
-    pub fn waiting_to_join(&mut self, has_update: bool) -> SortedSet<Conn> {
-        let mut waiting = SortedSet::new();
-        for ballot in self.ballots.values_mut().filter(|b| b.change.kind == ChangeKind::Join) {
-            ballot.missed_update |= has_update;
-            waiting.extend(ballot.requests.iter().map(|request| request.conn));
-        }
-        waiting
+    /// registry changes. A grant brings the whole list, and after a denial the next poll brings them.
+    pub fn waiting_to_join(&self) -> SortedSet<Conn> {
+        let joins = self.ballots.values().filter(|ballot| ballot.change.kind == ChangeKind::Join);
+        joins.flat_map(|ballot| &ballot.requests).map(|request| request.conn).collect()
     }
 
     /// The messages that propose all open changes to a seed.
@@ -304,12 +312,6 @@ impl Proposals {
             cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
             cx.turn.send(conn, ToPeer::Denied { request, votes, reason: reason.clone(), known });
         }
-        if ballot.missed_update {
-            let conns: Vec<Conn> = ballot.requests.iter().map(|request| request.conn).collect();
-            for records in frames(cx.registry.for_peers(), MEMBERS_A_FRAME, |_| 1) {
-                cx.turn.send_many(conns.clone(), ToPeer::Update(records));
-            }
-        }
         cx.events.push(SeedEvent::Rejected(Box::new(decision)));
     }
 
@@ -480,9 +482,6 @@ pub struct Ballot {
     /// Greatest incarnation of the peer that any counted voter has a record of.
     pub known: Incarnation,
     pub requests: SortedSet<RequestId>,
-    /// Whether the requesting peers missed registry changes while they waited for this ballot. A
-    /// grant includes the whole member list. After a denial, the changes must be sent separately.
-    pub missed_update: bool,
     pub stage: Stage,
 }
 
@@ -506,7 +505,6 @@ impl Ballot {
             rejects: SortedMap::new(),
             known: 0,
             requests: SortedSet::new(),
-            missed_update: false,
             stage: Stage::Voting,
         }
     }

@@ -40,21 +40,15 @@ fn told(stage: &Stage) -> Vec<Conn> {
 }
 
 #[test]
-fn a_peer_whose_registration_fails_gets_the_updates_that_it_has_missed() {
+fn a_peer_gets_no_records_while_its_registration_is_open_nor_with_a_denial() {
     let mut stage = Stage::new(3);
-    let waiting = register(&mut stage);
+    register(&mut stage);
     stage.member(5);
     stage.pass(Duration::from_millis(100));
     assert_eq!(told(&stage), [] as [Conn; 0]);
     stage.vote(1, false);
     stage.vote(2, false);
     assert_eq!(stage.sent(|m| matches!(m, Message::ToPeer(ToPeer::Denied { request: 7, .. }))), 1);
-    assert_eq!(told(&stage), [waiting]);
-    // A peer that has missed no update gets none.
-    let mut stage = Stage::new(3);
-    register(&mut stage);
-    stage.vote(1, false);
-    stage.vote(2, false);
     assert_eq!(told(&stage), [] as [Conn; 0]);
 }
 
