@@ -59,6 +59,28 @@ fn a_message_reaches_its_own_region_first_and_enters_each_other_one_once() {
 }
 
 #[test]
+fn a_newcomer_has_a_near_neighbour_soon_after_its_start() {
+    judge("regions, near links", 6, |number| {
+        let mut load = three_regions(number, 21);
+        let mut longest = Duration::ZERO;
+        for _ in 0..9 {
+            let id = load.world.nodes.len();
+            let regions = load.world.conditions.regions.as_mut().unwrap();
+            regions.of.push(regions.of[id - 3]);
+            let near = (3..id).filter(|other| other % 3 == id % 3);
+            let near: Vec<_> = near.map(|other| load.world.nodes[other].addr).collect();
+            load.add_peer();
+            let took = load.run_until(Duration::from_secs(60), |load| {
+                let neighbours = load.world.nodes[id].peer().unwrap().neighbours();
+                neighbours.iter().any(|neighbour| near.contains(neighbour))
+            });
+            longest = longest.max(took.unwrap_or(Duration::MAX));
+        }
+        (load, vec![("slowest, s", longest.as_secs_f64(), Goal::Always(15.0))])
+    });
+}
+
+#[test]
 fn writes_and_messages_keep_long_links_full() {
     judge("regions, 10 MB", 3, |number| {
         let mut load = three_regions(number, 9);

@@ -123,6 +123,8 @@ pub use crate::proto::machine::readiness::Readiness;
 /// Minimum correction of the wall clock, in microseconds, after which neighbours and seeds are sent
 /// the new time. They may have logged a warning about this clock.
 const MIN_CLOCK_CORRECTION: u64 = 1_000_000;
+/// A timer that fires this late means that the machine is busy. The timers of Windows alone may be 16 ms late.
+const BUSY: Duration = Duration::from_millis(20);
 /// A timer that fires this late means that the process was asleep: suspended or starved of CPU.
 const ASLEEP: Duration = Duration::from_millis(1_000);
 /// Duration of a sleep after which this peer closes its links. The age in buffered messages would
@@ -516,13 +518,15 @@ impl PeerMachine {
     fn run_turn(&mut self, input: Input<ToPeerMachine>) {
         let now = self.cx.now();
         self.claims.follow_replica(&mut self.replica, self.data.is_synced());
+        let due = self.next_due.filter(|_| self.cx.own.has_started());
+        let late = due.map_or(Duration::ZERO, |due| now.since(due));
+        if late > BUSY {
+            self.overlay.mark_busy(&mut self.cx);
+        }
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
-        if let Some(due) = self.next_due
-            && now.since(due) > ASLEEP
-            && self.cx.own.has_started()
-        {
-            self.step(|peer| peer.wake_up(now.since(due)));
+        if late > ASLEEP {
+            self.step(|peer| peer.wake_up(late));
         }
         let is_publishing = matches!(
             input,

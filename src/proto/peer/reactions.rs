@@ -219,6 +219,7 @@ impl PeerMachine {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
                 cx.is_starting = false;
+                self.overlay.mark_busy(cx);
             }
 
             // Deliveries.

@@ -386,6 +386,12 @@ impl Overlay {
         }
     }
 
+    /// Notes that this machine was busy until now, so that the round trips may not show distances.
+    pub fn mark_busy(&mut self, cx: &mut Context) {
+        self.near.put_off(cx);
+        self.plan_near_search(cx);
+    }
+
     /// Searches for a near link if one is needed, and closes one that is not.
     fn keep_near_link(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if let Some(peer) = near::needless_link(cx) {
@@ -399,6 +405,10 @@ impl Overlay {
                 }
             }
         }
+        self.plan_near_search(cx);
+    }
+
+    fn plan_near_search(&mut self, cx: &Context) {
         match self.near.next_search(cx) {
             Some(at) => self.timers.set(Timer::NearSearch, at),
             None => self.timers.cancel(&Timer::NearSearch),

@@ -3,7 +3,11 @@
 //!
 //! A peer whose older neighbours are all distant probes older members. The time limit of these probes is so
 //! short that only a much nearer member answers.
+//!
+//! A busy processor looks like distance, and the probes would make it busier. So a peer searches only once it is
+//! synced, and only after a pause in which its own timers were on time and its links were measured again.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -28,6 +32,8 @@ const SIMILAR: usize = 1_024;
 /// Initial and maximum pause between two searches. The oldest member of a region never finds one.
 const PAUSE: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(3_600) };
+/// The pause after the start or a late timer, in ping intervals.
+const CALM: Range<f64> = 1.0..2.0;
 /// Time without a need for a search after which the pause is the initial one again.
 const FORGOTTEN: Duration = Duration::from_secs(60);
 
@@ -104,9 +110,16 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
 }
 
 impl NearSearch {
+    /// Ends the present search, and lets none begin for a random pause.
+    pub fn put_off(&mut self, cx: &mut Context) {
+        let pause = cx.config.detection.ping_interval.mul_f64(cx.rng.random_range(CALM));
+        self.candidates.clear();
+        self.next_search = self.next_search.max(cx.now() + pause);
+    }
+
     /// Begins a search if one is due.
     pub fn begin(&mut self, cx: &mut Context) {
-        if self.is_idle() && self.next_search <= cx.now() && probe_time(cx).is_some() {
+        if self.next_search(cx).is_some_and(|at| at <= cx.now()) {
             if cx.now().since(self.next_search) > FORGOTTEN {
                 self.searches = 0;
             }
@@ -153,6 +166,6 @@ impl NearSearch {
 
     /// The time of the next search, if one is needed.
     pub fn next_search(&self, cx: &Context) -> Option<Time> {
-        (self.is_idle() && probe_time(cx).is_some()).then_some(self.next_search)
+        (!cx.is_starting && self.is_idle() && probe_time(cx).is_some()).then_some(self.next_search)
     }
 }
