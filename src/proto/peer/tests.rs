@@ -255,30 +255,26 @@ fn a_young_peer_asks_the_oldest_members_if_its_older_neighbour_is_not_synced_in_
 }
 
 #[test]
-fn a_young_peer_repeats_its_questions_the_later_the_larger_its_network_is() {
-    // The number of members, whether an older neighbour is not synced, and the pause in milliseconds.
-    for (members, has_older, pause) in
-        [(20, true, 1_000), (50, true, 2_000), (100, true, 4_000), (100, false, 1_000)]
-    {
-        let mut stage = Stage::joined_in(200, members, |config| config);
-        if has_older {
-            let conn = stage.link(18);
-            let state = PeerState { is_stopping: false, replica: ReplicaState::Fetching };
-            stage.hear(conn, Custody::State(state));
-        }
-        let question =
-            |stage: &Stage| stage.opened(|to, purpose| to == addr(0) && purpose == Purpose::Ask);
-        while question(&stage).is_none() && stage.now < NOW + Duration::from_secs(12) {
-            stage.pass(Duration::from_millis(100));
-        }
-        let conn = question(&stage).expect("it asks the oldest member");
-        stage.effects.clear();
-        stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
-        stage.pass(Duration::from_millis(pause - 1));
-        assert_eq!(question(&stage), None, "{members} members");
-        stage.pass(Duration::from_millis(1));
-        assert!(question(&stage).is_some(), "{members} members");
+fn a_young_peer_asks_nobody_while_two_older_neighbours_are_starting() {
+    let mut stage = Stage::joined_in(100, 40, |config| config);
+    let conns = [30, 31].map(|older| stage.link(older));
+    let question =
+        |stage: &Stage| stage.opened(|to, purpose| to == addr(0) && purpose == Purpose::Ask);
+    let mut report = |conn, replica| {
+        stage.hear(conn, Custody::State(PeerState { is_stopping: false, replica }));
+        stage.pass(Duration::from_secs(1));
+        question(&stage)
+    };
+    for conn in conns.repeat(30) {
+        assert_eq!(report(conn, ReplicaState::Fetching), None);
     }
+    let conn = report(conns[0], ReplicaState::Absent).expect("only one is left");
+    stage.effects.clear();
+    stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
+    stage.pass(Duration::from_millis(999));
+    assert_eq!(question(&stage), None);
+    stage.pass(Duration::from_millis(1));
+    assert!(question(&stage).is_some(), "a failed question is repeated");
 }
 
 #[test]

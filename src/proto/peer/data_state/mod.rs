@@ -20,6 +20,7 @@ use self::reports::{Report, ReportKind, Reports, STALL};
 use super::connections::Dial;
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
+use super::overlay::neighbours::Neighbour;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
@@ -49,16 +50,8 @@ const CONTACTS_FIRST: Duration = Duration::from_millis(400);
 const MEMBERS_TO_ASK: usize = 16;
 /// Number of those members that are asked at a time, so that a fleet that starts does not flood them.
 const ASKED_AT_ONCE: usize = 4;
-/// Time for which a member leaves those questions to an older neighbour, for each older member. If a large network
-/// starts at once, the questions of all would overload the oldest members.
-const WAIT_PER_OLDER_MEMBER: Duration = Duration::from_secs(1);
-/// Longest time for which a member leaves those questions to an older neighbour.
-const MAX_WAIT_FOR_OLDER: Duration = Duration::from_secs(10);
 /// Pause before a member is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// That pause for each member of the network, while an older neighbour is not synced either. One of the oldest members then
-/// gets about 25 repeated questions a second from a fleet of any size. More would keep it too busy to get synced itself.
-const ASK_AGAIN_PER_MEMBER: Duration = Duration::from_millis(40);
 /// Time for stalled writes to arrive after their member has reported again, as it does at the end of a partition.
 const GRACE: Duration = Duration::from_secs(2);
 /// Time for which the stalled writes of the only other member count. A report also counts for this long after it was
@@ -132,22 +125,6 @@ impl Starting {
         } else {
             self.unsynced.remove(&peer);
         }
-    }
-
-    fn has_unsynced_older_neighbour(&self, cx: &Context) -> bool {
-        let mine = seniority(&cx.members, &cx.me());
-        let is_ahead =
-            |peer: &Addr| self.unsynced.contains(peer) && seniority(&cx.members, peer) < mine;
-        cx.neighbours.keys().any(is_ahead)
-    }
-
-    /// The pause before one of the oldest members is asked again.
-    fn pause_of_questions(&self, cx: &Context) -> Duration {
-        if !self.has_unsynced_older_neighbour(cx) {
-            return ASK_AGAIN;
-        }
-        let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
-        ASK_AGAIN_PER_MEMBER.saturating_mul(members).max(ASK_AGAIN)
     }
 }
 
@@ -654,15 +631,24 @@ impl DataState {
         false
     }
 
-    /// Whether this peer still leaves the questions to an older neighbour that is not synced either.
+    /// Whether this peer still leaves the questions to older members. If a whole fleet asked, the oldest members would
+    /// be too busy to get synced. The wait for a single member has an end, because that one may never get synced.
     fn waits_for_older(&mut self, cx: &Context, starting: &mut Starting) -> bool {
-        if !starting.has_unsynced_older_neighbour(cx) {
+        let mine = seniority(&cx.members, &cx.me());
+        let is_older_and_starting = |(peer, link): &(&Addr, &Neighbour)| {
+            let is_report_due = cx.connections.has(link.conn, Ability::ReportsState)
+                && self.reports.get(peer).is_none();
+            seniority(&cx.members, peer) < mine
+                && (is_report_due || starting.unsynced.contains(peer))
+        };
+        let ahead = cx.neighbours.iter().filter(is_older_and_starting).count();
+        let rank = older(&cx.members, &cx.me(), MEMBERS_TO_ASK);
+        let awaits_links = rank == MEMBERS_TO_ASK && cx.oldest_neighbour().is_none();
+        if rank < 2 || ahead == 0 && !awaits_links {
             return false;
         }
-        let older_members = older(&cx.members, &cx.me(), MEMBERS_TO_ASK) as u32;
-        let wait = (WAIT_PER_OLDER_MEMBER * older_members).min(MAX_WAIT_FOR_OLDER);
         let since = *starting.waits_since.get_or_insert(cx.now());
-        self.waits_until(cx.now(), since + wait)
+        ahead >= 2 || self.waits_until(cx.now(), since + STALL)
     }
 
     /// Asks the oldest members that have not answered. Returns whether all have, or are silent and may be skipped.
@@ -680,7 +666,6 @@ impl DataState {
             |peer: &Addr, asked: Time| asked + ANSWER_TIMEOUT + 2 * cx.limits.allowance(peer);
         let is_recent = |(peer, question): (&Addr, &Question)| matches!(question, Question::Open(asked) if now < silent_from(peer, *asked));
         let mut recent = starting.questions.iter().filter(|entry| is_recent(*entry)).count();
-        let pause = starting.pause_of_questions(cx);
         let (mut have_answered, mut chosen) = (true, Vec::new());
         for peer in oldest {
             let question = starting.questions.get(&peer).copied();
@@ -695,7 +680,7 @@ impl DataState {
             };
             have_answered &= is_silent && skips_silent;
             let is_due = match question {
-                Some(Question::Failed(at)) => !self.waits_until(now, at + pause),
+                Some(Question::Failed(at)) => !self.waits_until(now, at + ASK_AGAIN),
                 other => other.is_none(),
             };
             if is_due && !Bound::Asked.is_reached(recent, ASKED_AT_ONCE) {
