@@ -18,6 +18,7 @@ use crate::proto::message::id::MessageId;
 
 impl PeerMachine {
     pub(super) fn start(&mut self) {
+        self.update_rank();
         let cx = &mut self.cx;
         self.lifecycle.start(cx);
         let (now, incarnation) = (cx.now(), cx.own.incarnation());

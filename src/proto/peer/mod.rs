@@ -715,7 +715,10 @@ impl PeerMachine {
         }
         if self.replica.wake_at().is_some_and(|at| at <= self.cx.now()) {
             let (me, members) = (self.cx.me(), self.cx.members.clone());
-            let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
+            // Without the list, all writers would seem to have ended.
+            let is_unknown = self.cx.is_starting && !self.has_member_list();
+            let is_member =
+                |at: SocketAddr| is_unknown || me == at.into() || members.lives_on(&at.into());
             let paths = self.paths();
             self.replica.tick(&mut self.cx.turn(), &paths, is_member);
         }

@@ -220,6 +220,7 @@ impl PeerMachine {
                 }
                 cx.is_starting = false;
                 self.overlay.mark_busy(cx);
+                self.update_rank();
             }
 
             // Deliveries.
@@ -310,12 +311,22 @@ impl PeerMachine {
 
     // Members.
 
+    /// Tells the replica whether it is one of the oldest, which make anchors and seals. A starting one counts as young.
+    /// With few members on its list, each peer of a slow start would take itself for the oldest.
+    pub(super) fn update_rank(&mut self) {
+        let cx = &mut self.cx;
+        let rank = match cx.is_starting {
+            true => ANCHOR_MAKERS,
+            false => older(&cx.members, &cx.me(), ANCHOR_MAKERS),
+        };
+        self.replica.set_rank(&mut cx.turn(), rank);
+    }
+
     /// Updates what depends on the list of members after a change.
     fn members_changed(&mut self) {
         self.needs.update(&mut self.cx);
         self.meet_needs();
-        let rank = older(&self.cx.members, &self.cx.me(), ANCHOR_MAKERS);
-        self.replica.set_rank(&mut self.cx.turn(), rank);
+        self.update_rank();
         self.detector.check_all(&mut self.cx);
         self.fill_links();
         let (mut turn, census) = self.cx.census();
