@@ -8,7 +8,7 @@
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
 //!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults. [`regions`] has the
 //!   promises over distance.
-//! - [`processors`] lets all nodes share some cores.
+//! - [`processors`] lets all nodes share some cores. [`mass_start`] starts a fleet on them.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
@@ -84,6 +84,8 @@ mod ledger;
 mod locks;
 #[cfg(test)]
 mod maelstrom;
+#[cfg(test)]
+mod mass_start;
 #[cfg(test)]
 mod member_lists;
 pub(crate) mod node;

@@ -27,6 +27,7 @@ const RECORD: Duration = Duration::from_micros(3);
 const HANDSHAKE_STEP: Duration = Duration::from_micros(400);
 
 /// What a process has to do.
+#[allow(clippy::large_enum_variant, reason = "nearly all work is an input")]
 enum Work {
     Input(Input),
     /// A step of a handshake, which the host takes without the machine. The action is the next step.
@@ -66,7 +67,7 @@ impl Processors {
 
     pub(super) fn charge_effect(&mut self, effect: &Effect) {
         self.work_done += match effect {
-            Effect::Send { .. } | Effect::Answer { .. } | Effect::Log(_) => FRAME,
+            Effect::Send { .. } | Effect::Answer { .. } => FRAME,
             Effect::SendMany { conns, .. } => FRAME * conns.len() as u32,
             _ => Duration::ZERO,
         };
@@ -76,14 +77,13 @@ impl Processors {
         self.work_done += match input {
             Input::Start => START,
             Input::Incoming { .. } | Input::Opened { .. } => HANDSHAKE_STEP,
-            Input::Received { message: Envelope::Base(Message::ToPeer(message)), .. } => {
-                match message {
-                    ToPeer::List { records, .. }
-                    | ToPeer::News { records, .. }
-                    | ToPeer::Update(records) => TURN + RECORD * records.len() as u32,
-                    _ => TURN,
-                }
-            }
+            Input::Received {
+                message:
+                    Envelope::Base(Message::ToPeer(
+                        ToPeer::List { records, .. } | ToPeer::News { records, .. },
+                    )),
+                ..
+            } => TURN + RECORD * records.len() as u32,
             _ => TURN,
         };
     }

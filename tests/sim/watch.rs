@@ -43,6 +43,12 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// Records that include the bytes.
+    #[cfg(test)]
+    pub fn with_bytes() -> Self {
+        Self { sent: Some(0), ..Self::default() }
+    }
+
     /// Called when a node sends a message.
     pub fn weigh(&mut self, message: &Envelope) {
         self.frames += 1;
@@ -76,6 +82,11 @@ impl Watch {
     pub fn count_dial(&mut self, role: Role, purpose: Purpose, is_for_near: bool) {
         let kind = if is_for_near { "Near".to_owned() } else { format!("{role:?} {purpose:?}") };
         *self.dials.entry(kind).or_default() += 1;
+    }
+
+    #[cfg(test)]
+    pub fn connections(&self) -> u64 {
+        self.dials.values().sum()
     }
 
     /// Called when a node logs a line.
