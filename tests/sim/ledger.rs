@@ -1,19 +1,22 @@
 //! The ledger: exact costs of each kind of work, so that none rises unseen (docs/testing.md).
 //!
 //! `tests/fixtures/ledger.txt` has the counts. A row is the work of all nodes for one event: the counts of a network with
-//! such events, less those of its idle twin. All networks have three seeds and a key.
+//! such events, less those of its idle twin. All networks have three seeds and a key. A row of a start is the work for
+//! each peer when all start at once, until 15 s after the last one is ready.
 
 use std::fmt::Write;
 use std::fs;
 use std::time::Duration;
 
 use super::chaos::for_all;
+use super::mass_start::{Fleet, Machine, Start};
 use super::order::{release, take};
+use super::watch::Watch;
 use super::workload::{Job, Workload, value};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/ledger.txt");
-const COLUMNS: [&str; 6] =
-    ["frames", "bytes", "turns", "disk-writes", "log-lines", "bytes-of-a-key"];
+const COLUMNS: [&str; 7] =
+    ["connections", "frames", "bytes", "turns", "disk-writes", "log-lines", "bytes-of-a-key"];
 /// The part by which a count may differ from the file.
 const TOLERANCE: f64 = 0.03;
 /// The same for small counts, which the idle traffic blurs.
@@ -44,6 +47,14 @@ const ROWS: [Row; 6] = [
     ("idle-minute", 1, MINUTE, |_, _| {}),
 ];
 
+const STARTS: [(&str, Start, Machine); 4] = [
+    ("start-fast", Start::First, Machine::Fast),
+    ("start-slow", Start::First, Machine::Slow),
+    ("restart-fast", Start::WithData, Machine::Fast),
+    ("restart-slow", Start::WithData, Machine::Slow),
+];
+const FLEET: u32 = 100;
+
 /// The members take turns.
 fn offer(load: &mut Workload, turn: usize, job: &Job) {
     load.offer(load.peers[turn % load.peers.len()], job, 1, Duration::ZERO);
@@ -55,8 +66,7 @@ fn counts(members: usize, (_, times, interval, cause): Row) -> Counts {
     load.world.checks = None;
     load.run_for(SETTLING);
     load.other_replies = Some(Vec::new());
-    let watch = load.world.watch.insert(Box::default());
-    watch.sent = Some(0);
+    load.world.watch = Some(Box::new(Watch::with_bytes()));
     let began = load.world.now;
     for turn in 0..times {
         cause(&mut load, turn as usize);
@@ -64,10 +74,21 @@ fn counts(members: usize, (_, times, interval, cause): Row) -> Counts {
     }
     let (watch, keys) = (load.world.watch.as_ref().unwrap(), load.written.len().max(1));
     let stored = load.world.nodes[load.peers[0]].peer().unwrap().replica().store().bytes();
-    let sums =
-        [watch.frames, watch.sent.unwrap(), watch.turns, watch.disk_writes, watch.shown_lines];
-    let [frames, bytes, turns, writes, lines] = sums.map(|sum| sum as f64 / f64::from(times));
-    [frames, bytes, turns, writes, lines, (stored / keys) as f64]
+    counts_for_each(watch, times, stored / keys)
+}
+
+fn counts_for_each(watch: &Watch, times: u32, bytes_of_a_key: usize) -> Counts {
+    let Watch { frames, sent, turns, disk_writes, shown_lines, .. } = *watch;
+    let sums = [watch.connections(), frames, sent.unwrap(), turns, disk_writes, shown_lines];
+    let [connections, frames, bytes, turns, writes, lines] =
+        sums.map(|sum| sum as f64 / f64::from(times));
+    [connections, frames, bytes, turns, writes, lines, bytes_of_a_key as f64]
+}
+
+fn cost_of_start(start: Start, machine: Machine) -> Counts {
+    let mut fleet = Fleet::new(FLEET, start);
+    fleet.start(machine, Watch::with_bytes()).expect("it settles");
+    counts_for_each(&fleet.world.watch.unwrap(), FLEET, 0)
 }
 
 fn cost(members: usize, row @ (_, times, interval, _): Row) -> Counts {
@@ -83,14 +104,20 @@ fn table() -> String {
     let rows: Vec<_> =
         [10, 100].iter().flat_map(|members| ROWS.map(|row| (*members, row))).collect();
     let costs =
-        for_all(0..rows.len() as u64, |place| cost(rows[place as usize].0, rows[place as usize].1));
+        for_all(0..(rows.len() + STARTS.len()) as u64, |place| match rows.get(place as usize) {
+            Some((members, row)) => (row.0, *members, cost(*members, *row)),
+            None => {
+                let (name, start, machine) = STARTS[place as usize - rows.len()];
+                (name, FLEET as usize, cost_of_start(start, machine))
+            }
+        });
     let mut text = format!(
         "{:<12}{:>8}{}\n",
         "event",
         "members",
         COLUMNS.map(|name| format!("{name:>15}")).concat()
     );
-    for ((members, (name, ..)), cost) in rows.iter().zip(costs) {
+    for (name, members, cost) in costs {
         let _ = writeln!(
             text,
             "{name:<12}{members:>8}{}",
