@@ -4,9 +4,13 @@
 //! registration (with three seeds, with one of them down, with twenty peers at once), the time from
 //! `kill -9` or a hang to the removal at all seeds, and memory and processor time of idle
 //! processes. The times are timestamps of the shared log.
+//!
+//! `-- starts [FOLDER...]` starts whole fleets at once instead (`processes/starts.rs`).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
+#[path = "processes/starts.rs"]
+mod starts;
 #[path = "registry/usage.rs"]
 mod usage;
 
@@ -141,11 +145,18 @@ fn removal(network: &Network, victim: &str, start: f64, patience: Duration) -> f
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
+    if let Some(("starts", folders)) = args.split_first().map(|(first, rest)| (&**first, rest)) {
+        return starts::measure(folders);
+    }
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
         None => 10,
         Some(Ok(rounds)) => rounds,
         // `cargo test --benches` and name filters end up here. There is nothing to do.
-        Some(Err(_)) => return println!("usage: cargo bench --bench processes [-- ROUNDS]"),
+        Some(Err(_)) => {
+            return println!(
+                "usage: cargo bench --bench processes [-- ROUNDS | starts [FOLDER...]]"
+            );
+        }
     };
     println!("{:<52}{:>10}{:>10}{:>10}", "figure", "minimum", "median", "maximum");
 
