@@ -187,7 +187,7 @@ fn one_step_after_a_restore_frees_all_names_and_a_later_loss_is_still_refused() 
 }
 
 #[test]
-fn copies_count_after_a_release_and_not_after_the_loss_of_the_name() {
+fn copies_count_neither_after_a_release_nor_after_the_loss_of_the_name() {
     let mut load = network(0, 3, None);
     let writer = load.peers[0];
     let is_in_time =
@@ -195,17 +195,13 @@ fn copies_count_after_a_release_and_not_after_the_loss_of_the_name() {
     let (released, ..) = take(&mut load, writer, "job");
     assert!(is_in_time(&load, &released));
     release(&mut load, writer, released.clone());
-    load.run_for(10 * SECOND);
-    assert!(is_in_time(&load, &released));
+    assert!(!is_in_time(&load, &released));
 
     let (lost, ..) = take(&mut load, writer, "job");
     load.world.cut(1 << writer);
     let is_loss = |reply: &ToHost| matches!(reply, ToHost::Claim(ClaimReply::Lost { .. }));
     reply(&mut load, writer, |reply| is_loss(reply).then_some(()));
     assert!(!is_in_time(&load, &lost));
-    load.world.heal();
-    load.run_for(10 * SECOND);
-    assert!(!is_in_time(&load, &lost), "the release has arrived too late");
 }
 
 #[test]

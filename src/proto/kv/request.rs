@@ -171,7 +171,7 @@ pub enum StoreError {
         /// The new metadata of the client.
         seen: Seen,
     },
-    /// The write of a holder was made, but this peer had lost the name when its copies were confirmed. It still spreads.
+    /// The write of a holder was made, but its grant was over when its copies were confirmed. It still spreads.
     #[error(
         "Written, but the claim was lost before the copies were confirmed; the next holder may not see the write, and it is not taken back"
     )]

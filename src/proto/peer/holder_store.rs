@@ -28,8 +28,8 @@ impl PeerMachine {
 
     /// Whether the next holder is sure to get the writes of this grant whose copies were confirmed so far.
     ///
-    /// That fails if the peer has lost the name, for example behind a cut. The next holder may then have asked the
-    /// members before the copies were made.
+    /// That fails once the grant is over. Behind a cut, the next holder may have asked the members before the copies
+    /// were made, and may have given the write up.
     #[doc(hidden)]
     pub fn are_copies_in_time(&self, held: &HeldName) -> bool {
         self.claims.is_in_time(self.cx.now(), held)

@@ -123,12 +123,10 @@ impl PeerClaims {
         self.names.get_mut(&held.name)?.data_mut(now, held.token)
     }
 
-    /// Whether no other holder has got the name yet, or the next one has this grant's release.
+    /// Whether no other holder can have got the name yet.
     pub fn is_in_time(&self, now: Time, HeldName { name, token }: &HeldName) -> bool {
-        match self.names.get(name).and_then(|claims| claims.votes_valid_until(*token)) {
-            Some(until) => now < until,
-            None => !self.common.releases.may_be_missed(now, &(Arc::clone(name), *token)),
-        }
+        let until = self.names.get(name).and_then(|claims| claims.votes_valid_until(*token));
+        until.is_some_and(|until| now < until)
     }
 
     /// Handles the end of a wait for the writes of a name's last holders.

@@ -26,8 +26,6 @@ struct OpenRelease {
     /// None if a mere request is withdrawn.
     held: Option<Release>,
     lease: Duration,
-    /// The time from which the next holder may get the name without this release.
-    due: Time,
     acknowledged: SortedSet<Addr>,
 }
 
@@ -38,8 +36,6 @@ pub(super) struct Releases {
     unconfirmed: SortedSet<Key>,
     /// The time at which each release is dropped.
     expiries: Timers<Key>,
-    /// The greatest token of a holder whose release has not reached a quorum in time.
-    last_late: u64,
     /// Time of the next repetition.
     next: Time,
 }
@@ -72,25 +68,15 @@ impl Releases {
         // Seeds that are down count the lease anew when they start.
         self.expiries.set(key.clone(), cx.now() + lease.longest + LEASES.1);
         self.unconfirmed.insert(key.clone());
-        let (lease, due) = (lease.longest, lease.valid_until());
-        let release = OpenRelease { held, lease, due, acknowledged: SortedSet::new() };
+        let release = OpenRelease { held, lease: lease.longest, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
     }
 
     fn remove(&mut self, key: &Key) {
-        let was_held = self.open.remove(key).is_some_and(|release| release.held.is_some());
-        if self.unconfirmed.remove(key) && was_held {
-            self.last_late = self.last_late.max(key.1.0);
-        }
+        self.open.remove(key);
+        self.unconfirmed.remove(key);
         self.expiries.cancel(key);
-    }
-
-    /// Whether the next holder may have got the name without the release of this grant. An earlier grant than a late one
-    /// counts as late too, so that one number is enough.
-    pub fn may_be_missed(&self, now: Time, key: &Key) -> bool {
-        let is_overdue = self.open.get(key).is_some_and(|release| release.due <= now);
-        key.1.0 <= self.last_late || is_overdue && self.unconfirmed.contains(key)
     }
 
     /// Sends a release to the seeds that have not acknowledged it, or to `only` one of them.
@@ -114,14 +100,10 @@ impl Releases {
         release.acknowledged.insert(seed);
         let seeds = cx.config.network.seeds();
         let count = seeds.iter().filter(|seed| release.acknowledged.contains(seed)).count();
-        if count >= cx.quorum() && self.unconfirmed.remove(&key) {
-            if release.held.is_some() && release.due <= cx.now() {
-                self.last_late = self.last_late.max(key.1.0);
-            }
-            self.expiries.set(key.clone(), cx.now() + release.lease);
-        }
         if count == seeds.len() {
             self.remove(&key);
+        } else if count >= cx.quorum() && self.unconfirmed.remove(&key) {
+            self.expiries.set(key, cx.now() + release.lease);
         }
     }
 
