@@ -113,12 +113,14 @@ fn writes_and_leaves(number: u64) {
         return; // nobody could have it
     }
     hangs.iter().for_each(|id| world.hang(*id));
-    let request = Request::put("last", Value::new(&number.into()).unwrap());
-    world.command(goes, PeerCommand::Store { token: 1, request, seen: None });
-    // A new replica first fetches the data of the others. It gives one that hangs a second, and its round trips.
-    for _ in 0..150 {
+    // A new replica first fetches the data of the others. If one of them hangs, it may refuse the first request.
+    for step in 0..150 {
         if !store(&world, goes).get("last").is_empty() {
             break;
+        }
+        if step % 75 == 0 {
+            let request = Request::put("last", Value::new(&number.into()).unwrap());
+            world.command(goes, PeerCommand::Store { token: 1 + step, request, seen: None });
         }
         world.run_for(ms(20));
     }
