@@ -6,6 +6,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
@@ -37,7 +38,9 @@ impl<'a> Fleet<'a> {
         let seeds: Vec<String> = (0..SEEDS).map(|seed| fleet.address(seed).to_string()).collect();
         fs::write(fleet.dir.path().join("config.txt"), seeds.join("\n")).unwrap();
         let key = Command::new(programs.join("peer")).arg("--generate-key").output().unwrap();
-        fs::write(fleet.dir.path().join("key"), key.stdout).unwrap();
+        let file = fleet.dir.path().join("key");
+        fs::write(&file, key.stdout).unwrap();
+        fs::set_permissions(file, fs::Permissions::from_mode(0o600)).unwrap();
         fleet
     }
 
@@ -56,7 +59,7 @@ impl<'a> Fleet<'a> {
             command.args(["--gossip-count", "0"]);
         }
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
-        self.processes.push(command.stderr(Stdio::null()).spawn().unwrap());
+        self.processes.push(command.spawn().unwrap());
     }
 
     /// Returns whether the request has succeeded.
@@ -79,6 +82,7 @@ impl<'a> Fleet<'a> {
         nodes.clone().for_each(|node| self.spawn(node, options));
         for node in nodes {
             while !self.request(node, "GET /ready", "") {
+                assert_eq!(self.processes[usize::from(node)].try_wait().unwrap(), None);
                 GIVE_UP.checked_sub(began.elapsed())?;
                 sleep(Duration::from_millis(50));
             }
