@@ -89,10 +89,10 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
     let payload = match body_of(&body, &["payload"])?.json {
         Value::Null => String::new(),
-        Value::Object(mut body) => match body.remove("payload").filter(|it| !is_unset(it)) {
-            None => String::new(),
+        Value::Object(mut body) => match body.remove("payload") {
             Some(Value::String(text)) => text,
-            Some(_) => return Err(bad("payload has to be a text")),
+            Some(other) if !is_unset(&other) => return Err(bad("payload has to be a text")),
+            _ => String::new(),
         },
         _ => return Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),
     };

@@ -518,8 +518,10 @@ impl PeerMachine {
     fn run_turn(&mut self, input: Input<ToPeerMachine>) {
         let now = self.cx.now();
         self.claims.follow_replica(&mut self.replica, self.data.is_synced());
-        let due = self.next_due.filter(|_| self.cx.own.has_started());
-        let late = due.map_or(Duration::ZERO, |due| now.since(due));
+        let late = match self.next_due {
+            Some(due) if self.cx.own.has_started() => now.since(due),
+            _ => Duration::ZERO,
+        };
         if late > BUSY {
             self.overlay.mark_busy(&mut self.cx);
         }

@@ -235,7 +235,7 @@ impl HolderData {
 
     /// The writes of the last holders that this replica may still lack.
     pub fn missing(&self, store: &StoreState) -> Option<&MissingWrites> {
-        self.inherited.missing().filter(|_| self.inherited.is_behind(store))
+        if self.inherited.is_behind(store) { self.inherited.missing() } else { None }
     }
 
     /// Fails unless this replica has the writes of the last holders.
