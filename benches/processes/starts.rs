@@ -1,4 +1,4 @@
-//! What it costs each peer if all start at once, in a small fleet and in a large one.
+//! Measures the processor time of each peer when all start at once. It compares a small fleet with a large one.
 //!
 //! The programs of each FOLDER take turns; by default those of this tree run alone. All links have a key. A first start
 //! has `--ephemeral`. A restart follows `kill -9` of all processes, whose disks have the writes of ten peers.

@@ -26,7 +26,7 @@ const RECORD: Duration = Duration::from_micros(3);
 /// One of the four steps of a new connection. Its two ends take turns.
 const HANDSHAKE_STEP: Duration = Duration::from_micros(400);
 
-/// What a process has to do.
+/// One piece of work that waits for its process to run.
 #[allow(clippy::large_enum_variant, reason = "nearly all work is an input")]
 enum Work {
     Input(Input),

@@ -1,4 +1,4 @@
-//! What the holders of one name have sent and got, and whether one server could have given those answers
+//! Records the requests and answers of the holders of one name. Checks that one server could have given those answers
 //! (docs/CONTRACT.md, "The store under a lock").
 //!
 //! That server has one value for each key, and refuses a request whose token is lower than one that it has served. A write

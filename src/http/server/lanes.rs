@@ -45,7 +45,7 @@ impl Lane {
         (if permit.is_some() { route.lane } else { Self::Bulk }, permit)
     }
 
-    /// Whether a body of so many bytes may use this lane. One without a length moves to the bulk lane once it may not.
+    /// Whether this lane takes a body of this size. A body without a length moves to the bulk lane once it exceeds the limit.
     pub fn takes_body(self, bytes: u64) -> bool {
         match self {
             Self::Front => bytes <= MAX_FRONT_BODY,

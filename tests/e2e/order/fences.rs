@@ -113,7 +113,7 @@ fn the_metadata_of_a_grant_requires_the_last_holders_writes_at_each_size() {
         (in_session(behind, "GET /kvs/k", "", &mut String::new()).0 == 404).then_some(())
     });
     let take = format!("PUT /claims/job?wait={NEVER}");
-    // It has read so many values that its metadata is full, but none that a later holder writes.
+    // This client reads values until its metadata is full. No later holder writes one of them.
     let mut busy_client = String::new();
     for batch in 0..2 {
         let writes =

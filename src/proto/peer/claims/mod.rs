@@ -114,7 +114,7 @@ impl PeerClaims {
         self.common.known_since = Some(self.common.known_since.map_or(at, |known| known.min(at)));
     }
 
-    /// What a grant has of the last holders. None if it is over.
+    /// The state of the last holders' writes for a grant. None if the grant is over.
     pub fn holder(&self, now: Time, held: &HeldName) -> Option<&HolderData> {
         self.names.get(&held.name)?.data(now, held.token)
     }

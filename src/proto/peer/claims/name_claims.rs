@@ -291,7 +291,7 @@ impl NameClaims {
         self.held().is_some_and(|(held, until)| held == token && now < until)
     }
 
-    /// What the claim with this token has of the last holders. None unless it holds the name now.
+    /// The state of the last holders' writes for the claim with this token. None unless that claim holds the name now.
     pub fn data(&self, now: Time, token: FencingToken) -> Option<&HolderData> {
         self.is_valid(now, token).then_some(&self.held.as_ref()?.data)
     }
