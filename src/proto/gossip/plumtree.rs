@@ -139,7 +139,48 @@ pub struct Flow {
     pub round_trip: Option<Duration>,
 }
 
-/// The gossip part of a peer: the message list, and the state of each link.
+/// The gossip part of a peer: it brings each message to all members, at about one copy for each.
+///
+/// Flooding would send a payload over every link. This type pushes it only over the *eager* links, which
+/// form a spanning tree. The other links are *lazy*: they carry a short announcement (`Have`), with which
+/// a neighbour can notice a loss and request the message (`Want`). Recent messages stay in the
+/// `MessageList`, which serves those requests and recognises duplicates.
+///
+/// # Driving it
+///
+/// `PeerMachine` reports each link with `link_up` and `link_down`. The part `tree` chooses the parent, and
+/// passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to make one lazy. The
+/// program's messages enter through `publish`, and the neighbours' through `on_gossip`, `on_have` and
+/// `on_want`. `tick` has to run at the time of `wake_at`.
+///
+/// A new message is forwarded without waiting for its delivery. It is also queued in `arrivals`, from where
+/// the part `order` gives it to the program once the publisher's earlier messages and writes are here.
+///
+/// # Example
+///
+/// A is the oldest member, and so the root. B and C are its children, and D is a child of B:
+///
+/// ```text
+/// A ===== B        ===== eager
+/// ‖       ‖        ----- lazy
+/// C ----- D
+/// ```
+///
+/// When A publishes a message, it pushes it to B and C, and B pushes it to D. About `ANNOUNCE_INTERVAL`
+/// later, C announces the message to D, which has it already. Three peers have got three copies.
+///
+/// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the push may
+/// still be on its way, and then requests the message from C. If B has pushed nothing for a while, D also
+/// makes the link to C eager for some time, so that the next messages arrive without that delay.
+/// `take_hanging_parent` reports a parent that does not answer pings either, and D then chooses another.
+///
+/// # When pushing is not enough
+///
+/// A large payload, or one for a link that is backed up, is offered first and sent only on request
+/// (`offers`). That keeps a slow neighbour from delaying the others. A peer that has missed both the push
+/// and the announcement, as in a partition, gets the message from the periodic comparison of lists
+/// (`anti_entropy`). The list is bounded in age and size, so a message may be gone by then. The peer
+/// reports such messages as missed (`missed`).
 #[derive(Debug)]
 pub struct Plumtree {
     pub(super) author: Author,

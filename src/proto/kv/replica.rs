@@ -1,18 +1,4 @@
-//! How replicas keep each other up to date, and serve their clients.
-//!
-//! A write is pushed or offered as soon as it is durable (`feeds`), and each replica passes it
-//! on. Replicas compare their contexts to find missing writes. A replica then
-//! gets just the writes that it lacks, or a snapshot.
-//!
-//! No data leaves this replica before it is on its disk, neither a write of its own nor the answer
-//! to a read. So no dot is ever used twice, and no answer is older than what its client has seen. A
-//! condition is checked in the same turn in which the write is made, so no other write can come
-//! between them.
-//!
-//! A disk may have been restored from an old backup. A replica that continued from it would give
-//! its next write a dot that was used before. So a replica takes a new name at each start. It also
-//! does so when other replicas have seen more of its writes than it has itself
-//! (docs/design/store.md).
+//! How replicas keep each other up to date, and serve their clients (docs/design/store.md).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -111,7 +97,47 @@ struct BlockedRequest {
     seen: Option<Seen>,
 }
 
-/// The local replica, and the state for synchronising it with its neighbours.
+/// This peer's replica of the store: it serves clients, and exchanges writes with the neighbours.
+///
+/// `StoreState` has the data and the rules for merging it. This type decides *when* a request is served,
+/// and what goes to the disk and to each link. There is no leader, so any replica accepts writes. A write
+/// is identified by a *dot*: the name of its replica and a counter, such as `A:5`. A replica's *context*
+/// is the version vector of all writes that it has applied.
+///
+/// # Driving it
+///
+/// `PeerMachine` calls `start` once. It then calls `on_request` for each request of a client, `on_message`
+/// for each message of a neighbour, `persisted` when the disk has confirmed a batch, and `tick` at the time
+/// of `wake_at`. None of these blocks. Answers, messages and disk writes become effects of the `PeerTurn`.
+///
+/// # Example
+///
+/// A client writes at replica A, and then reads at replica B, which the write has not reached yet:
+///
+/// ```text
+/// A  on_request(put)             applies the write as A:5, and sends it to the disk
+/// A  persisted                   answers with metadata that names A:5, and pushes the write
+/// B  on_request(get, seen A:5)   has only A:4, so it blocks the request and sends its context
+/// B  on_message(write A:5)       applies the write, sends it to the disk, and serves the request
+/// B  persisted                   answers the client
+/// ```
+///
+/// The example ends the same way if the push is lost. A neighbour that has `A:5` finds it missing from
+/// B's context, and sends it. A replica that is too far behind for single writes gets a snapshot. If the
+/// write does not arrive within `causal_wait`, the read fails with `StoreError::Behind`, so the client
+/// never gets the older value. A write that arrives before its dependencies waits for them too.
+///
+/// # Why a dot is never used twice
+///
+/// Two different writes with one dot would make replicas differ for ever, since their contexts would
+/// still be equal. So neither an own write nor the answer to a read leaves this replica before the data is
+/// on its disk (`DurableQueue`). A crash then loses no write that this replica has shown to anyone.
+///
+/// The disk itself may have been restored from an old backup, and the counter with it. So a replica takes
+/// a new name at each start. It also does so when other replicas have more of its writes than it has itself.
+///
+/// A conditional write is checked and applied in one turn, so no other write at this replica can come in
+/// between. A concurrent write at another replica can, and the two values then become siblings.
 #[derive(Debug)]
 pub struct Replication {
     store: StoreState,

@@ -131,7 +131,50 @@ const ASLEEP: Duration = Duration::from_millis(1_000);
 /// be wrong, and the other sides closed the links long ago.
 const STALE_LINKS: Duration = Duration::from_secs(600);
 
-/// A peer.
+/// The whole protocol of one peer, as a state machine without I/O.
+///
+/// The machine has no socket, file, clock or thread. A *host* owns those: `node::host` on tokio, the
+/// simulator in tests, or the adapter for Maelstrom. Given the same `rng_seed`, inputs and times, the
+/// machine returns the same effects, which is why a simulated failure can be replayed. An application
+/// normally uses `Peer`, which comes with a host.
+///
+/// # Driving it
+///
+/// Create the machine with `new`, add the store from disk with `recovered`, and pass `Input::Start` as the
+/// first input. Then repeat these steps until the machine returns `Effect::Stopped`:
+///
+/// 1. Wait for an input: a message, a connection that has opened or closed, a finished disk write, or a
+///    command of the program. If the time of `wake_at` comes first, the input is `Input::Tick`.
+/// 2. Call `StateMachine::handle` with the input and the current time. One such call is a *turn*.
+/// 3. Carry out the effects in their order. `Effect::Open` and `Effect::Persist` only start their work,
+///    and the host reports the outcome later, as another input.
+/// 4. Read `wake_at` again, because any input may have moved the next timer.
+///
+/// A turn never waits. A client's write, for example, takes two turns, and the machine handles other
+/// inputs in between:
+///
+/// ```text
+/// input                       effects
+/// Command(put "colour")       Persist { batch: 7, .. }
+/// Received(a ping)            Send(the pong)
+/// Persisted { batch: 7 }      Reply(the write is stored), and the write goes to the neighbours
+/// ```
+///
+/// # Inside a turn
+///
+/// The input goes to the part that owns its subject. That part reports what it has found as a
+/// `PeerEvent`, and `react` passes each event to the other parts that depend on it. When a link breaks,
+/// for example, the overlay reports `LinkDown`. In reaction the tree chooses a parent again, the failure
+/// detector checks on that neighbour, and the overlay looks for a replacement. Due timers run next. The
+/// last steps of `run_turn` then do the work that any input may have made possible, such as a delivery
+/// that was waiting for a write.
+///
+/// # What a host must get right
+///
+/// The time must never go back. A correction of the wall clock is reported with `Input::ClockSet`
+/// instead. `Input::Persisted` must mean that the batch survives a power cut, because the machine then
+/// confirms its writes to clients. A late tick is safe: if a timer is overdue by more than `ASLEEP`, the
+/// machine assumes that its own process was suspended, and does not blame its neighbours for the silence.
 #[derive(Debug)]
 pub struct PeerMachine {
     cx: Context,

@@ -1,5 +1,41 @@
-//! The claims of this peer: names that it holds, wants to hold or looks up (docs/design/claims.md).
-//! This file passes each command, message and timer to the part for it.
+//! The locks that this peer holds, waits for or looks up (docs/design/claims.md).
+//!
+//! A *claim* is a program's request for the lock with a certain name, and a *grant* is the answer that the
+//! program now holds it. A grant needs two things. The votes of a quorum of seeds exclude a second holder,
+//! because each seed votes for one holder at a time and any two quorums overlap. The writes of the last
+//! holders have to be in this peer's replica, because they travel between peers and may be slower than the
+//! votes.
+//!
+//! # The way of a grant
+//!
+//! Suppose that a program at peer A holds `report` with the fencing token 7, and one at peer B claims it.
+//!
+//! 1. B requests the votes at once, which is enough for a free lock. Here the seeds refuse. So B takes a
+//!    ticket above all those that a quorum knows, and stands in line at each seed (`ticket`).
+//! 2. A's program writes a key, which becomes write 42 of A's replica, and releases the lock. The release
+//!    names that write (`holder`), and A repeats it until the seeds have it (`releases`).
+//! 3. The seeds call the lowest ticket, which is B's. B requests their votes for a token above 7. Each seed
+//!    writes its vote to disk, and answers with the last release. B then requests the votes a second time,
+//!    in case a seed has lost its disk in between (`lease`).
+//! 4. B combines the answers, and finds that it needs write 42 of A (`inheritance`). It reports
+//!    `PeerEvent::NameWon`, and the part `order` waits for the write. The outcome is passed to
+//!    `PeerClaims::wait_ended`.
+//! 5. B's program gets the grant. From then on B renews the votes at least eight times in each lease.
+//!
+//! # What can go wrong
+//!
+//! If the write is slow, B keeps the votes only for a short grace period. It then gives them back, so that
+//! other waiters can pass, and returns with its old ticket once it has the write (`fetch`). If the write
+//! stops making progress, the grant is made all the same and flagged as incomplete, unless the claim
+//! requires the data.
+//!
+//! If A crashes in step 2, there is no release, and the seeds call B when A's lease has ended. No seed knows
+//! what A wrote. So B asks all members for A's writes, and its grant reports the last holder as lost.
+//!
+//! If B's own renewals fail, its program loses the lock after 95 % of the lease. The seeds count the whole
+//! lease, so the loss comes before they vote for another holder.
+//!
+//! # Files
 //!
 //! | file | job |
 //! | --- | --- |
