@@ -42,7 +42,12 @@ use crate::{json, views};
 
 type PathOf<T> = Result<Path<T>, PathRejection>;
 
-/// Returns all routes of a peer. A program may `nest` them below a path of its own.
+/// Returns all routes of a peer. A program may `nest` them below a path of its own, such as `/cluster`.
+///
+/// That path should have none of the segments `kvs`, `claims`, `queries`, `answers`, `view`, `gossip` and `replica`. The server
+/// recognises a route by the first such segment, so it would take `/gossip/health` for an ordinary request below `/gossip`.
+/// Health checks and lock renewals would then lose their *lanes*, the capacity that is reserved for them, and could be refused
+/// under load like any other request.
 ///
 /// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.

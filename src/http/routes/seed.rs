@@ -28,7 +28,8 @@ use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 use crate::{json, views};
 
-/// Returns all routes of a seed. A program may `nest` them below a path of its own.
+/// Returns all routes of a seed. A program may `nest` them below a path of its own, chosen as for
+/// [`peer_routes`](crate::http::peer_routes).
 ///
 /// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.
