@@ -85,7 +85,7 @@ pub fn message(message: &MessageView) -> Value {
     shown
 }
 
-/// Adds the mark of a delivery whose earlier writes or messages are missing.
+/// Adds the flag of a delivery whose earlier writes or messages are missing.
 #[cfg_attr(not(feature = "http"), allow(dead_code))]
 pub(crate) fn marked(mut shown: Value, is_incomplete: bool) -> Value {
     if is_incomplete {

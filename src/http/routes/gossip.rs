@@ -153,7 +153,7 @@ fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Ser
     })
 }
 
-/// Adds the mark of an incomplete message, and its reason.
+/// Adds the flag of an incomplete message, and its reason.
 fn with_mark(message: Value, mark: Option<Incomplete>) -> Value {
     let Some(mark) = mark else { return message };
     let mut message = json::marked(message, true);

@@ -53,7 +53,7 @@ pub struct MessageBacklog {
     bytes: usize,
     /// If set, messages that were published before this time are left out.
     since: Option<(Time, Arc<()>)>,
-    /// The last messages that were incomplete with their marks, and the same in their order.
+    /// The last messages that were incomplete with their reasons, and the same in their order.
     incomplete: (HashMap<MessageId, Incomplete>, VecDeque<MessageId>),
 }
 
@@ -67,7 +67,7 @@ impl MessageBacklog {
         self.incomplete.0.get(id).copied()
     }
 
-    /// Remembers a mark for as long as its message is unread, or among the last ones that were read.
+    /// Remembers why a message is incomplete for as long as it is unread, or among the last ones that were read.
     fn mark(&mut self, id: MessageId, mark: Incomplete) {
         let (all, in_order) = &mut self.incomplete;
         all.insert(id, mark);

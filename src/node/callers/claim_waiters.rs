@@ -34,7 +34,7 @@ impl Validity {
     }
 }
 
-/// The last holder of a granted name, the mark of the grant, and the writes that it has waited for.
+/// The last holder of a granted name, whether the grant is incomplete, and the writes that it has waited for.
 #[derive(Clone, Debug, Default)]
 pub struct Inherited {
     pub last_holder: LastHolder,

@@ -192,7 +192,7 @@ impl Reader {
     }
 }
 
-/// Copies the parts of a message that a client gets, with the mark of its delivery.
+/// Copies the parts of a message that a client gets, and whether its delivery was incomplete.
 type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
 
 /// The messages of a peer for one client.

@@ -147,7 +147,7 @@ impl Claim {
     /// Gives the name up without having done any work. The next holder gets the same [`last_holder`](Self::last_holder),
     /// and [is incomplete](Self::is_incomplete) if it lacks the same writes.
     ///
-    /// Dropping an incomplete claim accepts the mark instead: later holders go on without the writes that no member has.
+    /// Dropping an incomplete claim accepts the loss instead: later holders go on without the writes that no member has.
     /// That does not hold if [`Claim::store`] has refused the holder's last request.
     pub fn decline(mut self) {
         self.guard.is_granted = false;

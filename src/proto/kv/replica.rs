@@ -562,7 +562,7 @@ impl Replication {
     }
 
     /// Tells a peer which writes this replica has, and closes the connection. The answer does not wait for the disk: a
-    /// silent member would mark each grant after a lost holder.
+    /// silent member would make each grant after a lost holder incomplete.
     ///
     /// An own write that waits for the disk may still be confirmed, so the next holder may need it. That ends once the
     /// disk has stalled, because its client has got an error then.

@@ -1,6 +1,6 @@
 //! The wait of one name's claims for the writes of its last holders (docs/design/order.md).
 //!
-//! A waiter that has won the votes keeps them for one *turn*. If the writes take longer, it gives the votes back and
+//! A waiter that has won the votes keeps them for a *grace period*. If the writes take longer, it gives the votes back and
 //! stands aside with its ticket, so that others can have the name. It returns to the line when the wait has ended.
 
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::proto::peer::order::poll::ANSWER_TIME;
 
 /// First and longest time for which a waiter keeps the votes while writes are missing. The time doubles with each return,
 /// because the holders that have passed may have written more. Otherwise a waiter on a slow link would never begin.
-const TURN: Backoff =
+const GRACE: Backoff =
     Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
-/// The turn of a waiter that is not expected to get the writes soon. It only shows whether they are here.
+/// The grace period of a waiter that is not expected to get the writes soon. It only shows whether they are here.
 const GLANCE: Duration = Duration::from_millis(1);
 /// Pause before a claim that requires the writes tries again, after a wait in vain.
 const RETRY: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) struct Fetch {
     running: Option<Wait>,
     /// The last wait that has ended, with its outcome and its end.
     ended: Option<(Wait, Inherited, Time)>,
-    turns: u32,
+    grace_periods: u32,
 }
 
 impl Fetch {
@@ -90,15 +90,15 @@ impl Fetch {
         let is_hopeless =
             in_vain.is_some() && data.is_required || !is_synced && self.ended.is_none();
         let poll = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
-        let turn = if is_hopeless {
+        let grace = if is_hopeless {
             GLANCE
         } else {
-            TURN.after(self.turns) + poll + cx.quorum_allowance()
+            GRACE.after(self.grace_periods) + poll + cx.quorum_allowance()
         };
-        self.turns += u32::from(!is_hopeless);
+        self.grace_periods += u32::from(!is_hopeless);
         self.running = Some(Wait { token: held.token, last_token: inheritance.last_token });
         request(cx, held, inheritance, patience);
-        cx.now() + turn
+        cx.now() + grace
     }
 
     /// Handles the end of a wait, if it is the one that goes on.

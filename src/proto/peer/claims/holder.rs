@@ -173,7 +173,7 @@ pub(in crate::proto::peer) struct HolderData {
     is_ordered: bool,
     /// Set while the members are being asked again for those writes.
     asking: Option<Patience>,
-    /// Whether its last request to the store was refused for lack of them. It has then not accepted the mark.
+    /// Whether its last request to the store was refused for lack of them. It has then not accepted their loss.
     was_refused: bool,
 }
 

@@ -77,7 +77,7 @@ pub(super) struct Lease {
     next: Time,
     /// The longest lease that was requested.
     pub longest: Duration,
-    /// Whether the votes are requested without a turn, and no quorum has granted them yet.
+    /// Whether the votes are requested without a call from the line, and no quorum has granted them yet.
     pub is_try: bool,
     /// Whether a program has the name. Until then the seeds tell no rival that it is held.
     is_granted: bool,

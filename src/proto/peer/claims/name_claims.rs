@@ -1,7 +1,7 @@
 //! This peer's claims of one name: the one that holds it, and those that wait.
 //!
 //! A waiting claim takes a ticket that is greater than all those that a quorum of seeds knows. The
-//! first one stands in the seeds' lines. When it has its turn at a quorum, it requests their votes.
+//! first one stands in the seeds' lines. When a quorum has called it, it requests their votes.
 //!
 //! A free name needs neither ticket nor line. So a lone claim also tries for the votes at once, and a seed
 //! grants that if nobody waits there.
@@ -46,12 +46,12 @@ const ATTEMPT: Backoff =
 /// and too few have granted the name. Those seeds may be down.
 const SPLIT_SHARE: u32 = 8;
 /// Share of that time up to which a failed candidate pauses. The pause is random, because seeds
-/// without lines give all waiters their turn at once.
+/// without lines call all waiters at once.
 const PAUSE_SHARE: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
 /// Longest time beyond its wait for which a claim stays behind candidates that have not given the name to a program. It
-/// covers a hundred waiters that each keep the votes for a first turn.
+/// covers a hundred waiters that each keep the votes for a first grace period.
 const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
 /// Time for which a try that no seed has refused does without the line. It covers a write to the seeds' disks.
 const TRY_ALONE: Duration = Duration::from_millis(20);
@@ -131,7 +131,7 @@ struct Won {
     /// None while the wait for the writes of the last holders goes on.
     inherited: Option<Inherited>,
     /// Time at which the waiter stands aside, if that wait still goes on.
-    turn_ends: Option<Time>,
+    grace_ends: Option<Time>,
 }
 
 impl Attempt {
@@ -182,7 +182,7 @@ pub(super) struct NameClaims {
     failures: u32,
     /// Time before which no attempt begins.
     paused_until: Time,
-    /// Whether the first step is still to be taken, in which the first claim may try without a turn.
+    /// Whether the first step is still to be taken, in which the first claim may try without being called.
     is_new: bool,
 }
 
@@ -647,17 +647,17 @@ impl NameClaims {
         }
         let inheritance = attempt.records.combine(cx, attempt.lease.counts().0);
         let held = HeldName { name: Arc::clone(&self.name), token: attempt.lease.token };
-        let (mut inherited, mut turn_ends) = (None, None);
+        let (mut inherited, mut grace_ends) = (None, None);
         match (data, self.fetch.completed(&inheritance)) {
             _ if inheritance.needs_nothing() => inherited = Some(Inherited::default()),
             (_, Some(completed)) => inherited = Some(completed.clone()),
             (Some(data), _) if data.is_required || !cx.config.delivery_wait.is_zero() => {
                 let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
-                turn_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
+                grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
             }
             _ => fetch::request(cx, held, &inheritance, Patience::None),
         }
-        attempt.won = Some(Won { inheritance, inherited, turn_ends });
+        attempt.won = Some(Won { inheritance, inherited, grace_ends });
     }
 
     /// Grants a waiter the name, or withdraws its attempt, if it is time for either.
@@ -671,7 +671,7 @@ impl NameClaims {
                 let is_refused = is_required && inherited.missing().is_some();
                 (!is_refused, is_refused)
             }
-            Some(Won { turn_ends, .. }) => (false, turn_ends.is_some_and(|end| end <= now)),
+            Some(Won { grace_ends, .. }) => (false, grace_ends.is_some_and(|end| end <= now)),
             None => (false, false),
         };
         if can_begin && (attempt.lease.covers(now, waiter.need()) || is_hasty) {
@@ -746,7 +746,7 @@ impl NameClaims {
         reply(cx, command, Ok(token));
     }
 
-    /// Begins an attempt if it is this peer's turn, and sends the requests of the attempt.
+    /// Begins an attempt if the seeds have called this peer, and sends the requests of the attempt.
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         if self.held.is_some() {
             return None;
@@ -771,10 +771,10 @@ impl NameClaims {
             self.attempt = Some(Attempt { command, lease, ends, alone_until, records, won: None });
         }
         let Attempt { lease, ends, won, .. } = self.attempt.as_mut()?;
-        let turn_ends =
-            won.as_ref().filter(|won| won.inherited.is_none()).and_then(|won| won.turn_ends);
+        let grace_ends =
+            won.as_ref().filter(|won| won.inherited.is_none()).and_then(|won| won.grace_ends);
         Some(
-            turn_ends
+            grace_ends
                 .into_iter()
                 .fold(lease.request(cx, &self.name, need, true).min(*ends), Time::min),
         )

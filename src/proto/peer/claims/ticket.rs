@@ -28,7 +28,7 @@ fn silent_at(cx: &Context, seed: &Addr, heard: Time) -> Time {
     heard + SEED_SILENCE + cx.limits.allowance(seed)
 }
 
-/// How a claim waits for its turn.
+/// How a claim waits in line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stance {
     InLine,
@@ -89,7 +89,7 @@ impl OwnTicket {
         self.reached(cx).filter_map(|seed| Some((seed, *self.states.get(&seed)?)))
     }
 
-    /// The least token to request, if it is the turn of this ticket at a quorum.
+    /// The least token to request, if a quorum has called this ticket.
     pub fn turn(&self, cx: &Context, ticket: Ticket) -> Option<u64> {
         let turns = self.states(cx).filter_map(|(_, state)| match state {
             LineState::Turn { least } => Some(least),
@@ -140,7 +140,7 @@ impl OwnTicket {
     }
 
     /// Brings the seeds' lines up to date, and returns the time at which that is due again. `ticket` is
-    /// that of the claim whose turn comes next.
+    /// that of the claim that is served next.
     pub fn update(
         &mut self,
         cx: &mut Context,

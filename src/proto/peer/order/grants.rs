@@ -26,7 +26,7 @@ pub(crate) struct Inherited {
     missing: MissingWrites,
     /// What the next holder needs if this one runs nothing.
     pub given: NeededWrites,
-    /// What it needs if this one runs, and so accepts the mark.
+    /// What it needs if this one runs, and so accepts an incomplete grant.
     pub accepted: NeededWrites,
 }
 

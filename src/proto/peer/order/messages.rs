@@ -84,7 +84,7 @@ impl DeliveryOrder {
         }
     }
 
-    /// Makes a message due, and marks it if something is missing.
+    /// Makes a message due, and flags it if something is missing.
     pub(super) fn release_message(
         &mut self,
         cx: &mut Context,

@@ -2,7 +2,7 @@
 //!
 //! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its past, and for the
 //! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
-//! same, and marked as incomplete.
+//! same, and flagged as incomplete.
 //!
 //! This file has the lines and that rule. `messages` and `grant_waits` add what only one kind needs.
 
@@ -248,7 +248,7 @@ impl DeliveryOrder {
         }
     }
 
-    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never waits expects marks.
+    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never waits expects such deliveries.
     fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, reason: Option<&str>) {
         self.incomplete[kind as usize] += 1;
         if let Some(reason) = reason
@@ -470,7 +470,7 @@ impl DeliveryOrder {
         debug_assert_eq!(self.bytes == 0, self.lines.is_empty());
     }
 
-    /// Makes a delivery due, and marks it if something is missing.
+    /// Makes a delivery due, and flags it if something is missing.
     fn release(
         &mut self,
         cx: &mut Context,
