@@ -112,7 +112,7 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
             ("store_writes_repaired", "Writes sent because contexts differed", store.repaired),
             ("store_writes_refused", "Writes refused", store.refused),
             ("store_snapshots", "Snapshots of the store taken over", store.snapshots),
-            ("store_requests_behind", "Requests whose past did not come in time", store.behind),
+            ("store_requests_behind", "Requests for which this replica was behind", store.behind),
         ],
     }
 }
@@ -139,8 +139,8 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
             "How far the clock that differs most is from this one's",
             skew.as_secs(),
         ),
-        ("claims_held", "Names that this peer holds", number(held)),
-        ("claims_waiting", "Claims of this peer that wait for their name", number(waiting)),
+        ("claims_held", "Locks that this peer holds", number(held)),
+        ("claims_waiting", "Claims of this peer that wait for their lock", number(waiting)),
         (
             "store_writes_only_here",
             "Writes of this peer that no other replica is known to have",
@@ -208,8 +208,8 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
                 "How far the clock that differs most is from this one's",
                 skew.as_secs(),
             ),
-            ("claims_held", "Names for which this seed has voted", number(held)),
-            ("claims_waiting", "Peers in this seed's lines for names", number(waiting)),
+            ("claims_held", "Locks for which this seed has voted", number(held)),
+            ("claims_waiting", "Peers that wait for a lock at this seed", number(waiting)),
             ("members_dead", "Records of members voted dead", number(of(Status::Dead))),
             ("members_left", "Records of members that left", number(of(Status::Left))),
         ],
