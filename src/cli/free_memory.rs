@@ -16,8 +16,6 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// The pause after a check with a trim, as a multiple of its duration. Other threads may wait for the allocator meanwhile.
 const PAUSE_FACTOR: u32 = 100;
-/// The same after a check without a trim. To count the bytes in use, glibc visits each hole too, but makes no system call.
-const IDLE_PAUSE_FACTOR: u32 = 1_000;
 /// The part of the resident memory by which the slack has to change. A trim of a larger heap takes longer.
 const CHANGED_PART: u64 = 64;
 /// Size in bytes of the thread's stack. It needs little.
@@ -80,19 +78,23 @@ fn trim_if_changed(
     is_due
 }
 
+/// The pause after a check. It doubles while nothing changes: a check in each second would be a quarter of an idle peer's work.
+fn next_pause(last: Duration, trim_took: Option<Duration>) -> Duration {
+    trim_took.map_or(last * 2, |took| took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)
+}
+
 /// Starts a thread that checks the memory again and again. Without the thread the process only stays larger.
 pub(super) fn start() {
     let Some(allocator) = ALLOCATOR.get() else { return };
     let _ =
         thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
-            let (mut pause, mut after_trim) = (Duration::ZERO, None);
+            let (mut pause, mut after_trim) = (MIN_PAUSE, None);
             loop {
-                thread::sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE));
+                thread::sleep(pause);
                 let began = Instant::now();
                 let has_trimmed =
                     trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
-                pause =
-                    began.elapsed() * if has_trimmed { PAUSE_FACTOR } else { IDLE_PAUSE_FACTOR };
+                pause = next_pause(pause, has_trimmed.then(|| began.elapsed()));
             }
         });
 }
@@ -128,6 +130,16 @@ mod tests {
             });
             assert_eq!(has_trimmed, is_due, "{step}");
         }
+    }
+
+    #[test]
+    fn an_idle_process_checks_rarely_until_its_memory_changes() {
+        let mut pause = MIN_PAUSE;
+        let pauses = [None, None, None, None, None, Some(1), Some(30)].map(|trim_millis| {
+            pause = next_pause(pause, trim_millis.map(Duration::from_millis));
+            pause.as_secs()
+        });
+        assert_eq!(pauses, [2, 4, 8, 10, 10, 1, 3]);
     }
 
     #[test]
