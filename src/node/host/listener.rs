@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Greeting, Hello, Purpose};
+use crate::proto::message::{Greeting, Hello, Purpose, Role};
 #[cfg(feature = "durable")]
 use crate::storage::GivenSeedsFile;
 use crate::task;
@@ -306,6 +306,9 @@ pub(in crate::node) async fn run<M: Hosted>(
     for number in 1.. {
         if number % ACCEPTED_AT_ONCE == 0 {
             tokio::task::yield_now().await;
+            if M::ROLE == Role::Seed {
+                door.wait_for_host().await;
+            }
         }
         let stream = match platform.transport.accept(&mut listener).await {
             Ok(accepted) => accepted,
@@ -344,6 +347,16 @@ struct Acceptor<M: Hosted> {
 }
 
 impl<M: Hosted> Acceptor<M> {
+    /// Waits until the host has handled all inputs so far.
+    ///
+    /// After a power cut a whole fleet calls each seed at once. If a seed began all those handshakes, the votes and
+    /// heartbeats of the other seeds would wait behind them, and time out. In the kernel's queue a caller costs nothing.
+    async fn wait_for_host(&self) {
+        let (done, is_done) = oneshot::channel();
+        let _ = self.inbox.send(Inbound::Look(Box::new(|_, _| _ = done.send(())))).await;
+        let _ = is_done.await;
+    }
+
     /// Closes the oldest half-open connection if `MAX_HALF_OPEN` is reached.
     fn make_room(&self) {
         let mut half_open = lock(&self.half_open);

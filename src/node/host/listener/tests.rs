@@ -5,7 +5,7 @@ use crate::net::handshake::{Opened, open};
 use crate::node::Seed;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::config::SeedConfig;
-use crate::proto::message::Role;
+use crate::proto::seed::SeedMachine;
 
 /// The longest wait for something that should happen.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,6 +82,35 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
         held.pop();
         let again = stage.call(5, Purpose::Membership, (TIMEOUT, None)).await;
         assert!(again.is_ok(), "{limit:?}: a slot that is given back is free");
+    }
+}
+
+#[tokio::test]
+async fn a_seed_accepts_further_callers_only_when_its_host_has_caught_up() {
+    const CALLERS: u64 = 3 * ACCEPTED_AT_ONCE;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let me = Addr::from(listener.local_addr().unwrap());
+    let network = Network::new("test", [me]);
+    for _ in 0..CALLERS {
+        let hello = network.hello(Role::Peer, me, 7, Purpose::Membership);
+        task::spawn(async move { drop(open(me, &hello, TIMEOUT, None).await) });
+    }
+    let (sender, mut inbox) = mpsc::channel::<Inbound<SeedMachine>>(1_024);
+    task::spawn(run(listener.into(), me, network, sender));
+    let (mut callers, mut unhandled) = (Vec::new(), Vec::new());
+    while let Ok(Some(input)) = tokio::time::timeout(TRY, inbox.recv()).await {
+        match input {
+            Inbound::Incoming { .. } => callers.push(input),
+            _ => unhandled.push(input),
+        }
+    }
+    assert!(callers.len() as u64 <= ACCEPTED_AT_ONCE, "{} were accepted", callers.len());
+    drop(unhandled);
+    while (callers.len() as u64) < CALLERS {
+        let input = tokio::time::timeout(TIMEOUT, inbox.recv()).await.unwrap().unwrap();
+        if matches!(input, Inbound::Incoming { .. }) {
+            callers.push(input);
+        }
     }
 }
 
