@@ -24,6 +24,9 @@ use super::distance::{Regions, one_way};
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
 
+/// Time after which a dial ends whose answer was lost.
+const LOST_ANSWER: Duration = Duration::from_secs(11);
+
 /// Time after which a message is sent again that did not get through, if connections are orderly.
 const RESENT: Duration = Duration::from_millis(200);
 
@@ -280,7 +283,9 @@ impl World {
         }
         if self.is_cut(link) || self.is_handshake_lost() {
             self.tally.one("lost frames");
-            return;
+            // TCP would send the answer again, or end the connection. Either way a patient caller does not wait in vain.
+            let give_up = Action::GiveUp { link, is_for_near: false };
+            return self.schedule(self.now + LOST_ANSWER, give_up);
         }
         let at = self.now + self.crosses(link);
         let link_ends = &mut self.links[link];

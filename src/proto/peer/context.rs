@@ -237,21 +237,23 @@ impl Context {
 
     fn open(&mut self, to: Addr, hello: Greeting, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
-        let patience = if self.is_patient(dial) { self.limits.patience() } else { Duration::ZERO };
+        let patience = self.patience(dial);
         self.turn().open(conn, to, hello, within, patience);
         conn
     }
 
-    /// Whether a dial waits for a process that is only busy. Those of a start do, because a fleet that starts makes its
+    /// How long a dial waits for a process that is only busy. Those of a start do, because a fleet that starts makes its
     /// machines busy. The others have to find out soon whether a process hangs.
-    fn is_patient(&self, dial: Dial) -> bool {
-        match dial {
+    fn patience(&self, dial: Dial) -> Duration {
+        let is_patient = match dial {
+            Dial::Seed(_) if self.is_starting => return self.limits.queue_patience(),
             Dial::Seed(_) => true,
             // Other overlays dial one member after the other. Without seeds, the dials show who may have the data.
             Dial::Link(_) => self.is_starting && self.seeds_decide() && self.is_scale_free(),
             Dial::Question { .. } => self.is_starting,
             _ => false,
-        }
+        };
+        if is_patient { self.limits.patience() } else { Duration::ZERO }
     }
 
     /// The hello for `to`. With `joins`, a peer of another network without seeds accepts it too.

@@ -8,7 +8,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
-use crate::proto::message::{Envelope, Message, Purpose, Refused, ToSeed};
+use crate::proto::message::{Envelope, Message, Purpose, Refused};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
@@ -30,8 +30,6 @@ struct KnownSeed {
     queue: Vec<Envelope>,
     /// When its last message about members arrived.
     heard: Time,
-    /// When its last connection was opened.
-    opened: Time,
     /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
     unanswered: Option<(Time, bool)>,
     /// Its reason for refusing this peer.
@@ -59,6 +57,10 @@ impl SeedConnections {
 
     pub fn is_connected(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(|seed| seed.conn.is_some())
+    }
+
+    pub(super) fn is_dialling(&self, seed: &Addr) -> bool {
+        self.seeds.get(seed).is_some_and(|seed| seed.dialling.is_some())
     }
 
     /// The first connected seed, by address.
@@ -96,11 +98,6 @@ impl SeedConnections {
         self.seeds.get(seed).map_or(Time::default(), |known| known.heard)
     }
 
-    /// When the last connection to a seed was opened.
-    pub(super) fn opened_at(&self, seed: &Addr) -> Time {
-        self.seeds.get(seed).map_or(Time::default(), |known| known.opened)
-    }
-
     pub(super) fn mark_heard(&mut self, now: Time, seed: &Addr) {
         self.change(seed, |known| known.heard = now);
     }
@@ -127,15 +124,6 @@ impl SeedConnections {
         if known.dialling.is_none() {
             known.dial(cx, seed);
         }
-    }
-
-    /// Takes back a request to register that still waits for the connection. A seed sends its list only once, so it
-    /// must not get an abandoned request before the next one.
-    pub(super) fn withdraw_registration(&mut self, seed: &Addr) {
-        let is_request = |message: &Envelope| {
-            matches!(message, Envelope::Base(Message::ToSeed(ToSeed::Register { .. })))
-        };
-        self.change(seed, |known| known.queue.retain(|message| !is_request(message)));
     }
 
     /// Replaces a dial that is under way, because the seed has a new address. The old one may stay silent up to the
@@ -189,7 +177,7 @@ impl SeedConnections {
     pub(super) fn opened(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) {
         cx.connections.insert(conn, Session::Seed(seed));
         self.change(&seed, |known| {
-            (known.dialling, known.conn, known.opened) = (None, Some(conn), cx.now());
+            (known.dialling, known.conn) = (None, Some(conn));
             (known.refusal, known.unanswered) = (None, None);
             for message in std::mem::take(&mut known.queue) {
                 cx.turn().send(conn, message);

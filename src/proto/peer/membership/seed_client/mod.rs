@@ -123,9 +123,7 @@ impl SeedClient {
         } else if due == self.requests.wake_at() {
             if let Some((id, seed)) = self.requests.wake(cx) {
                 cx.turn().timed_out("answer of a seed");
-                self.requests.connections.withdraw_registration(&seed);
-                self.hang_up(cx, seed);
-                self.request_failed(cx, id);
+                self.deadline_passed(cx, id, seed);
             }
         } else if due == self.polling.wake_at() {
             self.polling.wake(cx, &mut self.requests, &self.view, &self.lists);
@@ -190,6 +188,20 @@ impl SeedClient {
         }
     }
 
+    /// Gives a request up, unless it is a registration that waits for a dial. Another one could only wait for the same
+    /// dial. So it stays open, and the attempt goes on with the other seeds.
+    fn deadline_passed(&mut self, cx: &mut Context, id: u64, seed: Addr) {
+        let request = self.requests.get(&seed, id).map(|open| open.request);
+        if matches!(request, Some(SeedRequest::Register(_)))
+            && self.connections().is_dialling(&seed)
+        {
+            self.attempt(cx, Registration::ask_next_seed);
+        } else {
+            self.hang_up(cx, seed);
+            self.request_failed(cx, id);
+        }
+    }
+
     fn hang_up(&mut self, cx: &mut Context, seed: Addr) {
         if self.requests.connections.hang_up(cx, seed) {
             self.fail_requests_to(cx, seed);
@@ -205,6 +217,7 @@ impl SeedClient {
                 connections.opened(cx, seed);
                 self.lists.connected(&seed.addr);
                 self.polling.connected(cx, connections, seed.addr);
+                self.requests.connected(cx, seed.addr);
             }
             Err(error) => {
                 if is_impostor {

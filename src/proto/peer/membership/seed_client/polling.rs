@@ -182,7 +182,7 @@ impl Polling {
         let waits = is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
         for seed in cx.config.network.seeds().to_vec() {
             let is_connected = requests.connections.is_connected(&seed);
-            let is_later = waits && !is_connected;
+            let is_later = waits && !is_connected || requests.is_overdue(seed);
             let is_poll = |open: &OpenRequest| {
                 open.seed == seed && matches!(open.request, SeedRequest::Refresh(_))
             };

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::connections::SeedConnections;
 use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
@@ -139,14 +138,14 @@ impl Registration {
         if let Some(seed) = self.next.pop() {
             Self::ask(cx, requests, seed);
             self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
-        } else if !requests.iter().any(is_pending) {
-            self.retry_later(cx, &requests.connections);
+        } else if !requests.in_time().any(is_pending) {
+            self.retry_later(cx, requests);
             return Attempt::Failed;
         }
         Attempt::Open
     }
 
-    fn retry_later(&mut self, cx: &mut Context, connections: &SeedConnections) {
+    fn retry_later(&mut self, cx: &mut Context, requests: &Requests) {
         let pause = RETRY.after(self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
         self.timers.set(Timer::Register, cx.now() + pause);
         self.failed_attempts += 1;
@@ -155,8 +154,13 @@ impl Registration {
             let seeds =
                 cx.config.network.seeds().iter().filter(|seed| !self.accepted.contains(seed));
             let (refusing, silent): (Vec<Addr>, _) =
-                seeds.partition(|seed| connections.refusal_of(seed).is_some());
+                seeds.partition(|seed| requests.connections.refusal_of(seed).is_some());
             let advice = match refusing[..] {
+                [] if silent.iter().all(|seed| requests.is_overdue(*seed)) => format!(
+                    "the seeds may only be busy; if this lasts, start the seeds {}, {}",
+                    Addr::join(&silent),
+                    advice::CORRECT_LIST
+                ),
                 [] => format!("start the seeds {}, {}", Addr::join(&silent), advice::CORRECT_LIST),
                 _ => format!(
                     "the seeds {} refuse this peer; a line above has the reason",

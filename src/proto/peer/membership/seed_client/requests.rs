@@ -71,6 +71,24 @@ impl Requests {
         self.open.values()
     }
 
+    /// The requests whose deadline has not passed. The others wait for the end of a dial.
+    pub fn in_time(&self) -> impl Iterator<Item = &OpenRequest> {
+        self.open.iter().filter(|(id, _)| self.deadlines.is_set(id)).map(|(_, open)| open)
+    }
+
+    /// Whether a request to this seed has outlasted its deadline, and waits for the end of the dial.
+    pub fn is_overdue(&self, seed: Addr) -> bool {
+        self.sent_to(seed).iter().any(|id| !self.deadlines.is_set(id))
+    }
+
+    /// Starts the deadlines of the requests that have waited for a connection. The handshake has its own limit, and may
+    /// have shown that the seed is far away.
+    pub fn connected(&mut self, cx: &Context, seed: Addr) {
+        for id in self.sent_to(seed) {
+            self.deadlines.set(id, cx.now() + request_timeout(cx, &seed));
+        }
+    }
+
     pub fn is_open(&self, seed: &Addr, request: SeedRequest) -> bool {
         self.iter().any(|open| open.request == request && open.seed == *seed)
     }
@@ -132,12 +150,6 @@ impl Requests {
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
         let timeout = request_timeout(cx, &open.seed);
-        // The handshake has its own limit, and may have shown that the seed is far away.
-        let end = open.started.max(self.connections.opened_at(&open.seed)) + timeout;
-        if now < end {
-            self.deadlines.set(id, end);
-            return None;
-        }
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
         if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
