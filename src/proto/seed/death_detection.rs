@@ -18,6 +18,7 @@ use super::event::SeedEvent;
 use super::inquiries::{Inquiries, PRESENT, death};
 use super::status::ReportedLinks;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -43,6 +44,8 @@ const CASE_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_MEMBER_PROBES: usize = 512;
 /// Retry delay for unanswered probes. It is long enough for a process to start.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
+/// Time after a start with a registry in which joins put this seed's own probes off. It ends, because joins may never pause.
+const RETURN_TIME: Duration = Duration::from_secs(120);
 /// Number of unanswered probes after which other members are asked.
 const MAX_FAILURES: u32 = 3;
 
@@ -127,6 +130,13 @@ struct Suspect {
     /// Whether the member has closed its connection. Then its host is up, and a refused connection
     /// shows that the process has ended.
     has_closed: bool,
+}
+
+impl Suspect {
+    /// Its record, unless the member has restarted or is gone.
+    fn record(self, registry: &Registry) -> Option<&Record> {
+        registry.alive(&self.peer).filter(|record| record.incarnation == self.incarnation)
+    }
 }
 
 /// This seed's own probes of members.
@@ -311,6 +321,8 @@ pub(super) struct DeathDetector {
     probes: MemberProbes,
     absences: Absences,
     inquiries: Inquiries,
+    /// The end of [`RETURN_TIME`].
+    returns_until: IgnoredInEq<Time>,
 }
 
 /// Groups of timers, in the order in which they fire if they are due at the same time.
@@ -502,6 +514,7 @@ impl DeathDetector {
         };
         self.probes.waiting = registry.members().map(suspect).collect();
         if !registry.is_empty() {
+            *self.returns_until = cx.turn.now + RETURN_TIME;
             let keys = vec![
                 ("records", registry.len().to_string()),
                 ("members", registry.size().to_string()),
@@ -509,6 +522,17 @@ impl DeathDetector {
             cx.turn.note(Severity::Info, "registry recovered", keys);
         }
         cx.events.push(SeedEvent::ProbesWaiting);
+    }
+
+    /// Notes a join. While the members return after a power cut, the missing ones are probably still starting. Probes
+    /// and votes on their deaths would only delay them. Members can report a death as always.
+    pub fn member_joined(&mut self, now: Time) {
+        if now < *self.returns_until {
+            self.absences.searched = now;
+            if let Some(again) = &mut self.probes.again {
+                *again = now + SEARCH_INTERVAL;
+            }
+        }
     }
 
     /// Searches for members that have been silent for too long.
@@ -536,6 +560,9 @@ impl DeathDetector {
     /// Begins as many probes as the limit allows.
     pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(suspect) = self.probes.next() {
+            if suspect.record(cx.registry).is_none() {
+                continue;
+            }
             // After a power cut the members start together with this seed.
             let is_after_start = suspect.failures == 0 && !suspect.has_closed;
             let conn = if is_after_start {
@@ -562,8 +589,7 @@ impl DeathDetector {
             }
             Err(error) => error.proves_nothing(),
         };
-        let record = cx.registry.alive(&suspect.peer);
-        let record = record.filter(|record| record.incarnation == suspect.incarnation);
+        let record = suspect.record(cx.registry);
         let was_refused = *result == Err(OpenError::Unreachable);
         if record.is_some_and(|record| !is_answer(record))
             && self.probes.failed(cx.turn.now, suspect, was_refused)

@@ -853,7 +853,9 @@ impl SeedParts {
         cx.turn.log(Event::PeerList { size: cx.registry.size() });
         self.record_changed(cx, &peer, Some(status));
         self.deaths.settle(peer, incarnation, status);
-        if status != Status::Alive {
+        if status == Status::Alive {
+            self.deaths.member_joined(cx.turn.now);
+        } else {
             self.links.remove(&peer);
         }
         let key: ChangeKey = (ChangeKind::to(status), peer, incarnation, identity);
@@ -982,7 +984,6 @@ impl StateMachine for SeedMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        // A timer that is this late shows that the process was asleep.
         match input {
             Input::ClockSet { ahead } => {
                 return self.clock_set(&mut SeedTurn { now, ahead, effects });
@@ -990,7 +991,10 @@ impl StateMachine for SeedMachine {
             Input::DiskRoom(_) | Input::Arriving { .. } => return,
             _ => {}
         }
-        if self.wake_at().is_some_and(|due| now.since(due) > OVERSLEPT) {
+        // A timer that is this late shows that the process was asleep.
+        let late = self.wake_at().map_or(Duration::ZERO, |due| now.since(due));
+        if late > OVERSLEPT {
+            self.connections.discount_sleep(now, late);
             self.log.clocks.pause_after_sleep(now);
         }
         let parts = &mut self.parts;

@@ -278,6 +278,13 @@ impl SeedConnections {
         }
     }
 
+    /// Takes a time in which this process has not run off the silence of the other seeds. Their messages may wait unread.
+    pub fn discount_sleep(&mut self, now: Time, slept: Duration) {
+        for seed in self.seeds.values_mut() {
+            seed.last_message = now.min(seed.last_message + slept);
+        }
+    }
+
     /// Closes all connections, and drops the reports of the other seeds.
     pub fn restart(&mut self, turn: &mut SeedTurn<'_>) {
         let others: SortedSet<Addr> = self.seeds().collect();
