@@ -163,6 +163,68 @@ fn a_join_waits_for_a_peer_that_is_only_slow() {
 }
 
 #[test]
+fn a_starting_peer_keeps_its_place_in_the_queues_of_busy_seeds() {
+    let mut load = Workload::new(NUMBER, 3, 1);
+    load.crash(load.peers[0]);
+    load.run_for(30 * SECOND);
+    (0..3).for_each(|seed| load.world.hang(seed));
+    let id = load.add_peer();
+    load.run_for(50 * SECOND);
+    assert_eq!(load.logged("not registered yet"), 1);
+    (0..3).for_each(|seed| load.world.resume(seed));
+    assert!(load.run_until(2 * SECOND, |load| is_ready(load, id)).is_some());
+    assert_eq!(load.world.watch.as_ref().unwrap().dials["Peer Membership"], 3);
+}
+
+#[test]
+fn seeds_that_pause_together_stay_connected() {
+    let mut load = Workload::new(NUMBER, 3, 1);
+    (0..3).for_each(|seed| load.world.hang(seed));
+    load.run_for(20 * SECOND);
+    (0..3).for_each(|seed| load.world.resume(seed));
+    load.run_for(10 * SECOND);
+    assert_eq!(load.logged("seed lost"), 0);
+}
+
+#[test]
+fn the_wait_for_a_hung_seed_does_not_delay_a_registration_at_the_others() {
+    let mut load = Workload::new(NUMBER, 3, 1);
+    load.world.disks_survive = true;
+    load.world.hang(0);
+    load.crash(1);
+    let id = load.add_peer();
+    load.run_for(20 * SECOND);
+    load.world.start(1);
+    assert!(load.run_until(10 * SECOND, |load| is_ready(load, id)).is_some());
+}
+
+#[test]
+fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
+    let Fleet { mut world, seeds, peers } = Fleet::new(60, Start::WithData);
+    world.watch = Some(Box::default());
+    let deaths = |world: &World| {
+        world.watch.as_ref().unwrap().lines.get("dead-node committed").map_or(0, |lines| lines / 3)
+    };
+    seeds.iter().for_each(|id| world.start(*id));
+    // The oldest return first, so that no peer misses its neighbours. The youngest stays away.
+    let mut returning = peers.clone();
+    let registry = world.nodes[seeds[0]].seed().unwrap().registry();
+    returning.sort_by_key(|id| {
+        let addr = world.nodes[*id].addr;
+        (registry.alive(&addr).unwrap().at, addr)
+    });
+    returning.pop();
+    for id in returning {
+        world.start(id);
+        world.run_for(2 * STEP);
+    }
+    let early = deaths(&world);
+    assert!(early <= 5, "{early} deaths; only the peers' random probes may cause a few");
+    world.run_for(10 * SECOND);
+    assert_eq!(world.nodes[seeds[0]].seed().unwrap().registry().size(), peers.len() - 1);
+}
+
+#[test]
 fn a_join_that_cannot_succeed_is_denied() {
     let time_to_denial = |fault: fn(&mut World)| {
         let mut load = Workload::new(NUMBER, 3, 1);
