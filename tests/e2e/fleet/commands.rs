@@ -157,7 +157,7 @@ fn lock_waits_a_minute_for_a_peer_with_far_seeds_and_not_for_one_that_hangs() {
     let locks = cases.map(|(peer, clock, says)| {
         let peer = peer.local_addr().unwrap();
         let line = format!("exec env {clock} {PEER} --attach {peer} lock job -- true");
-        (fleet.sandbox.sh(&line).stderr(Stdio::piped()).spawn().unwrap(), says)
+        (fleet.sandbox.start(&line), says)
     });
     let answer = |mut socket: TcpStream| {
         let head = BufReader::new(&socket).lines().map(Result::unwrap);
@@ -175,7 +175,7 @@ fn lock_waits_a_minute_for_a_peer_with_far_seeds_and_not_for_one_that_hangs() {
         }
     });
     for (lock, says) in locks {
-        let said = String::from_utf8(lock.wait_with_output().unwrap().stderr).unwrap();
+        let said = String::from_utf8(lock.output().stderr).unwrap();
         assert!(said.contains(says), "{said}");
     }
 }

@@ -3,16 +3,16 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use crate::harness::Sandbox;
+use crate::harness::{Running, Sandbox};
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::namespaces::Namespaces;
-use crate::support::process::{PEER, kill_group};
+use crate::support::process::PEER;
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -34,7 +34,7 @@ fn blocks(heading: &str) -> Vec<String> {
 /// A load balancer with a seed, and web servers. Each runs a peer.
 struct Hosts {
     /// The processes, each with the script that has started it.
-    running: Vec<(usize, String, Child)>,
+    running: Vec<(usize, String, Running)>,
     sandbox: Sandbox,
 }
 
@@ -81,17 +81,16 @@ impl Hosts {
 
     fn start(&mut self, host: usize, script: &str) {
         let script = format!("exec 2>> errors-{host}\n{script}");
-        let child =
-            self.shell(host, &script).stdout(Stdio::null()).process_group(0).spawn().unwrap();
-        self.running.push((host, script, child));
+        let shell =
+            Running::start(self.shell(host, &script).stdout(Stdio::null()).process_group(0));
+        self.running.push((host, script, shell));
     }
 
     /// Kills the processes whose host and script match.
     fn kill(&mut self, matches: impl Fn(usize, &str) -> bool) {
-        for (_, _, mut child) in
-            self.running.extract_if(.., |(host, script, _)| matches(*host, script))
+        for (_, _, shell) in self.running.extract_if(.., |(host, script, _)| matches(*host, script))
         {
-            kill_group(&mut child);
+            shell.kill_group();
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A [`Sandbox`] is a directory with a CONFIG, and makes the commands. A test keeps each process as a
 //! [`Running`], or leaves them to a [`Network`], which knows them by their addresses.
+//!
+//! Only [`Running`] spawns, signals and kills a process that runs beside its test, so a test that fails leaves
+//! none behind. The folders add the setups of their subjects, such as replicas without seeds, on top of these types.
 
 mod disk;
 pub mod log;

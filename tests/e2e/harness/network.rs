@@ -129,7 +129,7 @@ impl Network {
         let any = SocketAddr::from((self.host, 0));
         let spawn = |_| self.spawn(self.sandbox.node(PEER, any, options));
         let consoles: Vec<_> = (0..count).map(spawn).collect();
-        consoles.into_iter().map(|console| self.wait_for_address(console)).collect()
+        consoles.into_iter().map(|console| self.wait_for_start(console, "listening").addr).collect()
     }
 
     pub fn start_peer_on(&mut self, addr: SocketAddr, options: &[&str]) {
@@ -139,7 +139,14 @@ impl Network {
     /// Starts a command, and waits until it listens as the process of this address.
     pub fn start_by(&mut self, command: Command, addr: SocketAddr) {
         let console = self.spawn(command);
-        assert_eq!(self.wait_for_address(console), addr);
+        assert_eq!(self.wait_for_start(console, "listening").addr, addr);
+    }
+
+    /// Starts a command, and waits until it serves HTTP. Returns the address of the node, and that of its API.
+    pub fn start_with_http(&mut self, command: Command) -> (SocketAddr, SocketAddr) {
+        let console = self.spawn(command);
+        let line = self.wait_for_start(console, "http listening");
+        (line.addr, line.value("http").parse().unwrap())
     }
 
     /// Starts a command as the process of this address, and does not wait.
@@ -158,19 +165,19 @@ impl Network {
         (Running::start(&mut command), console)
     }
 
-    /// Waits until a process prints its address.
-    fn wait_for_address(&mut self, (process, console): (Running, PathBuf)) -> SocketAddr {
-        let addr = poll(|| {
+    /// Waits until a process prints this event, and keeps the process under the address in that line.
+    fn wait_for_start(&mut self, (process, console): (Running, PathBuf), event: &str) -> Line {
+        let line = poll(|| {
             let text = fs::read_to_string(&console).unwrap();
             let (whole, _) = text.rsplit_once('\n')?;
             let mut lines = whole.lines().filter_map(|line| Line::parse(line).ok());
-            lines.find(|line| line.event == "listening").map(|line| line.addr)
+            lines.find(|line| line.event == event)
         });
-        let addr = addr.unwrap_or_else(|| {
+        let line = line.unwrap_or_else(|| {
             panic!("a process does not listen; its stderr: {:?}", self.errors());
         });
-        self.running.insert(addr, process);
-        addr
+        self.running.insert(line.addr, process);
+        line
     }
 
     fn errors(&self) -> String {

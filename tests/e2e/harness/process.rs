@@ -1,12 +1,16 @@
 //! A process that ends with its test.
 
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::support::process::{kill_and_reap, send_signal, wait_for_exit};
+use crate::support::wait::{poll, until};
 
 /// A process, which is killed at the end of the test.
 pub struct Running(pub Child);
@@ -16,25 +20,67 @@ impl Running {
         Self(command.spawn().unwrap())
     }
 
-    /// Sends a signal such as "TERM".
-    pub fn signal(&self, name: &str) {
-        send_signal(&self.0, name);
+    fn pid(&self) -> Pid {
+        Pid::from_raw(self.0.id().cast_signed())
     }
 
-    /// Kills the process with `kill -9`, and waits for its end.
+    /// Sends a signal such as "TERM". After "STOP" it waits until the process has stopped: `kill`
+    /// returns earlier, and on a busy machine the process may still answer a request.
+    pub fn signal(&self, name: &str) {
+        let signal: Signal = format!("SIG{name}").parse().unwrap();
+        kill(self.pid(), signal).unwrap();
+        if signal == Signal::SIGSTOP {
+            until("the process stops", || (!has_running_thread(self.0.id())).then_some(()));
+        }
+    }
+
+    /// Kills the process with `kill -9`, also a stopped one, and waits for its end.
     pub fn kill(&mut self) {
-        kill_and_reap(&mut self.0);
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+
+    /// Kills the group that the process leads. Waits for all its processes, which may hold a port after the leader
+    /// has ended.
+    pub fn kill_group(mut self) {
+        let _ = killpg(self.pid(), Signal::SIGKILL);
+        self.kill();
+        let group = self.pid().to_string();
+        let remains =
+            |stat: String| !stat.starts_with(['Z', 'X']) && stat.split(' ').nth(2) == Some(&group);
+        let ended = poll(|| {
+            let all = fs::read_dir("/proc").unwrap().flatten();
+            let mut threads =
+                all.flat_map(|entry| threads_of(&entry.file_name().to_string_lossy()));
+            (!threads.any(remains)).then_some(())
+        });
+        assert!(ended.is_some() || thread::panicking(), "the group {group} has outlived SIGKILL");
     }
 
     pub fn is_running(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 
+    /// Waits for the end, and returns the exit code. A process that a signal has ended has none.
+    #[track_caller]
+    pub fn exit_code(&mut self) -> Option<i32> {
+        until("the process ends", || self.0.try_wait().unwrap()).code()
+    }
+
+    /// Closes stdin, waits for the end, and returns what the process has written to its pipes.
+    #[track_caller]
+    pub fn output(mut self) -> Output {
+        self.0.stdin = None;
+        let (stdout, stderr) = (drain(self.0.stdout.take()), drain(self.0.stderr.take()));
+        let status = until("the process ends", || self.0.try_wait().unwrap());
+        Output { status, stdout: stdout.join().unwrap(), stderr: stderr.join().unwrap() }
+    }
+
     /// Waits for the end. Returns the exit code, the text of a piped stderr, and how long the end took.
     #[track_caller]
     pub fn end(&mut self) -> (Option<i32>, String, Duration) {
         let start = Instant::now();
-        let code = wait_for_exit(&mut self.0, "the end");
+        let code = self.exit_code();
         let (took, mut said) = (start.elapsed(), String::new());
         if let Some(mut stderr) = self.0.stderr.take() {
             stderr.read_to_string(&mut said).unwrap();
@@ -56,11 +102,33 @@ impl Drop for Running {
     }
 }
 
+fn has_running_thread(pid: u32) -> bool {
+    threads_of(&pid.to_string()).any(|stat| !stat.starts_with(['T', 'Z', 'X']))
+}
+
+/// The line in `/proc` of each thread, from its state on.
+fn threads_of(pid: &str) -> impl Iterator<Item = String> + use<> {
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(|task| {
+        let stat = fs::read_to_string(task.path().join("stat")).ok()?;
+        Some(stat.rsplit_once(") ")?.1.to_owned())
+    })
+}
+
+/// Reads a pipe to its end on another thread, so that its writer never blocks.
+fn drain(pipe: Option<impl Read + Send + 'static>) -> JoinHandle<Vec<u8>> {
+    thread::spawn(move || {
+        let mut bytes = Vec::new();
+        if let Some(mut pipe) = pipe {
+            pipe.read_to_end(&mut bytes).unwrap();
+        }
+        bytes
+    })
+}
+
 /// Runs a program that should end by itself.
+#[track_caller]
 pub fn output(command: &mut Command) -> Output {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for_exit(&mut child, "a program that was to end by itself");
-    child.wait_with_output().unwrap()
+    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped())).output()
 }
 
 /// A process whose stdout the test reads line by line.
@@ -125,7 +193,7 @@ impl Piped {
 
     /// Discards the further output, so that the process never blocks on a full pipe.
     pub fn unheard(self) -> Running {
-        std::thread::spawn(move || self.out.lines().map_while(Result::ok).for_each(drop));
+        thread::spawn(move || self.out.lines().map_while(Result::ok).for_each(drop));
         self.process
     }
 }

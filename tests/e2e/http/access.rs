@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Network, Node, raw_with, start};
-use crate::harness::Sandbox;
+use super::{Node, Nodes, empty_network, raw_with, start};
+use crate::harness::{Network, Sandbox};
 use crate::support::process::{PEER, SEED};
 use crate::support::wait::{TIMEOUT, until};
 
 const TOKEN: &str = "0123456789abcdef-a-token-for-tests";
 
 /// A peer with HTTP on loopback, and with a token if one is given. It answers without any seed.
-fn peer(token: Option<&str>) -> (Node, Sandbox) {
+fn peer(token: Option<&str>) -> (Node, Network) {
     match token {
         Some(token) => peer_of(Some(token), &["--http-token-file", "token"]),
         None => peer_of(None, &[]),
@@ -23,18 +23,18 @@ fn peer(token: Option<&str>) -> (Node, Sandbox) {
 }
 
 /// A peer with HTTP on loopback, and with these options.
-fn peer_with(options: &[&str]) -> (Node, Sandbox) {
+fn peer_with(options: &[&str]) -> (Node, Network) {
     peer_of(None, options)
 }
 
-fn peer_of(token: Option<&str>, options: &[&str]) -> (Node, Sandbox) {
-    let sandbox = Sandbox::new();
+fn peer_of(token: Option<&str>, options: &[&str]) -> (Node, Network) {
+    let mut network = empty_network();
     if let Some(token) = token {
-        write_token(&sandbox, token);
+        write_token(&network.sandbox, token);
     }
     let options = [&["--gossip-count", "0", "--ephemeral"], options].concat();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    (start(&sandbox, PEER, any, &options), sandbox)
+    (start(&mut network, PEER, any, &options), network)
 }
 
 fn write_token(sandbox: &Sandbox, token: &str) {
@@ -51,12 +51,12 @@ fn status(answer: (u16, String, String)) -> u16 {
 
 #[test]
 fn a_token_is_required_for_everything_except_health() {
-    let mut network = Network::with_peers(0);
-    write_token(&network.sandbox, TOKEN);
-    network.seed.process.kill();
+    let mut network = Nodes::with_peers(0);
+    write_token(&network.processes.sandbox, TOKEN);
+    network.processes.kill(network.seed.addr);
     let addr = network.seed.addr;
     let options = ["--http-token-file", "token"];
-    network.seed = start(&network.sandbox, SEED, addr, &options);
+    network.seed = start(&mut network.processes, SEED, addr, &options);
     network.start_peer(&options);
     let right = format!("Authorization: Bearer {TOKEN}");
     let other_case = format!("authorization: bEARER   {TOKEN}");
@@ -99,7 +99,7 @@ fn a_token_is_required_for_everything_except_health() {
 
 #[test]
 fn a_body_that_does_not_come_gets_408_also_at_a_key_that_ends_like_the_import() {
-    let (peer, _sandbox) = peer(None);
+    let (peer, _network) = peer(None);
     let streams = ["PUT /kvs/k", "POST /kvs/a/kvs/import"].map(|request| {
         let mut stream = TcpStream::connect(peer.http).unwrap();
         write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
@@ -116,7 +116,7 @@ fn a_body_that_does_not_come_gets_408_also_at_a_key_that_ends_like_the_import() 
 
 #[test]
 fn the_token_is_checked_before_the_body_is_read() {
-    let (peer, _sandbox) = peer(Some(TOKEN));
+    let (peer, _network) = peer(Some(TOKEN));
     // The body never comes. A server that reads it would answer 408, or `100 Continue` first.
     for expect in ["", "Expect: 100-continue\r\n"] {
         let mut stream = TcpStream::connect(peer.http).unwrap();
@@ -179,7 +179,7 @@ const OF_BROWSERS: [(&[&str], bool); 21] = [
 
 #[test]
 fn a_page_of_another_site_can_neither_read_nor_write() {
-    let (peer, _sandbox) = peer(None);
+    let (peer, _network) = peer(None);
     for (headers, passes) in OF_BROWSERS {
         for (method, path, body, done) in [
             ("GET", "/seeds", "", 200),
@@ -200,7 +200,7 @@ fn a_page_of_another_site_can_neither_read_nor_write() {
 
 #[test]
 fn cross_site_requests_are_refused_except_navigation() {
-    let (peer, _sandbox) = peer(None);
+    let (peer, _network) = peer(None);
     let elsewhere = ["Host: localhost", "Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"];
     let ask = |method: &str, dest: &[&str]| {
         let headers = [&elsewhere[..], dest].concat();
@@ -219,7 +219,7 @@ fn cross_site_requests_are_refused_except_navigation() {
 
 #[test]
 fn a_browser_body_with_a_non_json_content_type_is_refused() {
-    let (peer, _sandbox) = peer(None);
+    let (peer, _network) = peer(None);
     let body = br#"{"payload": "x"}"#;
     for (kind, expected) in [
         ("application/json", 202),
@@ -260,7 +260,7 @@ fn a_browser_body_with_a_non_json_content_type_is_refused() {
 
 #[test]
 fn foreign_host_names_are_refused_on_loopback_without_a_token() {
-    let ((open, _sandbox), (closed, _other)) = (peer(None), peer(Some(TOKEN)));
+    let ((open, _network), (closed, _other)) = (peer(None), peer(Some(TOKEN)));
     let right = format!("Authorization: Bearer {TOKEN}");
     for (host, is_local) in [
         ("127.0.0.1", true),
@@ -293,7 +293,7 @@ fn foreign_host_names_are_refused_on_loopback_without_a_token() {
 #[test]
 fn requests_from_configured_origins_are_allowed() {
     let allow = ["--http-allow-origin", "https://one.example,http://localhost:3000"];
-    let (node, _sandbox) = peer_with(&allow);
+    let (node, _network) = peer_with(&allow);
     let ask = |request, headers: &[&str]| {
         let headers = [&["Host: localhost"], headers].concat();
         raw_with(&node, request, &headers, b"")
@@ -326,11 +326,11 @@ fn requests_from_configured_origins_are_allowed() {
     }
     // A request for an image or a script has no origin, and is refused.
     assert_eq!(ask(("GET", "/seeds"), &["Sec-Fetch-Site: cross-site"]).0, 403);
-    let (any, sandbox) = peer(Some(TOKEN));
-    drop(any);
+    let (any, mut network) = peer(Some(TOKEN));
+    network.kill(any.addr);
     let options = ["--http-allow-origin=*", "--http-token-file", "token", "--ephemeral"];
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let any = start(&sandbox, PEER, any, &options);
+    let any = start(&mut network, PEER, any, &options);
     let from = "Origin: https://two.example";
     let (status, head, _) = raw_with(&any, ("GET", "/seeds"), &["Host: localhost", from], b"");
     // Without the token a page gets an error that it can read.

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::{Network, Node, ask, get, raw, raw_with};
+use super::{Node, Nodes, ask, get, raw, raw_with};
 use crate::support::cpu::heavy_load;
 use crate::support::wait::TIMEOUT;
 
@@ -21,14 +21,14 @@ fn lines(keys: std::ops::Range<usize>) -> String {
 
 /// A figure of the process's memory in MiB: `VmRSS`, or `VmHWM` for the peak.
 fn memory(node: &Node, name: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.0.id())).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid)).unwrap();
     let line = status.lines().find(|line| line.starts_with(name)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }
 
 #[test]
 fn import_metadata_covers_the_import_and_the_clients_context() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     let before =
         ask(other, "PUT", "/kvs/before", &json!({"value": 1})).1["causal-metadata"].clone();
@@ -52,7 +52,7 @@ fn import_metadata_covers_the_import_and_the_clients_context() {
 
 #[test]
 fn the_later_line_of_a_key_wins() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for between in [0, 10, 600] {
         let body = format!(
@@ -68,7 +68,7 @@ fn the_later_line_of_a_key_wins() {
 
 #[test]
 fn an_import_takes_json_lines_from_fetch_and_ignores_no_condition() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for condition in ["If-None-Match: *", "If-Match: \"a\""] {
         assert_eq!(import(peer, &[condition], &lines(0..50_000)).0, 501);
@@ -84,7 +84,7 @@ fn an_import_takes_json_lines_from_fetch_and_ignores_no_condition() {
 
 #[test]
 fn accept_chooses_between_the_export_and_the_key_of_that_name() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let is_export = |accept: &str| {
         let headers = ["Host: localhost", &format!("Accept: {accept}")];
@@ -114,7 +114,7 @@ fn accept_chooses_between_the_export_and_the_key_of_that_name() {
 
 #[test]
 fn a_truncated_framed_export_is_refused() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     import(peer, &[], &lines(0..3));
     let (_, head, plain) = raw(peer, "GET", "/kvs/export", b"");
@@ -135,7 +135,7 @@ fn a_truncated_framed_export_is_refused() {
 #[ignore = "deep suite"]
 fn a_long_line_is_refused_before_it_is_parsed() {
     let _load = heavy_load();
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let before = memory(peer, "VmHWM");
     for item in ["0", "[0]", r#"{"":0}"#] {
@@ -157,7 +157,7 @@ fn a_long_line_is_refused_before_it_is_parsed() {
 #[ignore = "deep suite"]
 fn open_exports_and_watches_share_the_memory_of_the_store() {
     let _load = heavy_load();
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let value = "x".repeat(200);
     let line = |key| format!("{{\"key\":\"k{key}\",\"value\":\"{value}\"}}\n");
@@ -180,7 +180,7 @@ fn open_exports_and_watches_share_the_memory_of_the_store() {
 
 #[test]
 fn long_metadata_is_the_same_in_header_and_body_and_replaces_what_it_has_listed() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for number in 0..200 {
         let write = json!({"value": 1, "causal-metadata": {}});
@@ -205,7 +205,7 @@ fn long_metadata_is_the_same_in_header_and_body_and_replaces_what_it_has_listed(
 
 #[test]
 fn a_client_replaces_only_the_values_that_it_has_listed() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     import(peer, &[], &(lines(0..3_000) + r#"{"key":"unlisted","value":1}"#));
     let (_, list) = get(peer, "/kvs?values=true&prefix=k");

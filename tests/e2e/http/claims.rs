@@ -28,7 +28,7 @@ fn status_of(stream: &mut TcpStream) -> String {
 
 #[test]
 fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [holder, other] = &network.peers[..] else { panic!("two peers") };
     let refused = (409, json!(holder.addr));
     assert_eq!(claim(holder, "?wait=1m").0, 200);
@@ -43,7 +43,7 @@ fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
 
 #[test]
 fn clients_of_one_peer_take_turns() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     assert_eq!(claim(peer, "?wait=1m").0, 200);
     let mut waiting = start_waiting(peer);
@@ -54,7 +54,7 @@ fn clients_of_one_peer_take_turns() {
 
 #[test]
 fn a_client_that_hangs_up_no_longer_waits() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [holder, other] = &network.peers[..] else { panic!("two peers") };
     assert_eq!(claim(holder, "?wait=1m").0, 200);
     let mut waiting = start_waiting(other);
@@ -67,8 +67,8 @@ fn a_client_that_hangs_up_no_longer_waits() {
 
 #[test]
 fn without_a_quorum_the_list_is_an_error_and_not_empty() {
-    let Network { peers, seed, sandbox: _sandbox } = Network::with_peers(1);
-    drop(seed);
+    let Nodes { peers, seed, mut processes } = Nodes::with_peers(1);
+    processes.kill(seed.addr);
     assert_eq!(get(&peers[0], "/claims").0, 503);
 }
 
@@ -119,7 +119,7 @@ impl Stream {
 
 #[test]
 fn a_token_releases_and_renews_only_its_own_grant() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = &network.peers[..] else { panic!("two peers") };
     // The first client dies, and a second one at the same peer gets the name.
     let (began, first) = (Instant::now(), take(peer, "?ttl=500ms&wait=1m"));
@@ -142,7 +142,7 @@ fn a_token_releases_and_renews_only_its_own_grant() {
 #[test]
 fn a_renewed_time_to_live_outlasts_its_peer() {
     for end in ["KILL", "TERM"] {
-        let network = Network::with_peers(2);
+        let network = Nodes::with_peers(2);
         let [peer, other] = &network.peers[..] else { panic!("two peers") };
         // On a busy machine the first time to live may be over before the renewal.
         let (token, renewed) = wait::until("a renewal", || {
@@ -150,7 +150,7 @@ fn a_renewed_time_to_live_outlasts_its_peer() {
             (status(peer, "PUT", &format!("?ttl=2s&token={token}")) == 200)
                 .then_some((token, renewed))
         });
-        peer.process.signal(end);
+        network.processes.signal(peer.addr, end);
         assert!(take(other, "?wait=1m") > token);
         assert!(renewed.elapsed() >= SECOND * 2, "{end}: {:?}", renewed.elapsed());
     }
@@ -158,22 +158,22 @@ fn a_renewed_time_to_live_outlasts_its_peer() {
 
 #[test]
 fn a_request_that_timed_out_leaves_no_claim() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let waiting = || raw(peer, "GET", "/metrics", b"").2.contains("rumormill_claims_waiting 1");
-    network.seed.process.signal("STOP");
+    network.processes.signal(network.seed.addr, "STOP");
     let mut stream = TcpStream::connect(peer.http).unwrap();
     stream.write_all(b"PUT /claims/job HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(status_of(&mut stream), "400");
     until(|| !waiting());
-    network.seed.process.signal("CONT");
+    network.processes.signal(network.seed.addr, "CONT");
     take(peer, "?wait=1m");
 }
 
 #[test]
 fn a_connection_holds_a_name_until_it_closes() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = &network.peers[..] else { panic!("two peers") };
     let mut stream = Stream::open(peer, "PUT", "hold=connection&lease=1m&wait=1m");
     let ((first, grant), (second, renewal)) = (stream.next(), stream.next());
@@ -189,21 +189,21 @@ fn a_connection_holds_a_name_until_it_closes() {
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     drop(stream);
     take(other, "?wait=1m");
-    let log = network.sandbox.log();
+    let log = network.processes.sandbox.log();
     assert!(log.contains(&format!("claim granted name=job token={}", grant["token"])), "{log}");
 }
 
 #[test]
 fn a_connection_reports_the_loss_of_the_seeds() {
-    let Network { peers, seed, sandbox: _sandbox } = Network::with_peers(1);
+    let Nodes { peers, seed, mut processes } = Nodes::with_peers(1);
     let mut stream = Stream::open(&peers[0], "PUT", "hold=connection&lease=1s&wait=1m");
-    drop(seed);
+    processes.kill(seed.addr);
     assert_eq!(stream.lost(), Duration::ZERO);
 }
 
 #[test]
 fn a_watch_shows_each_holder() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = &network.peers[..] else { panic!("two peers") };
     let (mut watch, free) =
         (Stream::open(other, "GET", "watch=true"), json!({"holder": null, "token": null}));
@@ -216,13 +216,13 @@ fn a_watch_shows_each_holder() {
         }
         assert_eq!((release(holder), watch.next().1), (200, free.clone()));
     }
-    let log = network.sandbox.log();
+    let log = network.processes.sandbox.log();
     assert_eq!(log.matches("claim released name=job").count(), 2, "{log}");
 }
 
 #[test]
 fn a_name_may_have_slashes() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=1m", b"").0, 200);
     assert_eq!(get(peer, "/claims").1["claims"][0]["name"], "jobs/eu/1");

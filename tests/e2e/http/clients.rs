@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 
 use serde_json::{Value, json};
 
-use super::{Network, Node, answered, ask, get, raw, raw_with, told, until};
+use super::{Node, Nodes, answered, ask, get, raw, raw_with, told, until};
 use crate::support::wait::TIMEOUT;
 
 /// The answer to a client that closes its sending side after its request.
@@ -21,7 +21,7 @@ fn half_closed(node: &Node, request: &str) -> String {
 
 #[test]
 fn a_client_that_closes_its_sending_side_gets_its_answer() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let unanswered = (0..100).filter(|number| {
         let body = json!({ "value": number }).to_string();
@@ -43,7 +43,7 @@ fn header(head: &str) -> String {
 
 #[test]
 fn causal_metadata_is_accepted_in_a_header_or_the_query() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     raw(peer, "PUT", "/kvs/theme", br#"{"value": "dark"}"#);
     let encoded = |seen: &str| seen.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
@@ -89,7 +89,7 @@ fn causal_metadata_is_accepted_in_a_header_or_the_query() {
 
 #[test]
 fn metadata_that_is_given_twice_has_to_be_the_same() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let (_, head, _) = raw(peer, "PUT", "/kvs/k", br#"{"value": 1}"#);
     let seen = header(&head);
@@ -127,7 +127,7 @@ fn metadata_that_is_given_twice_has_to_be_the_same() {
 
 #[test]
 fn a_request_needs_exactly_one_host_header() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     for node in [&network.seed, &network.peers[0]] {
         for (request, expected) in [
             ("GET /health HTTP/1.1\r\n", "HTTP/1.1 400 "),
@@ -145,7 +145,7 @@ fn a_request_needs_exactly_one_host_header() {
 
 #[test]
 fn a_proxy_may_change_etags_and_send_date_conditions() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let put = |headers: &[&str]| {
         let headers = [&["Host: localhost"], headers].concat();
@@ -169,7 +169,7 @@ fn a_proxy_may_change_etags_and_send_date_conditions() {
 
 #[test]
 fn a_body_with_a_byte_order_mark_is_read() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let (_, _, body) = raw(peer, "PUT", "/kvs/k", b"\xef\xbb\xbf{\"value\": 1}");
     let seen = serde_json::from_str::<Value>(&body).unwrap()["causal-metadata"].clone();
@@ -184,7 +184,7 @@ fn a_body_with_a_byte_order_mark_is_read() {
 
 #[test]
 fn an_error_names_the_fix() {
-    let mut network = Network::with_peers(0);
+    let mut network = Nodes::with_peers(0);
     network.start_peer(&["--max-key-bytes", "60"]);
     let peer = &network.peers[0];
     until(|| raw(peer, "GET", "/health", b"").0 == 200);
@@ -211,7 +211,7 @@ fn an_error_names_the_fix() {
 
 #[test]
 fn an_empty_or_null_optional_field_counts_as_left_out() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let accepted = |method, path: &str, body: Value| {
         let (status, answer) = ask(peer, method, path, &body);
@@ -262,7 +262,7 @@ fn an_empty_or_null_optional_field_counts_as_left_out() {
 
 #[test]
 fn each_stream_names_its_charset() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let (seed, peer) = (&network.seed, &network.peers[0]);
     for (node, request) in [
         (seed, "GET /events"),

@@ -9,7 +9,7 @@ use rumormill::proto::kv::request::StoreChange;
 use rumormill::storage::OpenReplica;
 use serde_json::{Value, json};
 
-use super::{Network, Node, ask, error, get, raw, raw_with, told, until};
+use super::{Node, Nodes, ask, error, get, raw, raw_with, told, until};
 use crate::support::process::PEER;
 use crate::support::wait::TIMEOUT;
 
@@ -24,7 +24,7 @@ fn ask_if(node: &Node, method: &str, condition: &str, body: &Value) -> (u16, Val
 
 #[test]
 fn a_conditional_write_succeeds_only_if_its_condition_holds() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     // A client that never keeps metadata relies on entity tags alone.
     let put = |value: &str| json!({"value": value, "causal-metadata": {}});
@@ -59,7 +59,7 @@ fn a_conditional_write_succeeds_only_if_its_condition_holds() {
 
 #[test]
 fn one_of_several_concurrent_conditional_writes_wins() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let (_, _, tag) = ask_if(peer, "PUT", "If-None-Match: *", &json!({"value": 0}));
     let condition = format!("If-Match: {tag}");
@@ -81,7 +81,7 @@ fn one_of_several_concurrent_conditional_writes_wins() {
 
 #[test]
 fn keys_are_listed_page_by_page() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let writes: Vec<Value> =
         ["b", "a/2", "a/1", "a/3", "ü"].map(|key| json!({"key": key, "value": key})).to_vec();
@@ -124,7 +124,7 @@ fn keys_are_listed_page_by_page() {
 /// A list that is read at one replica and then at another never goes back in time.
 #[test]
 fn a_list_is_no_older_than_the_clients_context() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [one, other] = network.peers.as_slice() else { panic!("two peers") };
     let mut seen = json!({});
     for number in 0..50 {
@@ -141,7 +141,7 @@ fn a_list_is_no_older_than_the_clients_context() {
 
 #[test]
 fn a_batch_of_writes_is_atomic() {
-    let mut network = Network::with_peers(2);
+    let mut network = Nodes::with_peers(2);
     let write = |peer: &Node, writes: Value| ask(peer, "POST", "/kvs", &json!({"writes": writes}));
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     let many: Vec<Value> =
@@ -184,8 +184,8 @@ fn a_batch_of_writes_is_atomic() {
     assert_eq!(told(get(peer, "/kvs/good")).0, (404, error("Key does not exist")));
     // Confirmed writes are on disk, so they survive a restart.
     let addr = network.peers[0].addr;
-    network.peers[0].process.kill();
-    let again = super::start(&network.sandbox, PEER, addr, &["--gossip-count", "0"]);
+    network.processes.kill(addr);
+    let again = super::start(&mut network.processes, PEER, addr, &["--gossip-count", "0"]);
     assert_eq!(get(&again, "/kvs").1["keys"].as_array().unwrap().len(), 999);
 }
 
@@ -222,7 +222,7 @@ fn follow(peer: &Node, query: &str, last: Option<u64>) -> impl Iterator<Item = E
 
 #[test]
 fn the_changes_of_keys_can_be_followed_and_resumed() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     let put = |at: &Node, key: &str, body: Value| {
         let (status, body) = ask(at, "PUT", &format!("/kvs/{}", key.replace('/', "%2F")), &body);
@@ -262,7 +262,7 @@ fn the_changes_of_keys_can_be_followed_and_resumed() {
 
 #[test]
 fn a_slow_watcher_gets_the_number_of_missed_changes() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let (id, ..) = {
         let mut events = follow(peer, "watch=true", None);
@@ -285,7 +285,7 @@ fn a_slow_watcher_gets_the_number_of_missed_changes() {
 
 #[test]
 fn a_change_reaches_a_watcher_without_waiting_for_the_next_one() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let mut events = follow(peer, "watch=true", None);
     // The stream has one timeout for all events, so it cannot wait for its comments either.
@@ -297,7 +297,7 @@ fn a_change_reaches_a_watcher_without_waiting_for_the_next_one() {
 
 #[test]
 fn a_write_reports_remaining_siblings() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let unseen = |value: u64| json!({"value": value, "causal-metadata": {}});
     assert_eq!(ask(peer, "PUT", "/kvs/k", &unseen(1)).1.get("siblings"), None);
@@ -324,7 +324,7 @@ fn a_write_reports_remaining_siblings() {
 
 #[test]
 fn a_key_with_slashes_needs_no_escaping() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     for (typed, key) in [
         ("user/1", "user/1"),
@@ -355,7 +355,7 @@ fn a_key_with_slashes_needs_no_escaping() {
 
 #[test]
 fn a_dot_key_is_refused_but_a_replicated_one_is_kept() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for key in [".", ".."] {
         // Some clients do not resolve dots in a path, and send it as it is.
@@ -379,9 +379,9 @@ fn a_dot_key_is_refused_but_a_replicated_one_is_kept() {
 }
 
 /// Writes a key into the data of a stopped peer, as an older version may have done.
-fn plant(network: &Network, addr: SocketAddr, key: &str) {
+fn plant(network: &Nodes, addr: SocketAddr, key: &str) {
     let name = format!("data/peer-{}-{}", addr.ip(), addr.port());
-    let mut open = OpenReplica::open(&network.sandbox.path(&name)).unwrap();
+    let mut open = OpenReplica::open(&network.processes.sandbox.path(&name)).unwrap();
     let mut store = open.take_store();
     let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
     let value = rumormill::Value::new(&json!("old")).unwrap();
@@ -392,14 +392,14 @@ fn plant(network: &Network, addr: SocketAddr, key: &str) {
 
 #[test]
 fn an_old_key_named_sync_can_be_deleted_at_its_path() {
-    let mut network = Network::with_peers(1);
+    let mut network = Nodes::with_peers(1);
     assert_eq!(ask(&network.peers[0], "PUT", "/kvs/k", &json!({"value": 1})).0, 201);
     let peer = network.peers.remove(0);
     let addr = peer.addr;
-    drop(peer);
+    network.processes.kill(peer.addr);
     plant(&network, addr, "sync");
     let options = ["--gossip-count", "0"];
-    let peer = super::start(&network.sandbox, PEER, addr, &options);
+    let peer = super::start(&mut network.processes, PEER, addr, &options);
     assert_eq!(get(&peer, "/kvs").1, json!({"keys": ["k", "sync"]}));
     let (status, body) = ask(&peer, "DELETE", "/kvs/sync", &Value::Null);
     assert_eq!((status, &body["result"]), (200, &json!("deleted")), "{body}");
@@ -412,7 +412,7 @@ fn an_old_key_named_sync_can_be_deleted_at_its_path() {
 /// changes.
 #[test]
 fn a_watcher_that_resumes_at_another_replica_is_warned_of_a_gap() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [one, other] = network.peers.as_slice() else { panic!("two peers") };
     let (mut here, mut there) = std::thread::scope(|scope| {
         let [here, there] =
@@ -440,7 +440,7 @@ fn a_watcher_that_resumes_at_another_replica_is_warned_of_a_gap() {
 
 #[test]
 fn a_proxy_passes_each_event_on_at_once() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     for (node, path) in [
         (&network.seed, "/events"),
         (&network.peers[0], "/events"),
@@ -453,7 +453,7 @@ fn a_proxy_passes_each_event_on_at_once() {
 
 #[test]
 fn an_export_can_be_imported_into_another_network() {
-    let (from, to) = (Network::with_peers(1), Network::with_peers(1));
+    let (from, to) = (Nodes::with_peers(1), Nodes::with_peers(1));
     let (from, to) = (&from.peers[0], &to.peers[0]);
     let long = "ü".repeat(400_000);
     for (key, value) in [("a/b", json!([1, null])), ("long", json!(long)), ("longer", json!(long))]
@@ -498,7 +498,7 @@ fn an_export_can_be_imported_into_another_network() {
 
 #[test]
 fn a_value_expires_at_every_peer() {
-    let network = Network::with_peers(3);
+    let network = Nodes::with_peers(3);
     let [peer, other, third] = network.peers.as_slice() else { panic!("three peers") };
     ask(peer, "PUT", "/kvs/stays", &json!({"value": 1, "ttl": null}));
     let from = Instant::now();
@@ -533,7 +533,7 @@ fn a_value_expires_at_every_peer() {
 
 #[test]
 fn a_watch_can_begin_with_the_current_values() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let put = |key: &str, value| ask(peer, "PUT", &format!("/kvs/{key}"), &json!({"value": value}));
     for number in 0..50 {
@@ -559,7 +559,7 @@ fn a_watch_can_begin_with_the_current_values() {
 
 #[test]
 fn each_of_several_writes_can_have_a_condition() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let (_, _, tag) = ask_if(peer, "PUT", "Accept: */*", &json!({"value": 1}));
     let writes = |tag: &str| {
@@ -578,7 +578,7 @@ fn each_of_several_writes_can_have_a_condition() {
 
 #[test]
 fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
-    let mut network = Network::with_peers(0);
+    let mut network = Nodes::with_peers(0);
     network.start_peer(&["--max-store-bytes", "100000"]);
     let peer = &network.peers[0];
     until(|| get(peer, "/ready").0 == 200);
@@ -610,7 +610,7 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
 
 #[test]
 fn an_export_of_many_large_siblings_can_be_imported() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for digit in 0..8 {
         let body = json!({"value": digit.to_string().repeat(900_000), "causal-metadata": {}});

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Network, Node, ask, error, get, raw, raw_with, told, until};
+use super::{Node, Nodes, ask, error, get, raw, raw_with, told, until};
 
 fn bytes(node: &Node) -> u64 {
     let metrics = raw(node, "GET", "/metrics", b"").2;
@@ -12,8 +12,8 @@ fn bytes(node: &Node) -> u64 {
 }
 
 /// A network of two peers. The first one has these options.
-fn two(options: &[&str]) -> Network {
-    let mut network = Network::with_peers(0);
+fn two(options: &[&str]) -> Nodes {
+    let mut network = Nodes::with_peers(0);
     network.start_peer(options);
     network.start_peer(&[]);
     for peer in &network.peers {
@@ -80,7 +80,7 @@ fn the_key_length_limit_is_configurable() {
 /// A tree of such a megabyte would take a hundred.
 #[test]
 fn many_objects_are_refused_outside_of_a_value() {
-    let mut network = Network::with_peers(0);
+    let mut network = Nodes::with_peers(0);
     network.start_peer(&[]);
     let objects = Value::from(vec![json!({ "": {} }); 1_000]);
     let put = |body: Value| ask(&network.peers[0], "PUT", "/kvs/k", &body);
@@ -93,7 +93,7 @@ fn many_objects_are_refused_outside_of_a_value() {
 
 #[test]
 fn an_oversized_request_head_is_refused_and_the_next_client_is_served() {
-    let mut network = Network::with_peers(0);
+    let mut network = Nodes::with_peers(0);
     network.start_peer(&[]);
     let peer = &network.peers[0];
     let many = |count: usize, length: usize| -> Vec<String> {

@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::*;
-use crate::support::process::wait_for_exit;
+use crate::harness::Running;
 
 /// A command that ignores SIGTERM, with a child in a session of its own. Each prints its pid.
 const STUBBORN: &str =
@@ -48,7 +48,7 @@ fn is_killed(pid: Pid) -> bool {
 
 #[test]
 fn the_command_gets_the_token_and_its_exit_code_is_passed_on() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let (peer, program) = (&network.peers[0], PEER);
     let script = format!(
         "echo $RUMORMILL_CLAIM_TOKEN; {program} --attach {} --json claims; exit 7",
@@ -64,12 +64,11 @@ fn the_command_gets_the_token_and_its_exit_code_is_passed_on() {
 
 #[test]
 fn at_least_runs_a_command_once_across_three_peers() {
-    let network = Network::with_peers(3);
-    let start = |peer| lock(peer, &["--at-least", "1m"], "echo ran").spawn().unwrap();
-    let started: Vec<Child> = network.peers.iter().map(start).collect();
-    let mut ends: Vec<_> =
-        started.into_iter().map(|it| code_and_text(it.wait_with_output().unwrap())).collect();
-    ends.push(code_and_text(start(&network.peers[0]).wait_with_output().unwrap()));
+    let network = Nodes::with_peers(3);
+    let start = |peer| Running::start(&mut lock(peer, &["--at-least", "1m"], "echo ran"));
+    let started: Vec<Running> = network.peers.iter().map(start).collect();
+    let mut ends: Vec<_> = started.into_iter().map(|it| code_and_text(it.output())).collect();
+    ends.push(code_and_text(start(&network.peers[0]).output()));
     ends.sort();
     assert_eq!(ends[0], (Some(0), "ran\n".to_owned()));
     assert!(
@@ -80,17 +79,17 @@ fn at_least_runs_a_command_once_across_three_peers() {
 
 #[test]
 fn a_command_that_was_cut_short_counts_as_lost_until_one_has_run() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let told = || {
         let script = "echo $RUMORMILL_CLAIM_LAST_HOLDER";
         code_and_text(lock(peer, &["--wait", "1m"], script).output().unwrap()).1
     };
     for signal in ["KILL", "HUP", "TERM"] {
-        let mut running = lock(peer, &["--wait", "1m"], "echo; exec sleep 60").spawn().unwrap();
-        BufReader::new(running.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-        send_signal(&running, signal);
-        wait_for_exit(&mut running, "lock ends");
+        let mut running = Running::start(&mut lock(peer, &["--wait", "1m"], "echo; exec sleep 60"));
+        BufReader::new(running.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        running.signal(signal);
+        running.exit_code();
         let mut missing = clean_command(PEER);
         missing.args([
             "--attach",
@@ -111,11 +110,11 @@ fn a_command_that_was_cut_short_counts_as_lost_until_one_has_run() {
 
 /// Runs a stubborn command, and checks that it has ended when another peer gets the name. `strike` gets
 /// the process of `lock`, and its guard. Returns the exit code of `lock`.
-fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Option<i32> {
-    let network = Network::with_peers(2);
+fn ends_before_the_next_holder(strike: impl FnOnce(&Nodes, &Running, Pid)) -> Option<i32> {
+    let network = Nodes::with_peers(2);
     let mut running =
-        lock(&network.peers[0], &["--wait", "1m", "--lease", LEASE], STUBBORN).spawn().unwrap();
-    let lines = BufReader::new(running.stdout.take().unwrap()).lines().take(2);
+        Running::start(&mut lock(&network.peers[0], &["--wait", "1m", "--lease", LEASE], STUBBORN));
+    let lines = BufReader::new(running.0.stdout.take().unwrap()).lines().take(2);
     let mut lines: Vec<String> = lines.map(Result::unwrap).collect();
     lines.sort_by_key(String::len);
     let pids: Vec<Pid> =
@@ -128,12 +127,12 @@ fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Op
     let is_ending =
         |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(true, |open| open.count() == 0);
     assert!([child, command].into_iter().all(|pid| is_killed(pid) || !runs(pid) || is_ending(pid)));
-    wait_for_exit(&mut running, "lock ends")
+    running.exit_code()
 }
 
 #[test]
 fn the_command_and_its_children_end_first_when_the_name_is_lost() {
-    let revoke = |network: &Network, _: &Child, _| {
+    let revoke = |network: &Nodes, _: &Running, _| {
         assert_eq!(raw(&network.peers[0], "DELETE", "/claims/job", b"").0, 200);
     };
     assert_eq!(ends_before_the_next_holder(revoke), Some(1));
@@ -144,8 +143,9 @@ fn the_command_and_its_children_end_first_when_the_peer_dies_hangs_or_leaves() {
     // Each case waits for the end of a lease.
     std::thread::scope(|scope| {
         for end in ["KILL", "STOP", "TERM"] {
-            let strike =
-                move |network: &Network, _: &Child, _| network.peers[0].process.signal(end);
+            let strike = move |network: &Nodes, _: &Running, _| {
+                network.processes.signal(network.peers[0].addr, end)
+            };
             scope.spawn(move || assert_eq!(ends_before_the_next_holder(strike), Some(1), "{end}"));
         }
     });
@@ -153,25 +153,25 @@ fn the_command_and_its_children_end_first_when_the_peer_dies_hangs_or_leaves() {
 
 #[test]
 fn the_command_and_its_children_end_first_when_lock_or_its_guard_is_killed() {
-    assert_eq!(ends_before_the_next_holder(|_, lock, _| send_signal(lock, "KILL")), None);
-    let kill_guard = |_: &Network, _: &Child, guard| kill(guard, Signal::SIGKILL).unwrap();
+    assert_eq!(ends_before_the_next_holder(|_, lock, _| lock.signal("KILL")), None);
+    let kill_guard = |_: &Nodes, _: &Running, guard| kill(guard, Signal::SIGKILL).unwrap();
     assert_eq!(ends_before_the_next_holder(kill_guard), Some(137));
 }
 
 #[test]
 fn a_stopped_guard_still_ends_the_command_first() {
-    let strike = |network: &Network, _: &Child, guard| {
+    let strike = |network: &Nodes, _: &Running, guard| {
         kill(guard, Signal::SIGSTOP).unwrap();
-        network.peers[0].process.signal("KILL");
+        network.processes.signal(network.peers[0].addr, "KILL");
     };
     assert_eq!(ends_before_the_next_holder(strike), Some(1));
 }
 
 #[test]
 fn at_least_outlasts_a_crash_of_the_peer() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let options = ["--wait", "1m", "--lease", "500ms", "--at-least", "1m"];
-    let script = format!("kill -9 {}; sleep 60", network.peers[0].process.0.id());
+    let script = format!("kill -9 {}; sleep 60", network.peers[0].pid);
     assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
     assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);
 }

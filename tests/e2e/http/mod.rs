@@ -3,16 +3,15 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::log::Line;
-use crate::harness::{Piped, Running, Sandbox};
+use crate::harness::Network;
 use crate::support::http::{self, Response};
-use crate::support::process::{PEER, SEED, clean_command, send_signal};
+use crate::support::process::{PEER, SEED, clean_command};
 use crate::support::wait::{self, TIMEOUT};
 
 mod access;
@@ -24,32 +23,37 @@ mod limits;
 mod lock;
 pub mod openapi;
 
-/// A process with an API.
+/// A process that serves its API at a port of its own.
 struct Node {
-    process: Running,
     addr: SocketAddr,
     http: SocketAddr,
+    pid: u32,
 }
 
-/// One seed and some peers.
-struct Network {
+/// A network of one seed and some peers, with the addresses of their APIs.
+struct Nodes {
     peers: Vec<Node>,
     seed: Node,
-    sandbox: Sandbox,
+    processes: Network,
 }
 
-fn start(sandbox: &Sandbox, program: &str, addr: SocketAddr, options: &[&str]) -> Node {
-    let mut command = sandbox.node(program, addr, &[&["--http", "127.0.0.1:0"], options].concat());
-    let mut piped = Piped::start(command.stderr(Stdio::inherit()));
-    let line = Line::parse(&piped.read_until(" http listening ")).unwrap();
-    Node { process: piped.unheard(), addr: line.addr, http: line.value("http").parse().unwrap() }
+/// A network with one seed in CONFIG, in which nothing runs yet.
+fn empty_network() -> Network {
+    Network::of_seeds_on(Ipv4Addr::LOCALHOST, 1)
 }
 
-impl Network {
+fn start(network: &mut Network, program: &str, addr: SocketAddr, options: &[&str]) -> Node {
+    let options = [&["--http", "127.0.0.1:0"], options].concat();
+    let (addr, http) = network.start_with_http(network.sandbox.node(program, addr, &options));
+    Node { addr, http, pid: network.pid(addr) }
+}
+
+impl Nodes {
     fn with_peers(count: usize) -> Self {
-        let sandbox = Sandbox::new();
-        let seed = start(&sandbox, SEED, sandbox.seed(), &[]);
-        let mut network = Self { peers: Vec::new(), seed, sandbox };
+        let mut processes = empty_network();
+        let addr = processes.sandbox.seed();
+        let seed = start(&mut processes, SEED, addr, &[]);
+        let mut network = Self { peers: Vec::new(), seed, processes };
         for _ in 0..count {
             network.start_peer(&[]);
         }
@@ -68,7 +72,7 @@ impl Network {
     fn start_peer(&mut self, options: &[&str]) {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let options = [&["--gossip-count", "0"], options].concat();
-        self.peers.push(start(&self.sandbox, PEER, any, &options));
+        self.peers.push(start(&mut self.processes, PEER, any, &options));
     }
 }
 
@@ -121,7 +125,7 @@ fn told((status, mut body): (u16, Value)) -> ((u16, Value), Value) {
 
 #[test]
 fn store_responses_match_the_contract() {
-    let network = Network::with_peers(3);
+    let network = Nodes::with_peers(3);
     let (one, other) = (&network.peers[0], &network.peers[1]);
     let (status, body) = ask(one, "PUT", "/kvs/k", &json!({"value": 1, "causal-metadata": null}));
     assert_eq!((status, &body["result"]), (201, &json!("created")), "{body}");
@@ -169,7 +173,7 @@ fn store_responses_match_the_contract() {
 
 #[test]
 fn every_store_error_returns_the_clients_metadata() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let brought = get_metadata(ask(peer, "PUT", "/kvs/seen", &json!({"value": 1})));
     let long = format!("/kvs/{}", "k".repeat(51));
@@ -200,7 +204,7 @@ fn get_metadata((status, body): (u16, Value)) -> Value {
 
 #[test]
 fn unsupported_fields_and_parameters_are_refused() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let (seed, peer) = (&network.seed, &network.peers[0]);
     let refused = |node: &Node, method: &str, path: &str, body: &Value, name: &str| {
         let (status, answer) = ask(node, method, path, body);
@@ -262,7 +266,7 @@ fn answered(node: &Node, bytes: &[u8]) -> String {
 
 #[test]
 fn an_unsupported_condition_is_refused() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     for (path, condition) in [("/kvs/k", "If-Range: \"x\""), ("/replica/kvs/k", "If-Match: \"x\"")]
     {
@@ -286,7 +290,7 @@ fn an_unsupported_condition_is_refused() {
 
 #[test]
 fn a_malformed_request_gets_a_json_error() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let long = "x".repeat(70_000);
     let many: String = (0..200).map(|n| format!("h{n}: x\r\n")).collect();
     for (status, request) in [
@@ -311,7 +315,7 @@ fn a_malformed_request_gets_a_json_error() {
 /// That replica refuses with the advice to wait.
 #[test]
 fn a_client_that_saw_a_delete_gets_no_stale_value() {
-    let (here, elsewhere) = (Network::with_peers(1), Network::with_peers(1));
+    let (here, elsewhere) = (Nodes::with_peers(1), Nodes::with_peers(1));
     // Two networks whose replicas never connect, as if their link broke before the delete.
     let (a, b) = (&here.peers[0], &elsewhere.peers[0]);
     let written = json!({"value": 1, "causal-metadata": {"r1": 1}});
@@ -330,7 +334,7 @@ fn a_client_that_saw_a_delete_gets_no_stale_value() {
 
 #[test]
 fn keys_and_values_may_be_anything_within_their_bounds() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let peer = &network.peers[0];
     let put = |path: &str, body: &Value| ask(peer, "PUT", path, body);
     assert_eq!(put("/kvs/%C3%BC%2F%20%22%3Cb%3E", &json!({"value": "<script>"})).0, 201);
@@ -413,7 +417,7 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
 
 #[test]
 fn metadata_from_the_future_is_answered_with_503_after_the_causal_wait() {
-    let mut network = Network::with_peers(1);
+    let mut network = Nodes::with_peers(1);
     network.start_peer(&["--causal-wait", "0s"]);
     let [waits, answers] = network.peers.as_slice() else { panic!("two peers") };
     until(|| get(waits, "/view").1["view"].as_array().is_some_and(|view| view.len() == 2));
@@ -443,7 +447,7 @@ fn is_behind(waits: &Node, answers: &Node, metadata: &Value) {
 
 #[test]
 fn a_relayed_write_is_applied_after_its_dependencies() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let relay = |method: &str, body: Value| ask(peer, method, "/replica/kvs/k", &body);
     let put =
@@ -464,7 +468,7 @@ fn a_relayed_write_is_applied_after_its_dependencies() {
         |cid: &str| relay("PUT", json!({"value": "x", "cid": cid, "causal-metadata": {"r4": 1}})).0;
     assert_eq!(with(&cid.replace('b', "c")), 400);
     assert_eq!(get(peer, "/kvs/k").0, 404, "refused");
-    let log = network.sandbox.log();
+    let log = network.processes.sandbox.log();
     assert!(
         log.contains("write refused key=k reason=\"the cid is not that of the value\""),
         "{log}"
@@ -474,7 +478,7 @@ fn a_relayed_write_is_applied_after_its_dependencies() {
 
 #[test]
 fn the_forms_of_no_metadata_that_other_clients_send_are_accepted() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let put = |path: &str, value: &Value, metadata: &Value| {
         ask(peer, "PUT", path, &json!({"value": value, "causal-metadata": metadata})).0
@@ -502,7 +506,7 @@ fn the_forms_of_no_metadata_that_other_clients_send_are_accepted() {
 
 #[test]
 fn an_invalid_relayed_write_is_not_forwarded() {
-    let network = Network::with_peers(2);
+    let network = Nodes::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
     let many: serde_json::Map<String, Value> =
         (0..7_000).map(|n| (format!("{n:0>128}"), json!(1))).collect();
@@ -523,21 +527,21 @@ fn an_invalid_relayed_write_is_not_forwarded() {
     // The links are unaffected.
     ask(peer, "PUT", "/kvs/after", &json!({"value": 1}));
     until(|| get(other, "/kvs/after").0 == 200);
-    let log = network.sandbox.log();
+    let log = network.processes.sandbox.log();
     assert!(!log.contains("link closed") && !log.contains("write refused"), "{log}");
 }
 
 #[test]
 fn a_peer_stays_ready_while_seeds_are_down_but_not_when_they_refuse_it() {
-    let mut network = Network::with_peers(2);
+    let mut network = Nodes::with_peers(2);
     let seed = network.seed.addr;
-    network.seed.process.kill();
+    network.processes.kill(network.seed.addr);
     until(|| get(&network.peers[0], "/ready").1["seeds_reachable"] == json!(0));
     let (status, body) = get(&network.peers[0], "/ready");
     assert_eq!((status, &body["ready"]), (200, &json!(true)), "{body}");
     // The peer starts again in another network.
     let other = ["--network", "other"];
-    network.seed = start(&network.sandbox, SEED, seed, &other);
+    network.seed = start(&mut network.processes, SEED, seed, &other);
     until(|| get(&network.peers[0], "/ready").0 == 503);
     let (_, body) = get(&network.peers[0], "/ready");
     assert_eq!((&body["ready"], &body["of"]), (&json!(false), &json!(1)));
@@ -546,7 +550,7 @@ fn a_peer_stays_ready_while_seeds_are_down_but_not_when_they_refuse_it() {
 
 #[test]
 fn members_gossip_and_health_are_served() {
-    let network = Network::with_peers(3);
+    let network = Nodes::with_peers(3);
     let (seed, peer) = (&network.seed, &network.peers[0]);
     for node in [seed, peer] {
         let (status, head, body) = raw(node, "GET", "/health", b"");
@@ -603,7 +607,7 @@ fn members_gossip_and_health_are_served() {
 
 #[test]
 fn the_log_can_be_followed_and_resumed() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     let follow = |last: Option<u64>| {
         let mut stream = TcpStream::connect(peer.http).unwrap();

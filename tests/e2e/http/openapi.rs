@@ -9,7 +9,7 @@ use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::message::Role;
 use serde_json::{Value, json};
 
-use super::{Network, Node, ask, get, raw};
+use super::{Node, Nodes, ask, get, raw};
 
 static DOCUMENTS: LazyLock<[Value; 2]> =
     LazyLock::new(|| [Role::Seed, Role::Peer].map(description));
@@ -174,7 +174,7 @@ fn is_served(node: &Node, method: &str, path: &str) -> bool {
 
 #[test]
 fn openapi_describes_exactly_the_served_routes() {
-    let network = Network::with_peers(1);
+    let network = Nodes::with_peers(1);
     let peer = &network.peers[0];
     assert_eq!(ask(peer, "PUT", "/kvs/k", &json!({"value": 1})).0, 201);
     let routes = routes();

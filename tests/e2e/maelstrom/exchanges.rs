@@ -7,22 +7,17 @@ use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
 use rumormill::proto::base::time::Time;
 use serde_json::{Value, json};
 
+use crate::harness::Running;
 use crate::support::process::{PEER, clean_command};
 
 /// Runs a node with some lines of input until it ends by itself.
 fn run(options: &[&str], lines: &[String]) -> Output {
-    let mut node = clean_command(PEER)
-        .arg("--maelstrom")
-        .args(options)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut stdin = node.stdin.take().unwrap();
-    stdin.write_all((lines.join("\n") + "\n").as_bytes()).unwrap();
-    drop(stdin);
-    let output = node.wait_with_output().unwrap();
+    let mut command = clean_command(PEER);
+    command.arg("--maelstrom").args(options);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut node = Running::start(&mut command);
+    node.0.stdin.as_mut().unwrap().write_all((lines.join("\n") + "\n").as_bytes()).unwrap();
+    let output = node.output();
     assert!(output.status.success(), "{output:?}");
     output
 }

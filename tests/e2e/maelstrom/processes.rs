@@ -6,8 +6,8 @@
 //! `tests/sim/maelstrom` tests the same node against its goals in simulated time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Stdio};
+use std::io::{BufRead, Write};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
+use crate::harness::{Piped, Running};
 use crate::support::cpu::without_heavy_load;
 use crate::support::depth::{is_deep, quick_or_deep};
-use crate::support::process::{PEER, clean_command, wait_for_exit};
+use crate::support::process::{PEER, clean_command};
 use crate::support::wait::TIMEOUT;
 
 /// Latency of a link between two nodes.
@@ -29,7 +30,7 @@ const QUIET: Duration = Duration::from_secs(10);
 
 pub struct Driver {
     /// The nodes that have been started.
-    nodes: BTreeMap<usize, (Child, ChildStdin)>,
+    nodes: BTreeMap<usize, Running>,
     said: Receiver<(usize, String)>,
     under_way: BTreeMap<(Instant, u64), (usize, String)>,
     sequence: u64,
@@ -49,24 +50,18 @@ pub struct Driver {
 }
 
 /// Starts a node. Its output lines go to `said`.
-fn spawn(place: usize, options: &[&str], said: Sender<(usize, String)>) -> (Child, ChildStdin) {
-    let mut node = clean_command(PEER)
-        .arg("--maelstrom")
-        .args(options)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let (stdin, stdout) = (node.stdin.take().unwrap(), node.stdout.take().unwrap());
+fn spawn(place: usize, options: &[&str], said: Sender<(usize, String)>) -> Running {
+    let mut command = clean_command(PEER);
+    command.arg("--maelstrom").args(options).stderr(Stdio::null());
+    let Piped { process, out, .. } = Piped::console(&mut command);
     std::thread::spawn(move || {
-        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+        for line in out.lines().map_while(Result::ok) {
             if said.send((place, line)).is_err() {
                 return;
             }
         }
     });
-    (node, stdin)
+    process
 }
 
 impl Driver {
@@ -104,8 +99,9 @@ impl Driver {
     }
 
     fn tell(&mut self, place: usize, line: &str) {
-        let (_, stdin) = self.nodes.get_mut(&place).expect("a node that has been started");
-        writeln!(stdin, "{line}").expect("a node that has ended by itself");
+        let node = self.nodes.get_mut(&place).expect("a node that has been started");
+        writeln!(node.0.stdin.as_mut().unwrap(), "{line}")
+            .expect("a node that has ended by itself");
     }
 
     pub fn ask(&mut self, place: usize, mut body: Value, value: Option<u64>) {
@@ -235,9 +231,8 @@ impl Driver {
 
     /// Each node ends when its input ends.
     pub fn end(self) {
-        for (mut node, stdin) in self.nodes.into_values() {
-            drop(stdin);
-            assert_eq!(wait_for_exit(&mut node, "its input has ended"), Some(0));
+        for node in self.nodes.into_values() {
+            assert_eq!(node.output().status.code(), Some(0));
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::harness::{Running, Sandbox, free_address};
-use crate::support::process::{PEER, wait_for_exit};
+use crate::support::process::PEER;
 use crate::support::wait::until;
 
 impl Sandbox {
@@ -244,6 +244,6 @@ fn an_interrupt_ends_a_stream_before_it_ends_the_peer() {
     writeln!(commands, "put k 1").unwrap();
     assert!(answers.any(|line| line == "created"), "it serves the next command");
     peer.signal("INT");
-    assert_eq!(wait_for_exit(&mut peer.0, "the leave"), Some(0));
+    assert_eq!(peer.exit_code(), Some(0));
     assert!(sandbox.log().contains(&format!("leave committed peer={at}")));
 }

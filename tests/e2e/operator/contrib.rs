@@ -208,7 +208,7 @@ fn the_pods_of_the_manifest_get_ready_with_either_kind_of_address() {
         };
         let start = |args: &str, more: &str| {
             let args = args.replace("$(IP)", ip).replace("/config/config.txt", "c");
-            Running(shell(&format!("exec {programs}/{args} --insecure {more}")).spawn().unwrap())
+            Running::start(&mut shell(&format!("exec {programs}/{args} --insecure {more}")))
         };
         let _pods = [start(&lines[0], ""), start(&lines[1], &format!("--http {http}"))];
         let probes = format!("curl -sfg {host}:8000/ready && {PEER} --attach 127.0.0.1:8000 ready");

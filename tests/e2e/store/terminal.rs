@@ -209,12 +209,12 @@ fn a_peer_in_the_background_leaves_the_terminal_alone() {
     network.wait_for_view(&[0]);
     let pty = openpty(None, None).unwrap();
     // The shell runs in the foreground.
-    let shell = clean_command("setsid")
-        .args(["--ctty", "sh", "-c", "echo ready; exec sleep 100"])
-        .stdin(pty.slave.try_clone().unwrap())
-        .stdout(Stdio::piped())
-        .spawn();
-    let mut shell = Running(shell.unwrap());
+    let mut shell = Running::start(
+        clean_command("setsid")
+            .args(["--ctty", "sh", "-c", "echo ready; exec sleep 100"])
+            .stdin(pty.slave.try_clone().unwrap())
+            .stdout(Stdio::piped()),
+    );
     shell.0.stdout.take().unwrap().read_exact(&mut [0; 6]).unwrap();
     let named = network.addrs[0].to_string();
     let args = ["127.0.0.1", "0", "--peers", &named, "--ephemeral", "--gossip-count", "0"];
