@@ -5,6 +5,7 @@
 //! thread of its own.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod background;
 mod cli;
 mod fleet;
 mod harness;

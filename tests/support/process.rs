@@ -1,15 +1,21 @@
 //! The two programs, and what a process inherits from its test.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::process::Command;
+use std::sync::Once;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
 
 pub const SEED: &str = env!("CARGO_BIN_EXE_seed");
 pub const PEER: &str = env!("CARGO_BIN_EXE_peer");
 
-/// A command that inherits no option of `seed` or `peer` from the shell that runs the tests.
+/// A command that inherits no option of `seed` or `peer`, and no ignored signal, from the shell that runs the tests.
 pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
+    static SIGNALS: Once = Once::new();
+    SIGNALS.call_once(catch_ignored_signals);
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -18,6 +24,26 @@ pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
         }
     }
     command
+}
+
+/// Gives each signal that this process was started to ignore a handler that does nothing.
+///
+/// `nohup` ignores SIGHUP, and a script ignores SIGINT and SIGQUIT for its background jobs. A child inherits that,
+/// and would outlive the signal of its test. A handler is not inherited, so the child gets the default action.
+fn catch_ignored_signals() {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
+    let ignored = mask.map_or(0, |mask| u64::from_str_radix(mask, 16).unwrap());
+    let runtime = Builder::new_current_thread().enable_io().build().unwrap();
+    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
+        if ignored & (1 << (kind.as_raw_value() - 1)) != 0 {
+            let _context = runtime.enter();
+            // Tokio never removes a handler.
+            drop(signal(kind).unwrap());
+        }
+    }
+    // The caller may be an async test, in which a plain drop panics.
+    runtime.shutdown_background();
 }
 
 /// Lets this process open thousands of connections. The limit only rises, so no other test depends on when that happens.

@@ -20,9 +20,7 @@ fn start_at_terminal(sandbox: &Sandbox, prefix: &str) -> (Running, PtyMaster) {
     grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
     let line: OwnedFd = open(ptsname_r(&master).unwrap().as_str(), flags, Mode::empty()).unwrap();
     let (ip, port) = (sandbox.seed().ip(), sandbox.seed().port());
-    // Under `nohup` the tests ignore SIGHUP, and the seed would inherit that.
-    let start = "exec env --default-signal=HUP setsid --ctty";
-    let mut command = sandbox.sh(&format!("{start} {prefix} {SEED} {ip} {port} c"));
+    let mut command = sandbox.sh(&format!("exec setsid --ctty {prefix} {SEED} {ip} {port} c"));
     let seed = Running::start(command.stdin(line.try_clone().unwrap()).stdout(line));
     until("it votes", || sandbox.log().contains("voting from now on").then_some(()));
     (seed, master)
