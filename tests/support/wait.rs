@@ -14,8 +14,13 @@ pub const NEVER: &str = "1h";
 const INTERVAL: Duration = Duration::from_millis(5);
 
 /// Calls `check` until it returns a value, or returns `None` after [`TIMEOUT`].
-pub fn poll<T>(mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + TIMEOUT;
+pub fn poll<T>(check: impl FnMut() -> Option<T>) -> Option<T> {
+    poll_beyond(Duration::ZERO, check)
+}
+
+/// Like [`poll`], for an event that is only due after a fixed time limit of a process. [`TIMEOUT`] counts from then.
+pub fn poll_beyond<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + limit + TIMEOUT;
     loop {
         let found = check();
         if found.is_some() || Instant::now() >= deadline {

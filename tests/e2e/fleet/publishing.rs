@@ -10,7 +10,7 @@ use super::members::Fleet;
 use crate::harness::{Piped, Sandbox, free_address};
 use crate::support::http::send;
 use crate::support::process::PEER;
-use crate::support::wait::{NEVER, TIMEOUT, until};
+use crate::support::wait::{NEVER, TIMEOUT, poll_beyond, until};
 
 #[test]
 fn a_list_of_payloads_arrives_in_order_with_the_ids_of_the_answer() {
@@ -144,7 +144,8 @@ fn publishing_lines_gives_up_on_a_peer_that_stays_away() {
     let sandbox = Sandbox::new();
     let mut publisher =
         sandbox.start(&format!("echo a | {PEER} --attach {} publish --lines", free_address()));
-    std::thread::sleep(Duration::from_secs(30));
+    poll_beyond(Duration::from_secs(30), || (!publisher.is_running()).then_some(()))
+        .expect("the publisher gives up");
     let (code, error, _) = publisher.end();
     assert!(code == Some(1) && error.contains("after 0 messages: no answer from"), "{error}");
     assert!(error.contains("waiting up to 30s"), "{error}");
