@@ -4,6 +4,7 @@
 mod addresses;
 mod backup;
 mod causal;
+mod classic;
 mod client;
 mod console;
 pub mod disk;
