@@ -532,6 +532,7 @@ b:2      alive   yes        7";
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(12))]
         #[test]
+        #[ignore = "deep suite"]
         fn every_answer_shows_any_text_without_control_characters(odd in odd_text(), field in 0..4_usize) {
             let groups = [
                 &["message", "key", "name", "node_id", "reason"][..],

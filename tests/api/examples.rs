@@ -23,6 +23,7 @@ fn the_sharded_cache_answers() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_inventory_runs() {
     inventory::main().unwrap();
 }

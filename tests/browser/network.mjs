@@ -8,7 +8,8 @@ import { join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 const root = fileURLToPath(new URL('../..', import.meta.url));
-const programs = resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
+const programs = process.env.PROGRAMS
+  ?? resolve(root, process.env.CARGO_TARGET_DIR ?? 'target', process.env.RUMORMILL_PROFILE ?? 'debug');
 
 /** A free port below the range for outgoing connections. */
 async function freePort() {

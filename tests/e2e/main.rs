@@ -1,4 +1,5 @@
-//! Tests that start the programs `seed` and `peer`, with real sockets and files.
+//! Tests that start the programs `seed` and `peer`, with real sockets and files. Plain `cargo test` runs only
+//! those that `first.rs` lists.
 //!
 //! All of these tests share one process, and `RUST_TEST_THREADS` of them run at once. So a test
 //! changes no environment variable, working directory or umask, lowers no limit, and enters a namespace only on a

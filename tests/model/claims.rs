@@ -67,7 +67,7 @@ fn checker_finds_votes_for_two_holders() {
 /// Seed 0 votes, loses its disk, and reads the votes of seed 2 before that one has voted.
 #[test]
 fn checker_finds_holder_without_confirmation() {
-    // The quick suite starts after the first steps of the known counterexample.
+    // A quick run starts after the first steps of the known counterexample.
     let disk_is_lost = Scenario {
         name: "a vote was lost",
         before: |world, scenario| {

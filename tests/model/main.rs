@@ -1,7 +1,7 @@
 //! The real seed machine in a model checker (docs/testing.md). The checker visits every
 //! order of events at three seeds and two peers, within a bound on faults.
 //!
-//! The quick suite only samples the states ([`runner`]). With `RUMORMILL_DEEP=1` all states of the smaller models are visited, and
+//! A quick run only samples the states ([`runner`]). With `RUMORMILL_DEEP=1` all states of the smaller models are visited, and
 //! `--nocapture` prints their number. `RUMORMILL_MODEL_DEPTH=2` allows one more fault of each kind in
 //! each model that has faults, and so on. Greater depths take long.
 //!

@@ -15,7 +15,7 @@ use rumormill::proto::base::sorted::SortedMap;
 /// Threads of one checker. Several tests run at the same time.
 const THREADS: usize = 2;
 
-/// The least number of steps of all random walks through one scenario, in the quick suite.
+/// The least number of steps of all random walks through one scenario, in a quick run.
 const MIN_STEPS: usize = 2_000;
 /// The number of steps after which random walks stop searching for a rare state.
 const MAX_STEPS: usize = 20_000;
@@ -99,8 +99,8 @@ fn holds_in_all_states(scenario: Scenario, states: usize) {
     assert!(found >= states, "{name}: {found} states, where there should be {states}");
 }
 
-/// Searches for the shortest way to break one of these properties. There has to be one. The
-/// quick suite first tries random walks, and is content with any way that they find.
+/// Searches for the shortest way to break one of these properties. There has to be one. A
+/// quick run first tries random walks, and is content with any way that they find.
 pub fn breaks(scenario: Scenario, properties: &[&str]) {
     let (name, flaw, bounds) = (scenario.name, scenario.flaw, scenario.faults);
     if !is_exhaustive() {

@@ -334,7 +334,6 @@ fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn long_scripts_with_restarts_and_seals_break_no_promise() {
     explore(&LONG, if has_depth() { usize::MAX } else { SAMPLED_STEPS });
 }

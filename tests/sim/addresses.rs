@@ -121,7 +121,6 @@ fn reused_address(number: u64) -> (Hosts, Vec<NodeId>, Vec<NodeId>) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_reused_address_does_not_join_two_networks() {
     // Each bit of the number selects a variant. The lowest one selects encryption.
     for_all(numbers(32, 256), |number| {
@@ -237,7 +236,6 @@ fn a_single_peer_with_data_is_not_taken_in_at_a_reused_address() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn naming_a_peer_joins_two_networks_with_a_warning() {
     for_all(numbers(24, 240), |number| {
         let (mut hosts, a, b) = reused_address(number);
@@ -352,7 +350,6 @@ fn a_peer_at_a_reused_address_stays_apart_after_a_contact_that_never_ran_is_remo
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn halves_find_each_other_after_restarts_and_with_new_members() {
     for_all(numbers(6, 60), |number| {
         let mut hosts = Hosts::new(number);

@@ -381,7 +381,6 @@ fn bystanders_fare_as_without_the_order() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_bystanders_find_each_planted_cost() {
     use Disturbance::*;
     for (flaws, disturbances, words) in [

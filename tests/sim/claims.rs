@@ -542,7 +542,6 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn released_names_cost_nothing_and_a_full_table_is_reported() {
     let (mut world, seeds, peers) = calm_network(0, 1);
     world.crash(seeds[0]);

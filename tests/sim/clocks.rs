@@ -121,7 +121,6 @@ fn peers_with_a_day_of_clock_skew_receive_all_messages_and_log_the_skew() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn messages_expire_together_despite_clock_skew() {
     for_all(numbers(1, 3), |number| {
         let (mut world, peers) = network(number, false);

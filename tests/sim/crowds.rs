@@ -20,7 +20,7 @@ use super::node::{Change, Effect, Input, NodeId, seed_addr};
 use super::world::{START, World};
 use crate::support::depth::{from_env, quick_or_deep};
 
-/// Members that vanish, in the quick suite and in the deep one. More would take long to simulate.
+/// Members that vanish, at the quick size and in the deep suite. More would take long to simulate.
 const QUICK_CROWD: u64 = 400;
 const CROWD: u64 = 2_500;
 /// Members that stay, and seeds.

@@ -132,7 +132,6 @@ fn tree(over: &[Option<usize>]) -> Graph {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn worldwide_latency_is_within_150_percent_of_a_central_tree() {
     let mut ratios = super::chaos::for_all(super::chaos::numbers(3, 7), |number| {
         let mut world = World::new(number);

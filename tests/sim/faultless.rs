@@ -18,7 +18,7 @@ use super::tally::Tally;
 use super::workload::{Job, Workload, missed, value};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Runs in the quick suite and in the deep one.
+/// Runs at the quick size and in the deep suite.
 const RUNS: (u64, u64) = (12, 200);
 /// Each multiple of this number writes and deletes more than a replica keeps for repairs.
 const CHURN_EVERY: u64 = 23;

@@ -287,7 +287,6 @@ fn assert_harmless(what: &str, claimed_identities: &[ClaimedIdentity]) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn forged_reports_of_registered_liars_never_remove_a_healthy_peer() {
     assert_harmless(
         "three lying members",

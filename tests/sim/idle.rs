@@ -112,7 +112,6 @@ fn a_healed_network_returns_to_its_idle_bytes() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn unprovable_messages_beyond_the_quota_of_one_publisher_are_not_fetched_again() {
     assert_return_to_idle(&[("two publishers", |load, [one, other, ..]| {
         for id in [one, other] {

@@ -111,7 +111,6 @@ pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
     let ratios = (0..quick_or_deep(3, 7)).map(|number| {
         let mut world = World::new(number);
@@ -190,7 +189,6 @@ fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn shared_member_lists_do_not_change_behaviour() {
     let run = |number: u64, shared: Option<SharedMembers>| {
         let mut world = World::new(number);

@@ -126,7 +126,6 @@ fn run_with_faults(
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_programs_find_each_planted_defect_of_the_order() {
     let of_order = |flaw| (ClaimFlaw::None, flaw);
     for (flaws, used, words) in [
@@ -301,7 +300,6 @@ fn is_late_or_marked(load: &mut Workload, id: NodeId, name: &str) -> (bool, bool
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_name_keeps_its_past_among_thousands_and_a_new_name_has_none() {
     let mut load = network(0, 3, None);
     (load.world.checks, load.world.conditions.disk) = (None, Default::default());
@@ -315,7 +313,6 @@ fn a_name_keeps_its_past_among_thousands_and_a_new_name_has_none() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn seeds_without_room_for_further_names_cost_each_peer_one_wait() {
     let _bounds = Drawn::new(|bound| {
         matches!(bound, Bound::Names | Bound::FormerNames).then_some(bound.least() * 100)
@@ -547,7 +544,6 @@ fn time_behind_a_history(
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_new_message_does_not_wait_for_a_history_that_its_subscriber_does_not_want() {
     for (number, sizes) in
         (0..).zip([(100_000, 100), (100_000, 50_000), (4_000, 100), (900_000, 100)])

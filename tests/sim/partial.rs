@@ -84,7 +84,6 @@ fn the_last_of_two_peers_stays_ready_while_the_other_one_is_voted_dead() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn both_ends_of_a_broken_link_stay_ready_and_back_off_registration() {
     for_all(numbers(2, 4), |number| {
         let (mut world, _, peers) = six_peers(number);

@@ -30,7 +30,7 @@ const fn ms(millis: u64) -> Duration {
 /// broken. Without the bug the same numbers must be clean.
 fn assert_found(flaw: Flaw, invariants: &[u8], scenario: impl Fn(u64, Flaw) -> Outcome + Sync) {
     let mut others: Vec<String> = Vec::new();
-    // The quick suite begins near a number that has found the defect before.
+    // A quick run begins near a number that has found the defect before.
     let known = match flaw {
         Flaw::EmptyVoter => 52,
         Flaw::ReachableQuorum => 8,

@@ -143,7 +143,6 @@ fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_link_whose_route_has_changed_is_as_fast_as_a_new_one_within_30_s() {
     for (from, to) in [(0, 100), (100, 300), (300, 20)] {
         judge(&format!("from {from} to {to} ms"), 6, |number| {

@@ -136,7 +136,6 @@ fn live(number: u64, lives: u64, seal_from: usize, checked: bool) -> usize {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn version_vectors_stay_bounded_over_many_restarts() {
     let lives = from_env("RUMORMILL_LIVES").unwrap_or(quick_or_deep(450, 600));
     let longest = live(1, lives, 64, false);

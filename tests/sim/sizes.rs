@@ -154,7 +154,6 @@ fn the_reader_of_a_value_has_seen_what_its_writer_had_among_any_number_of_writer
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_metadata_of_a_read_replaces_all_siblings_that_it_has_shown() {
     // Writers, and the siblings that each one adds. The last two are more than metadata can list.
     let cases = [(3, 67), (20, 10), (5, 250), (250, 1)];
@@ -243,7 +242,6 @@ fn metadata_keeps_its_earlier_form_until_the_last_member_is_upgraded() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn unsigned_gossip_is_rolled_out_and_back_without_a_lost_message() {
     // This number has a key, and no earlier release.
     let mut load = Workload::new(7, 3, 6);

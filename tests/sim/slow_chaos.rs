@@ -22,7 +22,7 @@ use super::settle::unsettled_except;
 use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 
-/// Runs in the quick suite and in the deep one.
+/// Runs at the quick size and in the deep suite.
 const QUICK_RUNS: u64 = 10;
 const DEEP_RUNS: u64 = 60;
 
@@ -342,7 +342,6 @@ fn run(number: u64) -> (Tally, Vec<String>) {
 
 /// In this run a slow peer requests a message that all its announcers have dropped.
 #[test]
-#[ignore = "deep suite"]
 fn a_request_for_a_dropped_message_does_not_hold_back_the_report_of_a_gap() {
     assert_eq!(run(2_952).1, Vec::<String>::new());
 }
@@ -355,7 +354,6 @@ fn a_publisher_keeps_what_a_new_link_had_no_room_for() {
 
 /// In this run a notice of evictions reaches further back than a report that was already made.
 #[test]
-#[ignore = "deep suite"]
 fn a_slow_peer_reports_each_message_that_it_has_missed() {
     let _bounds = bounds::draw_except(1_164, &RATE_BOUNDS);
     assert_eq!(run(1_164).1, Vec::<String>::new());
@@ -363,7 +361,6 @@ fn a_slow_peer_reports_each_message_that_it_has_missed() {
 
 /// In this run a slow peer notes its first gap before any message of that origin has arrived.
 #[test]
-#[ignore = "deep suite"]
 fn a_gap_below_the_first_one_that_was_noted_is_reported_too() {
     let _bounds = bounds::draw_except(6_468, &RATE_BOUNDS);
     assert_eq!(run(6_468).1, Vec::<String>::new());

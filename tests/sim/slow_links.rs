@@ -44,8 +44,8 @@ pub type Figure = (&'static str, f64, Goal);
 
 pub const ZERO: Goal = Goal::Always(0.0);
 
-/// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants. The
-/// quick suite makes a third of the runs.
+/// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants. A
+/// quick run makes a third of the runs.
 pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
     let runs = for_all(numbers(runs.div_ceil(3), runs), |number| {
         let (load, mut figures) = scenario(number);
@@ -186,7 +186,6 @@ fn stream(number: u64, oldest: Option<Rates>) -> (Workload, Vec<Figure>) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_flood_loses_no_accepted_message() {
     judge("flood", FLOOD_RUNS, |number| {
         let mut load = network(number, 10, FLOOD_RATES);
@@ -219,7 +218,6 @@ fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_stream_at_a_quarter_of_the_rate_arrives_in_300_ms_and_about_once() {
     judge("stream", STREAM_RUNS.0, |number| stream(number, None));
 }
@@ -253,7 +251,6 @@ fn a_large_message_reaches_a_very_slow_member_in_time_and_without_suspicions() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_slow_oldest_member_does_not_delay_the_others() {
     judge("slow oldest member", STREAM_RUNS.0, |number| {
         let (load, mut figures) = stream(number, Some(Rates::mbit(0.25)));
@@ -308,7 +305,6 @@ fn a_new_replica_fetches_the_store_about_once() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_slow_member_does_not_delay_a_flood_and_reports_what_it_missed() {
     judge("flood with a slow member", FLOOD_RUNS, |number| {
         let run = |rates: Rates| {
@@ -361,7 +357,6 @@ fn a_publisher_whose_only_neighbour_is_slow_loses_no_accepted_message() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn members_with_slow_uplinks_receive_a_whole_flood() {
     judge("slow uplinks", FLOOD_RUNS, |number| {
         let rates = Rates::mbit(16.0);
@@ -377,7 +372,6 @@ fn members_with_slow_uplinks_receive_a_whole_flood() {
 
 /// Each origin exceeds its own share of the message list, and together they exceed the whole list.
 #[test]
-#[ignore = "deep suite"]
 fn simultaneous_floods_lose_nothing_and_do_not_block_each_other() {
     judge("four floods", FLOOD_RUNS, |number| {
         let mut load = network(number, 6, FLOOD_RATES);
@@ -390,7 +384,6 @@ fn simultaneous_floods_lose_nothing_and_do_not_block_each_other() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_neighbour_that_hangs_during_a_flood_stops_the_others_for_seconds_at_most() {
     judge("flood with a hung neighbour", FLOOD_RUNS, |number| {
         let mut load = network(number, 8, FLOOD_RATES);

@@ -26,7 +26,7 @@ use super::slow_chaos::draw_regions;
 use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 
-/// Runs in the quick suite and in the deep one.
+/// Runs at the quick size and in the deep suite.
 const RUNS: (u64, u64) = (12, 70);
 /// How often each fleet is replaced.
 const GENERATIONS: usize = 3;
@@ -361,7 +361,6 @@ fn run(number: u64) -> (Tally, Vec<String>) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_fleet_that_is_replaced_loses_nothing() {
     let numbers = numbers(RUNS.0, RUNS.1);
     let outcomes = for_all(numbers.clone(), |number| {
@@ -499,7 +498,6 @@ fn a_stop_with_nobody_to_take_the_data_is_quick_and_counts_it() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_peer_that_gets_only_small_packets_is_not_ready() {
     with_and_without_seeds(Rates::UNLIMITED, |fleet| {
         fleet.load.offer(fleet.serving[0], &Job::Write(value(100)), 200, Duration::ZERO);

@@ -1,12 +1,11 @@
-//! The switch between the quick suite and the deep one. Only the deep one runs the tests
-//! with `#[ignore = "deep suite"]` (docs/testing.md).
+//! The two sizes of a test. `cargo deep` chooses the deep one, and `cargo test` the quick one (docs/testing.md).
 
 /// Whether `RUMORMILL_DEEP=1` is set.
 pub fn is_deep() -> bool {
     from_env("RUMORMILL_DEEP").is_some_and(|value| value > 0)
 }
 
-/// The size of a test in the suite that runs: a number of runs, rounds or seconds.
+/// The size of a test in this run: a number of runs, rounds or seconds.
 pub fn quick_or_deep<T>(quick: T, deep: T) -> T {
     if is_deep() { deep } else { quick }
 }

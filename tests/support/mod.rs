@@ -1,4 +1,4 @@
-//! Helpers that the four test programs share (docs/testing.md).
+//! Helpers that the test programs share (docs/testing.md).
 #![allow(dead_code)] // each program uses only some of them
 
 pub mod cpu;

@@ -299,6 +299,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "deep suite"]
         fn each_message_is_restored_although_the_urgent_lane_overtakes(
             sent in prop::collection::vec((0..7_u8, prop::collection::vec((0..200_u16, 1..4_u64), 0..40)), 1..40),
         ) {
@@ -317,6 +318,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "deep suite"]
     fn a_context_takes_the_bytes_of_its_changes_and_ended_runs_are_forgotten() {
         let mut sender = Numbering::default();
         for first in 0..3_000 {

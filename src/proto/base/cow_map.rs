@@ -289,6 +289,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "deep suite"]
         fn cow_map_behaves_like_a_map_and_clones_are_independent(
             steps in proptest::collection::vec((0u16..400, 0u8..4, any::<bool>()), 0..1_500),
         ) {

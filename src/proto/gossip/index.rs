@@ -492,6 +492,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "deep suite"]
         fn index_hashes_depend_only_on_the_set(
             changes in proptest::collection::vec((0u16..400, any::<bool>(), 0u8..3), 0..900),
             salt in any::<Salt>(),

@@ -388,6 +388,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "deep suite"]
         fn any_two_sets_converge_within_the_cost_bound(
             one in side(2_000), other in side(2_000), salt in any::<Salt>(),
         ) {
@@ -404,6 +405,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "deep suite"]
         fn any_two_sets_converge_despite_loss(
             one in side(300), other in side(300),
             fate in any::<u64>(),

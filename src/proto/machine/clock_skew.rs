@@ -286,6 +286,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "deep suite"]
     fn strangers_with_wrong_clocks_fill_neither_the_log_nor_memory() {
         let now = START;
         let (mut clocks, mut lines) = (Clocks::default(), Lines::new());

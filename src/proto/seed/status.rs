@@ -203,6 +203,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "deep suite"]
     fn the_newest_decisions_are_kept_and_their_number_is_bounded() {
         let mut history = History::default();
         let peer = addr(1);

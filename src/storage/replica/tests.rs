@@ -65,6 +65,7 @@ fn a_replica_recovers_its_data() {
 
 /// Copying both files while the writer runs simulates a crash.
 #[test]
+#[ignore = "deep suite"]
 fn durable_writes_survive_a_kill_in_the_journal_or_the_database() {
     let dir = tempfile::tempdir().unwrap();
     let mut open = OpenReplica::open(dir.path()).unwrap();
@@ -96,6 +97,7 @@ fn durable_writes_survive_a_kill_in_the_journal_or_the_database() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_space_of_deleted_keys_is_freed_at_once_or_at_the_next_start() {
     for is_running in [true, false] {
         let dir = tempfile::tempdir().unwrap();
@@ -244,6 +246,7 @@ fn the_pieces_of_a_snapshot_take_effect_together_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_checkpoint_of_many_slices_keeps_the_latest_version_of_each_key() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());
@@ -299,6 +302,7 @@ fn a_clean_stop_leaves_the_format_of_the_previous_release() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());
@@ -333,6 +337,7 @@ fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop(
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_file_shrinks_when_few_long_values_are_replaced_among_many_short_ones() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());

@@ -60,6 +60,7 @@ fn read(mut messages: Messages, count: usize) -> tokio::task::JoinHandle<Vec<u8>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "deep suite"]
 async fn a_publisher_is_busy_until_its_only_neighbour_takes_its_messages() {
     let (peers, _seeds) = linked_peers(2).await;
     let received = read(peers[1].messages().await.unwrap(), 30);
@@ -88,6 +89,7 @@ async fn posts_are_refused_once_too_many_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "deep suite"]
 async fn a_slow_member_blocks_no_publisher_and_reports_missed_messages() {
     let (peers, _seeds) = linked_peers(3).await;
     let received = read(peers[1].messages().await.unwrap(), 24);

@@ -112,6 +112,7 @@ async fn answer_requests(peer: &Peer) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn a_cancelled_call_holds_nothing_and_can_be_repeated() {
     let (network, _seeds) = in_memory(1).await;
     let (peer, other) = (ready_peer(&network, 0).await.handle(), ready_peer(&network, 1).await);
@@ -178,6 +179,7 @@ async fn a_cancelled_wait_for_an_item_loses_none() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn a_cancelled_stop_goes_on() {
     type Stop = fn(Peer) -> Call<'static>;
     let stops: [Stop; 3] = [

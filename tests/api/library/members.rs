@@ -43,6 +43,7 @@ async fn tags_that_are_set_at_once_are_all_kept() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn each_quick_restart_shows_as_a_new_incarnation() {
     for (seeds, role) in [(0, None), (0, Some("web")), (3, None), (3, Some("web"))] {
         let (network, _seeds) = in_memory(seeds).await;

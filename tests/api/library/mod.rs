@@ -251,6 +251,7 @@ async fn a_write_reaches_all_replicas_and_reads_are_monotonic() {
 }
 
 #[tokio::test]
+#[ignore = "deep suite"]
 async fn a_late_or_restarted_replica_catches_up_and_keeps_acknowledged_writes() {
     let (network, _seeds) = start_seeds(1).await;
     let mut peers = vec![start_peer(&network).await, start_peer(&network).await];
@@ -298,6 +299,7 @@ async fn first_answer(peer: &Peer, key: &str) -> Result<serde_json::Value, Store
 }
 
 #[tokio::test]
+#[ignore = "deep suite"]
 async fn a_new_replica_serves_no_request_before_it_has_caught_up() {
     let (network, _seeds) = start_seeds(3).await;
     let old = [start_peer(&network).await, start_peer(&network).await];
@@ -472,6 +474,7 @@ async fn a_program_replies_to_a_request_from_another_member() {
 
 /// With a key, one member may hold only 64 connections to another, and each queues up to 16 MiB.
 #[tokio::test]
+#[ignore = "deep suite"]
 async fn many_requests_at_once_each_get_their_own_reply() {
     let key = NetworkKey::fresh().unwrap();
     let start = async || {
@@ -570,6 +573,7 @@ async fn a_leader_that_blocks_its_runtime_sees_the_loss_before_the_lease_ends() 
 }
 
 #[tokio::test]
+#[ignore = "deep suite"]
 async fn four_rivals_in_a_loop_get_the_name_equally_often() {
     let (network, seeds) = start_seeds(3).await;
     let mut peers = Vec::new();

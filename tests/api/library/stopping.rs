@@ -18,6 +18,7 @@ async fn an_ended_node_can_still_be_queried_and_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "deep suite"]
 async fn the_port_is_free_when_leave_or_stop_returns() {
     let reserved = Reserved::new();
     let me = Addr::from(reserved.addr);

@@ -19,6 +19,7 @@ async fn unread_messages_are_bounded_in_bytes_and_losses_are_reported_at_once() 
 }
 
 #[tokio::test]
+#[ignore = "deep suite"]
 async fn unread_tag_changes_are_bounded_and_end_with_the_present_tags() {
     let peer = start_alone().await;
     let mut changes = peer.handle().tag_changes().await.unwrap();
@@ -72,6 +73,7 @@ async fn events_and_tag_changes_end_with_a_member_and_show_the_peers_own_removal
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn the_first_subscription_of_a_newcomer_begins_with_the_last_hour_whenever_it_is_made() {
     let (network, _seeds) = in_memory(1).await;
     let (publisher, later) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);

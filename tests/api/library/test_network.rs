@@ -67,11 +67,13 @@ async fn cut_off_a_leader(number: u64, keys: Option<NetworkKeys>) -> Vec<Vec<Str
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn a_leader_that_is_cut_off_for_a_minute_has_a_successor_and_returns() {
     cut_off_a_leader(1, None).await;
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_same_number_gives_the_same_run_without_any_socket() {
     let run = |number, has_key: bool| {
         // A runtime without `enable_io` panics at the first socket.
@@ -91,6 +93,7 @@ fn the_same_number_gives_the_same_run_without_any_socket() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn a_crashed_peer_returns_with_its_data_or_without() {
     let (network, _seeds) = in_memory(1).await;
     let writer = ready_peer(&network, 0).await;
@@ -135,6 +138,7 @@ async fn a_strict_network_keeps_only_the_data_of_a_node_with_a_data_dir() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "deep suite"]
 async fn the_winner_of_a_race_in_a_strict_network_follows_from_its_number() {
     let race = async |number| {
         let network = TestNetwork::strict(number).with_seeds(3);

@@ -139,7 +139,6 @@ fn only_lines_that_are_known_to_be_unpublished_are_sent_again() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn publishing_lines_gives_up_on_a_peer_that_stays_away() {
     let sandbox = Sandbox::new();
     let mut publisher =

@@ -207,7 +207,6 @@ fn a_rolling_deploy_skips_a_version_that_was_rolled_back_and_keeps_its_server() 
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn prometheus_discovers_and_scrapes_the_web_servers() {
     require!(Namespaces, Program("nginx"), Program("prometheus"), Program("curl"));
     let mut hosts = Hosts::new();
@@ -341,7 +340,6 @@ impl Site {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn five_machines_end_each_round_of_faults_with_one_version_and_the_right_upstreams() {
     require!(Namespaces, Program("nginx"), Program("jq"), Program("curl"));
     let mut rng = SmallRng::seed_from_u64(from_env("RUMORMILL_SIM_SEED").unwrap_or(1));

@@ -132,7 +132,6 @@ fn a_truncated_framed_export_is_refused() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_long_line_is_refused_before_it_is_parsed() {
     let _load = heavy_load();
     let network = Nodes::with_peers(1);
@@ -154,7 +153,6 @@ fn a_long_line_is_refused_before_it_is_parsed() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn open_exports_and_watches_share_the_memory_of_the_store() {
     let _load = heavy_load();
     let network = Nodes::with_peers(1);

@@ -160,7 +160,6 @@ fn proxies(cluster: &mut Cluster, peer: SocketAddr) -> [(Running, SocketAddr); 2
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn curl_node_and_httpx_are_served_directly_and_behind_proxies() {
     require!(
         Program("curl"),
@@ -217,7 +216,6 @@ fn real_bytes(cluster: &Cluster, peer: SocketAddr) -> usize {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_budget_shows_the_memory_that_each_kind_of_client_takes() {
     const CLIENTS: usize = 500;
     let _alone = without_heavy_load();

@@ -78,10 +78,9 @@ fn check_urgent_requests(peer: SocketAddr) -> Duration {
     began.elapsed()
 }
 
-/// The quick suite has the usual numbers of clients, and the deep one ten times as many. `RUMORMILL_OVERLOAD`
+/// A quick run has the usual numbers of clients, and the deep suite ten times as many. `RUMORMILL_OVERLOAD`
 /// sets the seconds for each kind.
 #[test]
-#[ignore = "deep suite"]
 fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
     let _alone = without_heavy_load();
     let seconds = from_env("RUMORMILL_OVERLOAD");

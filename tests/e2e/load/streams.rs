@@ -49,7 +49,6 @@ fn a_quiet_watch_resumes_without_a_gap_after_many_changes_of_other_keys() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_client_that_does_not_read_gives_way_when_its_answer_keeps_too_many_replaced_values() {
     let _load = heavy_load();
     let mut cluster = Cluster::on_loopback();

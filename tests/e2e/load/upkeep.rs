@@ -45,7 +45,6 @@ fn a_sibling_is_written_to_the_disk_only_a_few_times() {
 
 #[test]
 #[cfg(target_env = "gnu")]
-#[ignore = "deep suite"]
 fn the_memory_of_deleted_keys_goes_back_to_the_system() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];
@@ -107,7 +106,6 @@ fn lines_are_counted_if_stdout_is_the_only_log_and_is_not_read() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_peer_without_room_for_the_store_is_not_ready_until_it_has_room() {
     require!(Mounts);
     let mut cluster = Cluster::on_loopback();
@@ -125,7 +123,6 @@ fn a_peer_without_room_for_the_store_is_not_ready_until_it_has_room() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_log_leaves_the_last_part_of_a_volume_to_the_data() {
     require!(Mounts);
     let mut cluster = Cluster::on_loopback();

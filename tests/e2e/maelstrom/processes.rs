@@ -237,7 +237,7 @@ impl Driver {
     }
 }
 
-/// Only the deep suite counts the messages, which takes 20 s with processors to spare. Both suites
+/// Only the deep suite counts the messages, which takes 20 s with processors to spare. Other tests
 /// count them in simulated time (`tests/sim/maelstrom`).
 #[test]
 fn twenty_five_processes_receive_every_broadcast_at_two_messages_per_operation() {

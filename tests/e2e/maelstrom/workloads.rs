@@ -13,7 +13,7 @@ use crate::support::wait::TIMEOUT;
 const CUTS: [[usize; 5]; 2] = [[0, 1, 0, 1, 1], [0, 1, 2, 3, 4]];
 
 /// Makes a request every twenty milliseconds, for one second without a partition and for six
-/// seconds during each. In the quick suite a partition lasts one second.
+/// seconds during each. In a quick run a partition lasts one second.
 fn under_cuts(driver: &mut Driver, mut request: impl FnMut(&mut Driver) -> Value) {
     let mut load = |driver: &mut Driver, time: u64| {
         let end = Instant::now() + Duration::from_secs(time);

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::cluster;
 use crate::support::depth::from_env;
 
-/// Seconds with faults, unless RUMORMILL_CLAIMS is set. The quick suite needs as many: on a busy
+/// Seconds with faults, unless RUMORMILL_CLAIMS is set. A quick run needs as many: on a busy
 /// machine too little happens in fewer.
 const SECONDS: u64 = 8;
 const PEERS: u16 = 4;

@@ -157,7 +157,6 @@ async fn wait_for_members(peer: &Peer, members: usize) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_flooding_member_neither_exhausts_memory_nor_displaces_other_messages() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);

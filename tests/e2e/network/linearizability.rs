@@ -24,7 +24,7 @@ use crate::support::depth::from_env;
 use crate::support::history::{Entry, Membership, Op, Requester, Ret};
 use crate::support::stub::Stub;
 
-/// Seconds with faults, unless RUMORMILL_LINEAR is set. The quick suite needs as many: on a busy
+/// Seconds with faults, unless RUMORMILL_LINEAR is set. A quick run needs as many: on a busy
 /// machine too little happens in fewer.
 const SECONDS: u64 = 10;
 /// Peers that join and end, and clients that read.

@@ -48,7 +48,6 @@ async fn flood(
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_flood_of_registrations_is_rate_limited_and_delays_no_other_peer() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);

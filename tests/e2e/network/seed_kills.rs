@@ -22,12 +22,12 @@ use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::stub::Stub;
 use crate::support::wait::{TIMEOUT, poll};
 
-/// Rounds of the first test in the quick suite and in the deep one, unless RUMORMILL_ROUNDS is set.
+/// Rounds of the first test at the quick size and in the deep suite, unless RUMORMILL_ROUNDS is set.
 const QUICK_ROUNDS: u64 = 4;
 const DEEP_ROUNDS: u64 = 25;
 /// Peers that register in each round.
 const A_ROUND: usize = 20;
-/// Seconds of the second test in the quick suite and in the deep one, unless RUMORMILL_STORM is set.
+/// Seconds of the second test at the quick size and in the deep suite, unless RUMORMILL_STORM is set.
 const QUICK_STORM: u64 = 4;
 const DEEP_STORM: u64 = 12;
 /// Peers that join and leave meanwhile.

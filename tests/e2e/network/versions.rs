@@ -308,7 +308,6 @@ fn a_rolling_upgrade_with_seeds_first_loses_no_member_or_data() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_rolling_upgrade_with_peers_first_loses_no_member_or_data() {
     upgrade(false);
 }

@@ -48,7 +48,6 @@ fn a_counter_under_a_lock_loses_no_step_over_http() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_counter_under_a_lock_loses_no_step_at_the_shell() {
     const STEP: &str = "
         count=$($ATTACH get --raw counter)

@@ -13,7 +13,6 @@ fn next_round(service: &mut Piped) -> u32 {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_service_for_python_gets_a_new_leader_when_its_peer_is_cut_off() {
     require!(Program("python3"));
     Cluster::on_hosts(3, |mut cluster| {

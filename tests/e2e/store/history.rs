@@ -16,7 +16,7 @@ use super::replicas::{Replicas, ask_within, get};
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::wait::{TIMEOUT, poll};
 
-/// Seconds with faults in the quick suite and in the deep one, unless RUMORMILL_CAUSAL is set.
+/// Seconds with faults at the quick size and in the deep suite, unless RUMORMILL_CAUSAL is set.
 const QUICK_SECONDS: u64 = 3;
 const DEEP_SECONDS: u64 = 10;
 const REPLICAS: u8 = 4;

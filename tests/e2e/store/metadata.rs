@@ -31,7 +31,6 @@ fn delete(peer: SocketAddr, key: &str, shown: &Value) -> u16 {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn each_initial_event_has_the_metadata_of_its_key() {
     let (_cluster, peer) = peer_with_jobs();
     let mut stream = TcpStream::connect(peer).unwrap();
@@ -48,7 +47,6 @@ fn each_initial_event_has_the_metadata_of_its_key() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn the_metadata_of_a_list_replaces_all_its_values_and_no_others() {
     let (_cluster, peer) = peer_with_jobs();
     let (_, list) = request(peer, "GET /kvs?prefix=jobs/&values=true", &Value::Null);

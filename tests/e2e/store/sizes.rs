@@ -142,7 +142,6 @@ fn an_import_keeps_each_deadline_and_goes_on_after_a_refused_line() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn a_client_whose_metadata_has_forgotten_its_keys_gets_advice_that_works() {
     let replicas = around_first(1, &["--ephemeral"]);
     let peer = replicas.addrs[0];

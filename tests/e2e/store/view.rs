@@ -123,7 +123,6 @@ fn fill(addr: SocketAddr) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn new_replicas_do_not_become_ready_from_each_other() {
     let mut replicas = Replicas::on_loopback(5);
     let addrs = replicas.addrs.clone();

@@ -48,7 +48,6 @@ impl Counters {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn each_addition_counts_once_despite_loss_and_partitions() {
     for workload in [Workload::GCounter, Workload::PnCounter] {
         for (number, batch, loss) in [

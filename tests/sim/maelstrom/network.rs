@@ -289,7 +289,6 @@ fn by_default_a_broadcast_is_cheap_and_quick() {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn without_a_batch_a_broadcast_takes_the_shortest_way() {
     let (each, median, most) = figures(Duration::ZERO);
     // Maelstrom itself counted 13.9. Of these, 12 are the broadcasts themselves.
@@ -353,7 +352,6 @@ fn nemesis(many: usize, batch: Duration, number: u64, loss: f64) {
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn broadcasts_survive_partitions() {
     nemesis(5, DEFAULT_BATCH, 1, 0.0);
     nemesis(5, Duration::ZERO, 2, 0.0);
@@ -384,7 +382,6 @@ fn latencies_in_partition(many: usize, batch: Duration, number: u64) -> (Duratio
 }
 
 #[test]
-#[ignore = "deep suite"]
 fn an_unacknowledged_message_is_rerouted_after_a_second() {
     let mut late = Vec::new();
     for many in [5, 25] {

@@ -104,6 +104,7 @@ fn invented_origins_get_little_room_and_evict_no_member_messages() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn invented_incarnations_take_no_room_from_other_members() {
     let mut list = MessageList::default();
     for number in 1..20_000 {
@@ -116,6 +117,7 @@ fn invented_incarnations_take_no_room_from_other_members() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_publisher_is_heard_after_any_number_of_crashes() {
     // Its first message may arrive before the record of its run.
     for lag in [0, 1] {
@@ -253,6 +255,7 @@ fn of_many(number: u64) -> Gossip {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn one_origin_gets_a_quarter_of_the_list_and_evicts_only_its_own_messages() {
     let one = |number| gossip(number, "x");
     let other = Gossip { origin: ([127, 0, 0, 1], 6001).into(), ..gossip(1, "kept") };
@@ -274,6 +277,7 @@ fn one_origin_gets_a_quarter_of_the_list_and_evicts_only_its_own_messages() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn large_messages_of_one_origin_leave_room_for_others_and_the_newest_is_held() {
     let mut list = MessageList::default();
     let large = Bytes::from(vec![7; MAX_PAYLOAD]);
@@ -442,6 +446,7 @@ fn a_late_message_with_an_older_past_does_not_shorten_that_of_later_ones() {
 
 proptest::proptest! {
     #[test]
+    #[ignore = "deep suite"]
     fn messages_are_found_by_number_after_gaps_duplicates_and_drops(
         steps in proptest::collection::vec((0..6_u8, 1..30_u64), 1..60),
     ) {

@@ -214,6 +214,7 @@ fn client_metadata_keeps_a_sibling_write_across_other_keys() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn metadata_of_a_client_that_never_reads_is_bounded() {
     let mut store = replica(1);
     let mut seen = Seen::default();
@@ -243,6 +244,7 @@ fn metadata_of_a_client_that_never_reads_is_bounded() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_client_replaces_every_version_that_it_names() {
     let mut store = replica(1);
     let named: Vec<String> = (0..100).map(|number| format!("named{number}")).collect();

@@ -998,6 +998,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "deep suite"]
     fn leaves_in_invented_names_are_bounded_and_forgotten() {
         let (mut detector, mut cx) = (FailureDetector::default(), context());
         for port in 0..=u16::MAX {

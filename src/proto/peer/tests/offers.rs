@@ -273,6 +273,7 @@ fn a_message_that_was_handed_over_is_not_sent_again_for_a_late_answer() {
 
 proptest! {
     #[test]
+    #[ignore = "deep suite"]
     fn no_sequence_of_signals_makes_a_peer_panic(
         signals in proptest::collection::vec(
             (0..7_u8, proptest::collection::vec((0..9_usize, 0..4_u64), 0..12), 0..2_000_u64),

@@ -396,6 +396,7 @@ fn a_network_that_is_founded_again_is_logged_and_the_earlier_registry_is_kept() 
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn the_cost_of_a_comparison_depends_on_the_differences_only() {
     let all = members(100_000);
     let mut cluster = Cluster::of(2);
@@ -420,6 +421,7 @@ fn the_cost_of_a_comparison_depends_on_the_differences_only() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_large_registry_moves_to_an_empty_seed_in_frames() {
     let mut cluster = Cluster::of(3);
     cluster.disks = vec![(BootstrapStage::Voting, members(60_000)); 3];

@@ -148,6 +148,7 @@ fn write_batch(stage: &mut TestReplica, batch: usize) {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn writers_cannot_outrun_the_deletes() {
     let mut stage = TestReplica::new();
     // In each turn of 200 ms, two clients write four times as many values as one step deletes.

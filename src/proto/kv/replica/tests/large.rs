@@ -113,6 +113,7 @@ fn filled(writer: &str) -> StoreState {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn one_replica_deletes_a_mass_of_expired_values_in_small_steps() {
     // The writer has restarted, or is gone.
     for writer in ["127.0.0.1:0@7", "127.0.0.1:9@7"] {

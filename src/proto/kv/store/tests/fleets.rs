@@ -107,6 +107,7 @@ fn a_version_is_small_among_1_000_writers() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_peer_of_release_0_1_1_finds_the_floor_and_the_newest_writes_in_long_metadata() {
     let (mut store, metadata) = work(700, 100, 300, 3);
     let key = store.keys().next().unwrap().clone();
@@ -119,6 +120,7 @@ fn a_peer_of_release_0_1_1_finds_the_floor_and_the_newest_writes_in_long_metadat
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
     let (mut store, _) = work(700, 100, 300, 9_999);
     let mut new = replica(2);
@@ -131,6 +133,7 @@ fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
 }
 
 #[test]
+#[ignore = "deep suite"]
 fn a_version_that_release_0_1_1_has_stored_shows_the_same_vector_clock() {
     let (mut store, _) = work(700, 100, 300, 9_999);
     store.rename(name(100, 0));

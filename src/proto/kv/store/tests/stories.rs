@@ -296,6 +296,7 @@ proptest! {
     /// it has seen, and none without its causal past. After all replicas have exchanged their
     /// writes, they are equal.
     #[test]
+    #[ignore = "deep suite"]
     fn replicas_show_the_writes_in_their_context_and_converge(
         steps in proptest::collection::vec(step(KEYS.len()), 0..60)
     ) {
@@ -330,6 +331,7 @@ proptest! {
     /// A client's writes replace only values that the client was shown, whatever it has read and in
     /// which order.
     #[test]
+    #[ignore = "deep suite"]
     fn a_write_replaces_only_versions_in_its_context(
         steps in proptest::collection::vec(step(MANY_KEYS.len()), 300..400)
     ) {
