@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use serde_json::json;
 
 use super::members::Fleet;
-use crate::harness::{Sandbox, free_address};
+use crate::harness::{Sandbox, free_address, is_open};
 use crate::support::http::send;
 use crate::support::process::{PEER, allow_many_files};
 use crate::support::wait::{TIMEOUT, until};
@@ -28,11 +28,14 @@ fn waiters_leave_room_for_the_health_check_and_the_renewal() {
     allow_many_files();
     let mut waiters: Vec<_> = (0..1_030).map(wait).collect();
     let one_more = || peer.ask("PUT /claims/other?wait=1s&ttl=1s", &json!(null)).0;
-    until("a waiter is refused", || {
-        // The last claim may have had a place while the other waiters were refused.
-        waiters.push(wait(0));
-        (one_more() == 503).then_some(())
+    // Only a refused waiter gets an answer. No other claim may come before that: it could overtake the last
+    // waiters, have them refused, and then leave its place empty.
+    let refused = until("a waiter is refused", || {
+        waiters.iter().rposition(|waiter| !is_open(waiter.get_ref()))
     });
+    let status = waiters.remove(refused).lines().next().unwrap().unwrap();
+    assert!(status.contains(" 503 "), "{status}");
+    assert_eq!(one_more(), 503);
     assert_eq!(peer.ask("POST /queries/any", &json!(null)).0, 200);
     assert_eq!(
         send(peer.addr, "GET /health", &["Host: localhost"], b"", TIMEOUT).unwrap().status,
