@@ -5,16 +5,14 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
-#[allow(dead_code)] // other benchmarks use the rest
-#[path = "registry/usage.rs"]
-mod usage;
-
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use harness::{Process, free_addresses, usage};
 
 const SEED: &str = env!("CARGO_BIN_EXE_seed");
 const PEER: &str = env!("CARGO_BIN_EXE_peer");
@@ -27,14 +25,13 @@ const QUIET: Duration = Duration::from_secs(2);
 
 /// Free ports on loopback.
 fn ports(count: usize) -> Vec<u16> {
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+    free_addresses(count).iter().map(SocketAddr::port).collect()
 }
 
 /// The processes of one system. The members at the end are there to be killed.
 struct Fleet {
-    members: Vec<Child>,
-    others: Vec<Child>,
+    members: Vec<Process>,
+    others: Vec<Process>,
     /// The address at which each member takes commands.
     control: Vec<String>,
     dir: tempfile::TempDir,
@@ -54,8 +51,8 @@ impl Fleet {
         command
     }
 
-    fn spawn(&self, line: &str) -> Child {
-        self.command(line).spawn().unwrap()
+    fn spawn(&self, line: &str) -> Process {
+        Process::start(self.command(line))
     }
 
     fn rumormill(victims: usize) -> Self {
@@ -139,11 +136,7 @@ impl Fleet {
     }
 
     fn kill(&mut self) -> f64 {
-        self.time("members", |fleet| {
-            let mut victim = fleet.members.pop().unwrap();
-            victim.kill().unwrap();
-            victim.wait().unwrap();
-        })
+        self.time("members", |fleet| fleet.members.pop().unwrap().kill())
     }
 
     fn deploy(&mut self, line: &str) -> f64 {
@@ -162,14 +155,12 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         // With SIGTERM, handlers end their commands.
-        let all = self.others.iter().rev().chain(&self.members).map(|child| child.id().to_string());
-        let _ = self.command(&format!("kill {}", all.collect::<Vec<_>>().join(" "))).status();
-        self.others.iter_mut().chain(&mut self.members).for_each(|child| drop(child.wait()));
+        self.others.iter_mut().rev().for_each(Process::stop);
     }
 }
 
-fn resident_mib(child: &Child) -> f64 {
-    usage::resident(child.id())
+fn resident_mib(process: &Process) -> f64 {
+    usage::resident(process.pid())
 }
 
 fn request(at: &str, head: &str, body: &str) -> TcpStream {

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::figures::median;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Notify, Semaphore};
@@ -356,11 +357,6 @@ impl Figures {
         let values = values.filter(|values| values.len() == NAMES.len())?;
         Some(Self(NAMES.into_iter().zip(values).collect()))
     }
-}
-
-pub fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 /// Formats a figure with its significant digits.

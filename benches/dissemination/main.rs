@@ -15,9 +15,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod floor;
-#[path = "../rivals/src/host.rs"]
-#[allow(dead_code, reason = "only benches/rivals kills a host")]
-mod host;
 mod load;
 mod ours;
 

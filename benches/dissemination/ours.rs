@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use harness::host::Host;
 use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use rumormill::node::{Peer, Port, Received, Seed, bind};
 use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
@@ -12,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::sync::RwLock;
 
 use super::NODES;
-use super::host::Host;
 use super::load::{Figures, Ledger, Mode, Numbers, WARM_UP, play};
 
 /// A port whose links are encrypted if there is a key.

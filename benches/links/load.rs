@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::figures::median;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::ledger::{Inbox, payload};
@@ -384,12 +385,6 @@ impl Run {
             ("most sent by one peer, copies of the load", copies(sent.max().unwrap(), count)),
         ]
     }
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 /// The processor time of this process.

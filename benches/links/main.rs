@@ -14,9 +14,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
-#[path = "../rivals/src/host.rs"]
-#[allow(dead_code, reason = "no host is shared, killed or stopped here")]
-mod host;
 mod ledger;
 mod load;
 mod ours;

@@ -10,13 +10,13 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use harness::host::Host;
 use nix::sched::{CloneFlags, unshare};
 use tappers::{Interface, Tun};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::router::Router;
-use crate::host::Host;
 
 /// The router of this process. Without one, namespaces are on the bridge.
 pub static ROUTER: OnceLock<Router> = OnceLock::new();

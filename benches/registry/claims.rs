@@ -2,17 +2,18 @@
 
 use std::time::{Duration, Instant};
 
+use harness::figures::{millis, show};
+use harness::{Cluster, this_build};
 use rumormill::{ClaimRequest, Peer, PeerConfig, bind};
 use tokio::runtime::Runtime;
 
-use crate::seeds::Seeds;
-use crate::{millis, one_by_one, show};
+use crate::network::network_of;
 
 const LEASE: Duration = Duration::from_secs(1);
 
-async fn start(seeds: &Seeds) -> Peer {
+async fn start(cluster: &Cluster) -> Peer {
     let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-    let config = PeerConfig::new(listener.local_addr().unwrap().into(), seeds.network.clone());
+    let config = PeerConfig::new(listener.local_addr().unwrap().into(), network_of(cluster));
     let peer = Peer::start(listener, config.gossip_count(0)).unwrap();
     peer.ready().await.unwrap();
     peer
@@ -36,11 +37,11 @@ async fn next_one(next: &Peer, name: &str, free: impl AsyncFnOnce() -> Instant) 
     millis(held.saturating_duration_since(freed))
 }
 
-pub fn figures(runtime: &Runtime, rounds: usize) {
+/// `registration` is the number of single registrations a second.
+pub fn figures(runtime: &Runtime, rounds: usize, registration: f64) {
     runtime.block_on(async {
-        let registration = one_by_one(rounds).await;
-        let seeds = Seeds::start(3);
-        let (one, other) = (start(&seeds).await, start(&seeds).await);
+        let cluster = Cluster::of_seeds(&this_build!());
+        let (one, other) = (start(&cluster).await, start(&cluster).await);
         let (mut granted, mut released) = (Vec::new(), Vec::new());
         for round in 0..rounds {
             let asked = Instant::now();
@@ -58,7 +59,7 @@ pub fn figures(runtime: &Runtime, rounds: usize) {
         let mean = granted.iter().sum::<f64>() / rounds as f64;
         show("one claim, 3 seeds", "ms", granted);
         println!(
-            "{:<58}{:>10.2}  registrations",
+            "{:<62}{:>10.2}  registrations",
             "a claim takes as long as",
             mean * registration / 1e3
         );
@@ -67,7 +68,7 @@ pub fn figures(runtime: &Runtime, rounds: usize) {
         for round in 0..5 {
             // Its connections close without a word, as after `kill -9`.
             let process = Runtime::new().unwrap();
-            let network = seeds.network.clone();
+            let network = network_of(&cluster);
             let name = format!("crash-{round}");
             let claimed = request(name.clone());
             let held = process.spawn(async move {

@@ -1,8 +1,12 @@
 //! Measures memory, traffic and start time with a registry of 100,000 members.
 
-use std::process::{Command, Stdio};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use harness::client::wait_for_body;
+use harness::figures::{millis, show};
+use harness::usage::resident;
+use harness::{Cluster, SEEDS, free_addresses, this_build};
 use rumormill::net::handshake;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::machine::commands::SeedChange;
@@ -12,13 +16,10 @@ use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{Answer, Role, Welcome};
 use rumormill::storage::OpenStore;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
-use super::client::Client;
-use super::seeds::Seeds;
+use super::network::network_of;
 use super::stub::Stub;
-use super::usage::resident;
-use super::{millis, show};
 
 const MEMBERS: u32 = 100_000;
 
@@ -52,8 +53,8 @@ async fn everybody(listener: TcpListener, network: Network) {
     }
 }
 
-fn fill(seeds: &Seeds, place: usize, port: u16) {
-    let store = OpenStore::open(&seeds.data(place)).unwrap();
+fn fill(data: &Path, port: u16) {
+    let store = OpenStore::open(data).unwrap();
     let store = store.start(|_| {}, |error| panic!("{error}")).unwrap();
     let mut changes = vec![SeedChange::Standing(BootstrapStage::Voting)];
     changes.extend((0..MEMBERS).map(|number| {
@@ -66,47 +67,31 @@ fn fill(seeds: &Seeds, place: usize, port: u16) {
 
 /// Memory of a real peer in MiB when it has all members. Some are voted dead meanwhile, since one
 /// listener serves all.
-async fn peer_that_knows_them(seeds: &Seeds) -> f64 {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut peer = Command::new(env!("CARGO_BIN_EXE_peer"))
-        .args(["127.0.0.1", "0", "config.txt", "--ephemeral", "--gossip-count", "0"])
-        .args(["--http", &free.to_string()])
-        .current_dir(seeds.folder())
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    loop {
-        // Another process cannot wait for the peer's member count, so it is read repeatedly.
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        if TcpStream::connect(free).await.is_err() {
-            continue;
-        }
-        let (_, metrics) = Client::connect(free).await.ask("GET", "/metrics", "").await;
-        let metrics = String::from_utf8(metrics).unwrap();
+async fn peer_that_knows_them(cluster: &mut Cluster) -> f64 {
+    let addr = free_addresses(1)[0];
+    cluster.add_http_peer(addr, &["--ephemeral"]);
+    let has_most = |metrics: &str| {
         let members = metrics.lines().find_map(|line| line.strip_prefix("rumormill_members "));
-        if members.is_some_and(|members| members.parse::<u32>().unwrap() > MEMBERS / 10 * 9) {
-            break;
-        }
-    }
-    let memory = resident(peer.id());
-    peer.kill().unwrap();
-    peer.wait().unwrap();
-    memory
+        members.is_some_and(|members| members.parse::<u32>().unwrap() > MEMBERS / 10 * 9)
+    };
+    wait_for_body(addr, "/metrics", has_most).await;
+    resident(cluster.peers[0].process.pid())
 }
 
 pub async fn figures() {
-    let mut seeds = Seeds::prepare(3);
+    let mut cluster = Cluster::prepare(&this_build!(), &free_addresses(SEEDS));
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let serving = tokio::spawn(everybody(listener, seeds.network.clone()));
-    (0..3).for_each(|place| fill(&seeds, place, port));
-    (0..3).for_each(|place| seeds.run(place));
-    seeds.wait_until_connected(6);
-    let stub = Stub::start(&seeds.network).await;
+    let serving = tokio::spawn(everybody(listener, network_of(&cluster)));
+    for seed in cluster.seed_addresses() {
+        fill(&cluster.data("seed", *seed), port);
+    }
+    cluster.start_seeds();
+    cluster.wait_until_seeds_connect();
+    let stub = Stub::start(&network_of(&cluster)).await;
     let mut lists = Vec::new();
     for round in 0..9 {
-        let mut line = stub.call(seeds.addr(round)).await.unwrap();
+        let mut line = stub.call(cluster.seed_address(round)).await.unwrap();
         let start = Instant::now();
         let list = line.list().await.unwrap();
         lists.push(millis(start.elapsed()));
@@ -115,11 +100,11 @@ pub async fn figures() {
     show("a list of 100,000 while all members are looked at", "ms", lists);
     let mut restarts = Vec::new();
     for round in 0..3 {
-        seeds.kill(round);
+        cluster.seeds[round].process.kill();
         let start = Instant::now();
-        seeds.run(round);
+        cluster.seeds[round].process.restart();
         loop {
-            if let Ok(mut line) = stub.call(seeds.addr(round)).await
+            if let Ok(mut line) = stub.call(cluster.seed_address(round)).await
                 && let Ok(list) = line.list().await
             {
                 assert_eq!(list.len(), MEMBERS as usize);
@@ -136,15 +121,15 @@ pub async fn figures() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     let mut lists = Vec::new();
     for round in 0..9 {
-        let mut line = stub.call(seeds.addr(round)).await.unwrap();
+        let mut line = stub.call(cluster.seed_address(round)).await.unwrap();
         let start = Instant::now();
         line.list().await.unwrap();
         lists.push(millis(start.elapsed()));
     }
     show("a list of 100,000", "ms", lists);
-    let memory = (0..3).map(|place| resident(seeds.pid(place))).collect();
+    let memory = (0..3).map(|place| resident(cluster.pids()[place])).collect();
     show("resident memory of a seed with 100,000 members", "MiB", memory);
-    let memory = vec![peer_that_knows_them(&seeds).await];
+    let memory = vec![peer_that_knows_them(&mut cluster).await];
     show("resident memory of a peer that knows them", "MiB", memory);
     serving.abort();
 }

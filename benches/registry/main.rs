@@ -15,40 +15,25 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod claims;
-#[allow(dead_code)] // benches/store uses the rest
-#[path = "../store/client.rs"]
-mod client;
 mod large;
-#[allow(dead_code)] // benches/scale uses the rest
-mod seeds;
+mod network;
 #[allow(dead_code)] // the tests use the rest
 #[path = "../../tests/support/stub.rs"]
 mod stub;
-mod usage;
 
 use std::time::{Duration, Instant};
 
+use harness::figures::{millis, show, show_head};
+use harness::usage::processor_time;
+use harness::{Cluster, Launch, this_build};
 use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use tokio::runtime::Runtime;
 
-use self::seeds::Seeds;
+use self::network::network_of;
 use self::stub::{Failure, Stub};
-use self::usage::processor_time;
 
 /// Peers that register at the same time.
 const CROWD: usize = 1_000;
-
-/// Prints one figure with median, 99th percentile and maximum.
-pub fn show(name: &str, unit: &str, mut values: Vec<f64>) {
-    values.sort_by(f64::total_cmp);
-    let at = |share: f64| values[((values.len() - 1) as f64 * share).round() as usize];
-    let n = values.len();
-    println!("{name:<58}{:>10.2}{:>10.2}{:>10.2}  {unit} (n={n})", at(0.5), at(0.99), at(1.0));
-}
-
-pub fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
@@ -62,7 +47,8 @@ fn main() {
     }
     if args.first().is_some_and(|arg| arg == "claims") {
         let rounds = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(500);
-        return claims::figures(&Runtime::new().unwrap(), rounds);
+        let runtime = Runtime::new().unwrap();
+        return claims::figures(&runtime, rounds, runtime.block_on(one_by_one(rounds)));
     }
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
         None => 1_000,
@@ -75,12 +61,12 @@ fn main() {
         }
     };
     let runtime = Runtime::new().unwrap();
-    println!("{:<58}{:>10}{:>10}{:>10}", "figure", "median", "p99", "maximum");
+    show_head();
     let alone = runtime.block_on(one_by_one(rounds));
     let crowds: Vec<f64> = (0..5).map(|_| runtime.block_on(crowd(None)).rate).collect();
     let best = crowds.iter().copied().fold(0.0, f64::max);
     show("registrations a second, 1,000 peers at once, 3 seeds", "/s", crowds);
-    println!("{:<58}{:>10.1}  times one by one", "the best of these", best / alone);
+    println!("{:<62}{:>10.1}  times one by one", "the best of these", best / alone);
     runtime.block_on(one_killed());
     runtime.block_on(no_quorum());
     runtime.block_on(large::figures());
@@ -88,13 +74,13 @@ fn main() {
 
 /// Registers one peer after another, each over an open connection. Returns registrations a second.
 async fn one_by_one(rounds: usize) -> f64 {
-    let seeds = Seeds::start(3);
+    let cluster = Cluster::of_seeds(&this_build!());
     let mut times = Vec::new();
     let mut stubs = Vec::new();
     let mut asked = Duration::ZERO;
     for round in 0..rounds {
-        let stub = Stub::start(&seeds.network).await;
-        let mut line = stub.call(seeds.addr(round % 3)).await.unwrap();
+        let stub = Stub::start(&network_of(&cluster)).await;
+        let mut line = stub.call(cluster.seed_address(round % 3)).await.unwrap();
         let start = Instant::now();
         line.register(stub.incarnation).await.unwrap();
         asked += start.elapsed();
@@ -145,20 +131,20 @@ fn encrypted_crowds(runtime: &Runtime, times: usize) {
 /// A thousand peers register at the same time. Returns registrations a second until the last
 /// answer.
 async fn crowd(key: Option<&NetworkKey>) -> Crowd {
-    let seeds = Seeds::start_with(3, key);
+    let cluster = Cluster::of_seeds(&Launch { key: key.map(NetworkKey::line), ..this_build!() });
     let mut lines = Vec::new();
     for place in 0..CROWD {
         let security = key.map(|key| {
             let (keys, secret) = (NetworkKeys::of(key.clone()), Secret::fresh().unwrap());
-            Security::new(keys, secret, KnownSeeds::of(&seeds.network))
+            Security::new(keys, secret, KnownSeeds::of(&network_of(&cluster)))
         });
         let any = ([127, 0, 0, 1], 0).into();
-        let stub = Stub::start_as(&seeds.network, any, security).await;
-        let line = stub.call(seeds.addr(place % 3)).await.unwrap();
+        let stub = Stub::start_as(&network_of(&cluster), any, security).await;
+        let line = stub.call(cluster.seed_address(place % 3)).await.unwrap();
         lines.push((stub, line));
     }
     let used = || {
-        let seeds: f64 = (0..3).map(|place| processor_time(seeds.pid(place))).sum();
+        let seeds: f64 = (0..3).map(|place| processor_time(cluster.pids()[place])).sum();
         (processor_time(std::process::id()), seeds)
     };
     let before = used();
@@ -189,19 +175,21 @@ async fn crowd(key: Option<&NetworkKey>) -> Crowd {
 /// One seed is killed while peers register. Each peer then tries the next seed, as real peers do,
 /// so that no registration fails.
 async fn one_killed() {
-    let mut seeds = Seeds::start(3);
+    let mut cluster = Cluster::of_seeds(&this_build!());
     let mut times = Vec::new();
     let mut failed = 0;
     let mut stubs = Vec::new();
     for round in 0..400 {
         if round == 100 {
-            seeds.kill(0);
+            cluster.seeds[0].process.kill();
         }
-        let stub = Stub::start(&seeds.network).await;
+        let stub = Stub::start(&network_of(&cluster)).await;
         let start = Instant::now();
         let mut done = false;
         for next in 0..3 {
-            let Ok(mut line) = stub.call(seeds.addr(round + next)).await else { continue };
+            let Ok(mut line) = stub.call(cluster.seed_address(round + next)).await else {
+                continue;
+            };
             match line.register(stub.incarnation).await {
                 Ok(()) => done = true,
                 Err(Failure::Gone) => continue,
@@ -214,20 +202,20 @@ async fn one_killed() {
         stubs.push(stub);
     }
     show("registration while one of three seeds is killed", "ms", times);
-    println!("{:<58}{failed:>10}  of 400", "of these failed");
+    println!("{:<62}{failed:>10}  of 400", "of these failed");
 }
 
 /// Measures how long a peer waits for the answer that one of three seeds is no quorum.
 async fn no_quorum() {
-    let mut seeds = Seeds::start(3);
-    let stub = Stub::start(&seeds.network).await;
-    stub.call(seeds.addr(0)).await.unwrap().register(stub.incarnation).await.unwrap();
-    seeds.kill(1);
-    seeds.kill(2);
+    let mut cluster = Cluster::of_seeds(&this_build!());
+    let stub = Stub::start(&network_of(&cluster)).await;
+    stub.call(cluster.seed_address(0)).await.unwrap().register(stub.incarnation).await.unwrap();
+    cluster.seeds[1].process.kill();
+    cluster.seeds[2].process.kill();
     let mut times = Vec::new();
     for _ in 0..5 {
-        let stub = Stub::start(&seeds.network).await;
-        let mut line = stub.call(seeds.addr(0)).await.unwrap();
+        let stub = Stub::start(&network_of(&cluster)).await;
+        let mut line = stub.call(cluster.seed_address(0)).await.unwrap();
         let start = Instant::now();
         let told = line.register(stub.incarnation).await;
         times.push(millis(start.elapsed()));

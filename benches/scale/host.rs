@@ -55,9 +55,13 @@ pub fn run(seeds: &str, count: usize) {
     runtime.block_on(serve(seeds, count, asked));
 }
 
+/// The network of the seeds in a list with commas.
+pub fn network(seeds: &str) -> Network {
+    Network::new(DEFAULT_NETWORK, seeds.split(',').map(|seed| seed.parse().unwrap()))
+}
+
 async fn serve(seeds: &str, count: usize, mut asked: mpsc::UnboundedReceiver<String>) {
-    let seeds = seeds.split(',').map(|seed| seed.parse().unwrap());
-    let network = Network::new(DEFAULT_NETWORK, seeds);
+    let network = network(seeds);
     let (notes, lines) = (Notes::default(), Arc::new(Lines::default()));
     let mut peers = Vec::new();
     for _ in 0..count {

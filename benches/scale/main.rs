@@ -8,26 +8,21 @@
 
 mod host;
 mod plot;
-#[allow(dead_code)] // another benchmark uses the rest
-#[path = "../registry/seeds.rs"]
-mod seeds;
 #[allow(dead_code)] // the tests use the rest
 #[path = "../../tests/support/stub.rs"]
 mod stub;
-#[path = "../registry/usage.rs"]
-mod usage;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use harness::usage::{processor_time, resident};
+use harness::{Cluster, Process, this_build};
 use host::now;
-use seeds::Seeds;
 use stub::Stub;
 use tokio::runtime::Runtime;
-use usage::{processor_time, resident};
 
 /// The largest network in which each peer has a process of its own. In larger ones [`TOGETHER`]
 /// peers share a process.
@@ -49,7 +44,7 @@ const IDLE: Duration = Duration::from_secs(10);
 
 /// A process with peers in it.
 struct Host {
-    child: Child,
+    process: Process,
     ask: ChildStdin,
     answers: BufReader<ChildStdout>,
     peers: usize,
@@ -57,16 +52,13 @@ struct Host {
 
 impl Host {
     fn start(seeds: &str, peers: usize) -> Self {
-        let mut child = Command::new("nice")
-            .args(["-n", PRIORITY])
-            .arg(std::env::current_exe().unwrap())
-            .args(["host", seeds, &peers.to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let (ask, answers) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-        Self { child, ask, answers: BufReader::new(answers), peers }
+        let mut command = Command::new("nice");
+        command.args(["-n", PRIORITY]).arg(std::env::current_exe().unwrap());
+        command.args(["host", seeds, &peers.to_string()]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::start(command);
+        let (ask, answers) = process.take_pipes().unwrap();
+        Self { process, ask, answers: BufReader::new(answers), peers }
     }
 
     fn line(&mut self) -> String {
@@ -80,13 +72,6 @@ impl Host {
     }
 }
 
-impl Drop for Host {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Answers of all processes: the events since the last request, by word and text with their times,
 /// and the totals of payloads and log lines.
 #[derive(Default)]
@@ -96,8 +81,13 @@ struct Told {
     lines: u64,
 }
 
+/// The addresses of the seeds, as an argument of a host.
+fn seed_list(seeds: &Cluster) -> String {
+    seeds.seed_addresses().iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
 struct Network {
-    seeds: Seeds,
+    seeds: Cluster,
     hosts: Vec<Host>,
     peers: usize,
 }
@@ -105,8 +95,8 @@ struct Network {
 impl Network {
     /// Starts all peers at once. Returns the seconds until the last one was registered and linked.
     fn start(peers: usize) -> (Self, f64) {
-        let seeds = Seeds::start(3);
-        let list = (0..3).map(|place| seeds.addr(place).to_string()).collect::<Vec<_>>().join(",");
+        let seeds = Cluster::of_seeds(&this_build!());
+        let list = seed_list(&seeds);
         let each = if peers > PROCESSES { TOGETHER } else { 1 };
         let start = now();
         let mut hosts: Vec<Host> = (0..peers / each).map(|_| Host::start(&list, each)).collect();
@@ -118,7 +108,7 @@ impl Network {
 
     /// Requests the events of all processes.
     fn ask(&mut self) -> Told {
-        let mut told = Told { lines: self.seeds.log_lines(), ..Told::default() };
+        let mut told = Told { lines: self.seeds.log().lines().count() as u64, ..Told::default() };
         self.hosts.iter_mut().for_each(|host| host.say("tell"));
         for host in &mut self.hosts {
             loop {
@@ -140,8 +130,8 @@ impl Network {
     }
 
     fn pids(&self) -> Vec<u32> {
-        let seeds = (0..3).map(|place| self.seeds.pid(place));
-        seeds.chain(self.hosts.iter().map(|host| host.child.id())).collect()
+        let seeds = self.seeds.pids().into_iter();
+        seeds.chain(self.hosts.iter().map(|host| host.process.pid())).collect()
     }
 
     /// Processor time of all processes in seconds.
@@ -175,8 +165,8 @@ fn measure(peers: usize) -> Figures {
     figures.push(("idle: processor, all processes, cores", (network.used() - used) / seconds));
     figures.push(("idle: bytes a peer and second", quiet / peers as f64));
     let host = &network.hosts[network.hosts.len() / 2];
-    figures.push(("resident memory a peer, MiB", resident(host.child.id()) / host.peers as f64));
-    figures.push(("resident memory of a seed, MiB", resident(network.seeds.pid(0))));
+    figures.push(("resident memory a peer, MiB", resident(host.process.pid()) / host.peers as f64));
+    figures.push(("resident memory of a seed, MiB", resident(network.seeds.pids()[0])));
     figures.push(("a list of members for a newcomer, bytes", list(&network, quiet)));
     figures.extend(messages(&mut network, quiet));
     figures.extend(deaths(&mut network, quiet));
@@ -186,11 +176,11 @@ fn measure(peers: usize) -> Figures {
 /// Bytes on the wire for the member list that a seed sends to a new peer, and for the request.
 fn list(network: &Network, quiet: f64) -> f64 {
     Runtime::new().unwrap().block_on(async {
-        let stub = Stub::start(&network.seeds.network).await;
+        let stub = Stub::start(&host::network(&seed_list(&network.seeds))).await;
         let mut all = 0.0;
         // A peer does not request the list from the same seed twice in a row.
         for seed in 0..3 {
-            let mut line = stub.call(network.seeds.addr(seed)).await.unwrap();
+            let mut line = stub.call(network.seeds.seed_address(seed)).await.unwrap();
             let (sent, start) = (wire(), now());
             assert_eq!(line.list().await.unwrap().len(), network.peers);
             all += wire() - sent - quiet * (now() - start) as f64 / 1e6;

@@ -1,14 +1,15 @@
 //! Measures reads of one peer against nginx, and the cost of a long write. nginx and `wrk` have to be installed.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
+use harness::client::Client;
+use harness::figures::show;
+use harness::usage::processor_time;
+use harness::{Process, free_addresses};
 use serde_json::{Value, json};
 
-use super::client::Client;
-use super::replicas::Replicas;
-use super::show;
-use super::usage::processor_time;
+use super::replicas;
 
 /// A list of small records with about this many bytes.
 fn document(bytes: usize) -> String {
@@ -37,9 +38,9 @@ fn wrk(addr: SocketAddr, path: &str) -> f64 {
 }
 
 async fn reads() {
-    let replicas = Replicas::start(1, true).await;
-    let (peer, dir) = (replicas.addrs[0], tempfile::tempdir().unwrap());
-    let nginx = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let replicas = replicas::start(1, true).await;
+    let (peer, dir) = (replicas.peers[0].addr, tempfile::tempdir().unwrap());
+    let nginx = free_addresses(1)[0];
     let root = dir.path().display();
     let config = format!(
         "daemon off; user root; worker_processes auto; pid {root}/pid; events {{}} \
@@ -48,7 +49,7 @@ async fn reads() {
     std::fs::write(dir.path().join("config"), config).unwrap();
     let mut command = Command::new("nginx");
     command.arg("-c").arg(dir.path().join("config")).stderr(Stdio::null());
-    let mut server = command.spawn().expect("nginx is installed");
+    let mut server = Process::start(command);
     for bytes in [100, 10_000, 900_000] {
         let (mut client, path) = (Client::connect(peer).await, format!("/kvs/{bytes}"));
         assert_eq!(
@@ -69,22 +70,20 @@ async fn reads() {
             rounds.map(|(ours, theirs)| ours / theirs).into(),
         );
     }
-    let pid = nix::unistd::Pid::from_raw(server.id().cast_signed());
-    nix::sys::signal::kill(pid, nix::sys::signal::SIGTERM).unwrap();
-    server.wait().unwrap();
+    server.stop();
 }
 
 async fn long_writes() {
     const WRITES: usize = 20;
-    let replicas = Replicas::start(1, true).await;
-    let (mut client, text) = (Client::connect(replicas.addrs[0]).await, document(900_000));
+    let replicas = replicas::start(1, true).await;
+    let (mut client, text) = (Client::connect(replicas.peers[0].addr).await, document(900_000));
     let (body, mut times, mut ratios) = (format!("{{\"value\":{text}}}"), Vec::new(), Vec::new());
     for _ in 0..5 {
-        let before = processor_time(replicas.pid(0));
+        let before = processor_time(replicas.pids()[0]);
         for _ in 0..WRITES {
             assert!(matches!(client.ask("PUT", "/kvs/document", &body).await.0, 200 | 201));
         }
-        let write = (processor_time(replicas.pid(0)) - before) / WRITES as f64;
+        let write = (processor_time(replicas.pids()[0]) - before) / WRITES as f64;
         let before = processor_time(std::process::id());
         for _ in 0..WRITES {
             std::hint::black_box(serde_json::from_str::<Value>(&text).unwrap());

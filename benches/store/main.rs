@@ -13,40 +13,23 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
-mod client;
 mod clients;
-mod redis;
 mod replicas;
-#[allow(dead_code)] // other benchmarks use the rest
-#[path = "../registry/usage.rs"]
-mod usage;
 mod writers;
 
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::client::{self, Client, value, wait_for_answer};
+use harness::figures::{millis, show, show_head};
+use harness::usage::{loopback_bytes, resident};
+use harness::{Cluster, Servers, free_addresses};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use self::client::{Client, value};
-use self::redis::Redis;
-use self::replicas::Replicas;
-
 /// Keys of a full store.
 const KEYS: usize = 100_000;
-
-/// Prints one figure with median, 99th percentile and maximum.
-fn show(name: &str, unit: &str, mut values: Vec<f64>) {
-    values.sort_by(f64::total_cmp);
-    let at = |share: f64| values[((values.len() - 1) as f64 * share).round() as usize];
-    let n = values.len();
-    println!("{name:<62}{:>10.2}{:>10.2}{:>10.2}  {unit} (n={n})", at(0.5), at(0.99), at(1.0));
-}
-
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
@@ -91,7 +74,7 @@ fn all() {
         println!("no network namespace of its own: bytes of others are counted as well");
     }
     let runtime = Runtime::new().unwrap();
-    println!("{:<62}{:>10}{:>10}{:>10}", "figure", "median", "p99", "maximum");
+    show_head();
     runtime.block_on(latency());
     runtime.block_on(rates());
     runtime.block_on(bytes());
@@ -101,9 +84,9 @@ fn all() {
 /// Makes one write after another on three replicas, and waits for each until another replica shows
 /// it.
 async fn latency() {
-    let replicas = Replicas::start(3, false).await;
+    let replicas = replicas::start(3, false).await;
     let mut clients = Vec::new();
-    for addr in &replicas.addrs {
+    for addr in &replicas.peer_addresses() {
         clients.push(Client::connect(*addr).await);
     }
     let (mut writes, mut health, mut seen) = (Vec::new(), Vec::new(), Value::Null);
@@ -143,12 +126,30 @@ fn load(server: &str, addr: SocketAddr, connections: usize, seconds: u64) -> f64
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }
 
+/// Runs a Redis that has a write on disk before it answers. None if it is not installed.
+fn start_redis() -> Option<(Servers, SocketAddr)> {
+    if Command::new("redis-server").arg("--version").output().is_err() {
+        println!("Redis is not installed");
+        return None;
+    }
+    let (addr, began) = (free_addresses(1)[0], Instant::now());
+    let arguments =
+        format!("--bind 127.0.0.1 --port {} --appendonly yes --appendfsync always", addr.port());
+    let redis = Servers::start(env!("CARGO_TARGET_TMPDIR").as_ref(), "redis-server", [arguments]);
+    while std::net::TcpStream::connect(addr).is_err() {
+        assert!(began.elapsed() < Duration::from_secs(30), "Redis does not start");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Some((redis, addr))
+}
+
 /// Measures writes a second at one replica, in turns with Redis.
 async fn rates() {
-    let (durable, ephemeral) = (Replicas::start(1, true).await, Replicas::start(1, false).await);
-    let redis = Redis::start();
-    let mut servers = vec![("durable", durable.addrs[0]), ("--ephemeral", ephemeral.addrs[0])];
-    servers.extend(redis.as_ref().map(|redis| ("Redis", redis.addr)));
+    let (durable, ephemeral) = (replicas::start(1, true).await, replicas::start(1, false).await);
+    let redis = start_redis();
+    let mut servers =
+        vec![("durable", durable.peers[0].addr), ("--ephemeral", ephemeral.peers[0].addr)];
+    servers.extend(redis.as_ref().map(|(_, addr)| ("Redis", *addr)));
     let round = || servers.iter().map(|(name, addr)| load(name, *addr, 16, 2)).collect::<Vec<_>>();
     // The first round is the warm-up.
     round();
@@ -163,13 +164,6 @@ async fn rates() {
     }
 }
 
-/// All bytes on this namespace's loopback device, including headers and acknowledgements.
-fn wire() -> u64 {
-    let devices = std::fs::read_to_string("/proc/net/dev").unwrap();
-    let lo = devices.lines().find_map(|line| line.trim().strip_prefix("lo:")).unwrap();
-    lo.split_whitespace().next().unwrap().parse().unwrap()
-}
-
 /// Measures the bytes that a write costs for each further replica, without those of HTTP.
 async fn bytes() {
     const WRITES: usize = 2_000;
@@ -180,9 +174,9 @@ async fn bytes() {
     for _ in 0..3 {
         let mut used = Vec::new();
         for (count, writers) in [(1, 1), (3, 1), (3, 3)] {
-            let replicas = Replicas::start(count, false).await;
+            let replicas = replicas::start(count, false).await;
             let mut clients = Vec::new();
-            for addr in &replicas.addrs[..writers] {
+            for addr in &replicas.peer_addresses()[..writers] {
                 clients.push(Client::connect(*addr).await);
             }
             for (place, client) in clients.iter_mut().enumerate() {
@@ -192,12 +186,12 @@ async fn bytes() {
             // The number of HTTP exchanges is the same each time, but metadata is longer when more
             // replicas have written.
             let http = |clients: &[Client]| clients.iter().map(|client| client.bytes).sum::<u64>();
-            let before = wire() - http(&clients);
+            let before = loopback_bytes() - http(&clients);
             for round in 0..WRITES {
                 let key = format!("k{}", round % 100);
                 clients[round % writers].put(&key, &value(100), &Value::Null).await;
             }
-            used.push((wire() - http(&clients) - before) as f64);
+            used.push((loopback_bytes() - http(&clients) - before) as f64);
         }
         let further = (WRITES * 2) as f64;
         one_writer.push((used[1] - used[0]) / further);
@@ -209,18 +203,15 @@ async fn bytes() {
 
 /// Measures memory, restart, and the repair of ten writes with a store of 100,000 keys.
 async fn full_store() {
-    let mut replicas = Replicas::start(2, true).await;
-    client::fill(replicas.addrs[0], KEYS, 100).await;
+    let mut replicas = replicas::start(2, true).await;
+    let memory = |replicas: &Cluster| replicas.pids().into_iter().map(resident).collect();
+    client::fill(replicas.peers[0].addr, KEYS, 100).await;
     until_equal(&replicas).await;
-    show(
-        "resident memory, 100,000 keys of 100 bytes",
-        "MiB",
-        vec![replicas.memory(0), replicas.memory(1)],
-    );
+    show("resident memory, 100,000 keys of 100 bytes", "MiB", memory(&replicas));
     let (mut restarts, mut loads, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
     for both in [false, false, false, true] {
-        replicas.kill(1);
-        let mut client = Client::connect(replicas.addrs[0]).await;
+        replicas.peers[1].process.kill();
+        let mut client = Client::connect(replicas.peers[0].addr).await;
         for round in 0..10 {
             client.put(&format!("key-{round}"), &value(100), &Value::Null).await;
         }
@@ -228,16 +219,15 @@ async fn full_store() {
         if both {
             // After a restart the recent writes are not in memory any more, so the replicas have to
             // compare.
-            replicas.kill(0);
-            replicas.run(0);
-            replicas.wait_until_ready(0, 1).await;
+            replicas.peers[0].process.restart();
+            replicas::wait_until_ready(replicas.peers[0].addr, 1).await;
         }
-        let (start, before) = (Instant::now(), wire());
-        replicas.run(1);
-        replicas.wait_for_answer(1, "/kvs/key-99999").await;
+        let (start, before) = (Instant::now(), loopback_bytes());
+        replicas.peers[1].process.restart();
+        wait_for_answer(replicas.peers[1].addr, "/kvs/key-99999").await;
         restarts.push(start.elapsed().as_secs_f64());
         until_equal(&replicas).await;
-        let used = (wire() - before) as f64 / 1e3;
+        let used = (loopback_bytes() - before) as f64 / 1e3;
         if both {
             loads.push(used)
         } else {
@@ -247,14 +237,14 @@ async fn full_store() {
     show("restart with 100,000 keys until one is read", "s", restarts);
     show("10 writes apart: all bytes until equal, HTTP polls included", "kB", repairs);
     show("the same, after the other one was restarted, too", "kB", loads);
-    show("resident memory after a restart", "MiB", vec![replicas.memory(0), replicas.memory(1)]);
+    show("resident memory after a restart", "MiB", memory(&replicas));
 }
 
 /// Waits until both replicas have the same version vector.
-async fn until_equal(replicas: &Replicas) {
+async fn until_equal(replicas: &Cluster) {
     let start = Instant::now();
     let mut clients = Vec::new();
-    for addr in &replicas.addrs {
+    for addr in &replicas.peer_addresses() {
         clients.push(Client::connect(*addr).await);
     }
     loop {

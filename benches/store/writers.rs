@@ -2,17 +2,15 @@
 //!
 //! `BENCH_PROGRAMS` names a folder with the `seed` and `peer` of another build, to measure those instead.
 
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
+use harness::client::{Client, load, value, wait_for_answer};
+use harness::figures::show;
+use harness::{Cluster, Launch, this_build, usage};
 use serde_json::{Value, json};
 use tokio::time::sleep;
-
-use super::client::{Client, load, value};
-use super::{usage, wire};
 
 /// Number of writes or messages in one measurement.
 const ROUND: usize = 100;
@@ -23,76 +21,46 @@ const KEYS: usize = 20_000;
 /// Bytes of the TCP and IP headers of a request and its answer.
 const HTTP_HEADERS: u64 = 3 * 52;
 
+/// The client at one peer.
 struct Member {
-    process: Child,
     addr: SocketAddr,
     client: Client,
     seen: Value,
 }
 
 struct Fleet {
-    dir: tempfile::TempDir,
-    seeds: Vec<Child>,
+    cluster: Cluster,
+    /// They are in the order of the cluster's peers.
     members: Vec<Member>,
     next_port: u16,
     /// Bytes and processor time of all members in a second without work.
     idle: (f64, f64),
 }
 
-fn program(name: &str) -> PathBuf {
-    let ours = Path::new(env!("CARGO_BIN_EXE_peer")).parent().unwrap().into();
-    std::env::var_os("BENCH_PROGRAMS").map_or(ours, PathBuf::from).join(name)
-}
-
 impl Fleet {
-    /// The ports are fixed, because the benchmark has a network namespace of its own.
     async fn start(size: usize) -> Self {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let (key, seeds) = (dir.path().join("key"), [5000, 5001, 5002]);
-        std::fs::write(
-            &key,
-            Command::new(program("peer")).arg("--generate-key").output().unwrap().stdout,
-        )
-        .unwrap();
-        std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
-        std::fs::write(
-            dir.path().join("config"),
-            seeds.map(|port| format!("127.0.0.1:{port}\n")).concat(),
-        )
-        .unwrap();
-        let mut fleet =
-            Self { dir, seeds: Vec::new(), members: Vec::new(), next_port: 6000, idle: (0.0, 0.0) };
-        fleet.seeds = seeds.map(|port| fleet.run("seed", port, &[])).into();
+        let launch = match std::env::var_os("BENCH_PROGRAMS") {
+            Some(programs) => Launch::new(programs, env!("CARGO_TARGET_TMPDIR")),
+            None => this_build!(),
+        };
+        let cluster = Cluster::of_seeds(&launch.with_key());
+        let mut fleet = Self { cluster, members: Vec::new(), next_port: 6000, idle: (0.0, 0.0) };
         for _ in 0..size {
             fleet.add().await;
         }
         fleet
     }
 
-    fn run(&self, name: &str, port: u16, options: &[&str]) -> Child {
-        let mut command = Command::new(program(name));
-        command.args(["127.0.0.1", &port.to_string(), "config", "--key-file", "key"]).args(options);
-        command
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap()
-    }
-
+    /// The ports are fixed, because the benchmark has a network namespace of its own.
     async fn add(&mut self) {
         self.next_port += 1;
         let addr = SocketAddr::from(([127, 0, 0, 1], self.next_port));
-        let process =
-            self.run("peer", addr.port(), &["--http", &addr.to_string(), "--gossip-count", "0"]);
-        while TcpStream::connect(addr).is_err() {
-            sleep(Duration::from_millis(5)).await;
-        }
+        self.cluster.add_http_peer(addr, &[]);
+        wait_for_answer(addr, "/ready").await;
         let mut client = Client::connect(addr).await;
-        while client.ask("GET", "/ready", "").await.0 != 200 {
-            sleep(Duration::from_millis(5)).await;
-        }
-        self.members.push(Member { process, addr, client, seen: Value::Null });
+        // A connection without any request is closed soon.
+        client.ask("GET", "/health", "").await;
+        self.members.push(Member { addr, client, seen: Value::Null });
     }
 
     /// Replaces each member once. The new one writes its key.
@@ -104,9 +72,8 @@ impl Fleet {
                 .unwrap()
                 .act(Act::Write { has_metadata: true, has_ttl: false })
                 .await;
-            let mut old = self.members.remove(0).process;
-            Command::new("kill").arg(old.id().to_string()).status().unwrap();
-            old.wait().unwrap();
+            self.members.remove(0);
+            self.cluster.peers.remove(0).process.stop();
         }
     }
 
@@ -114,8 +81,8 @@ impl Fleet {
     fn used(&self) -> (f64, f64) {
         let http: u64 = self.members.iter().map(|member| member.client.bytes).sum();
         (
-            (wire() - http) as f64,
-            self.members.iter().map(|it| usage::processor_time(it.process.id())).sum(),
+            (usage::loopback_bytes() - http) as f64,
+            self.cluster.peers.iter().map(|peer| usage::processor_time(peer.process.pid())).sum(),
         )
     }
 
@@ -167,14 +134,13 @@ impl Fleet {
 
     /// Bytes of the youngest member's store: as it counts them, in memory, and on disk.
     async fn sizes(&self) -> [f64; 3] {
-        let member = self.members.last().unwrap();
+        let member = self.cluster.peers.last().unwrap();
         let metrics = Client::connect(member.addr).await.ask("GET", "/metrics", "").await.1;
         let metrics = String::from_utf8(metrics).unwrap();
         let counted = metrics.lines().find_map(|line| line.strip_prefix("rumormill_store_bytes "));
-        let database =
-            self.dir.path().join(format!("data/peer-127.0.0.1-{}/store.redb", member.addr.port()));
+        let database = self.cluster.data("peer", member.addr).join("store.redb");
         let (memory, disk) =
-            (usage::resident(member.process.id()), database.metadata().unwrap().blocks());
+            (usage::resident(member.process.pid()), database.metadata().unwrap().blocks());
         [counted.unwrap().parse().unwrap(), memory * f64::from(1 << 20), disk as f64 * 512.0]
     }
 
@@ -235,17 +201,6 @@ impl Fleet {
     }
 }
 
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        for process in
-            self.members.iter_mut().map(|member| &mut member.process).chain(&mut self.seeds)
-        {
-            process.kill().unwrap();
-            process.wait().unwrap();
-        }
-    }
-}
-
 #[derive(Clone, Copy)]
 enum Act {
     Publish,
@@ -292,7 +247,7 @@ pub async fn publish() {
     for _ in 0..5 {
         rates.push(load("gossip", fleet.members[5].addr, 16, Duration::from_secs(2)).await);
     }
-    super::show("messages a second over HTTP, one publisher and five peers", "/s", rates);
+    show("messages a second over HTTP, one publisher and five peers", "/s", rates);
     sleep(Duration::from_secs(2)).await;
     for member in &mut fleet.members[..5] {
         let metrics = String::from_utf8(member.client.ask("GET", "/metrics", "").await.1).unwrap();

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use harness::host::Host;
 use tokio::sync::RwLock;
 use tokio::time::{sleep, timeout};
 
-use crate::host::Host;
 use crate::load::{Figures, Ledger, Mode, WARM_UP, play};
 
 pub const NODES: usize = 30;

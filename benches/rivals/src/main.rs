@@ -17,7 +17,6 @@ mod chitchat;
 mod contest;
 mod foca;
 mod gossipsub;
-mod host;
 mod iroh;
 #[path = "../../links"]
 mod links {

@@ -1,7 +1,9 @@
 //! The libraries with their versions and settings, and the tables.
 
+use harness::figures::median;
+
 use crate::contest::Notice;
-use crate::load::{Figures, median, show};
+use crate::load::{Figures, show};
 
 /// The lock file with the versions of all libraries.
 const LOCK: &str = include_str!("../Cargo.lock");

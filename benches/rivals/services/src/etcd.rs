@@ -5,11 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
+use harness::load::{KEYS, Kind, repeat};
+use harness::{Servers, free_addresses};
 
-use crate::cluster::free_addresses;
-use crate::load::{KEYS, Kind, repeat};
 use crate::locks::Locker;
-use crate::servers::Servers;
 
 const START_TIME: Duration = Duration::from_secs(30);
 /// Seconds of a client's lease, which outlasts each round.

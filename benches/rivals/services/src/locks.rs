@@ -4,11 +4,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use harness::client::Client;
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
-
-use crate::TIME;
-use crate::client::Client;
 
 /// Time in which all clients connect and enter the line.
 const LEAD: Duration = Duration::from_secs(1);
@@ -57,12 +55,12 @@ impl Locker for Client {
 }
 
 /// The grants a second with a client at each server. It checks the final count.
-pub async fn turns<L: Locker>(servers: &[SocketAddr], counts: bool) -> f64 {
+pub async fn turns<L: Locker>(servers: &[SocketAddr], counts: bool, time: Duration) -> f64 {
     let (start, local, mut clients) = (Instant::now() + LEAD, LocalSet::new(), JoinSet::new());
     for &server in servers {
         let client = async move {
             let (mut locker, mut grants) = (L::connect(server).await, Vec::new());
-            while Instant::now() < start + TIME {
+            while Instant::now() < start + time {
                 let grant = locker.take().await;
                 if counts {
                     let count = locker.read().await;
@@ -79,6 +77,6 @@ pub async fn turns<L: Locker>(servers: &[SocketAddr], counts: bool) -> f64 {
     let mut locker = L::connect(servers[0]).await;
     locker.take().await;
     assert_eq!(locker.read().await, if counts { grants.len() as u64 } else { 0 }, "the counter");
-    grants.iter().filter(|at| (start..start + TIME).contains(at)).count() as f64
-        / TIME.as_secs_f64()
+    grants.iter().filter(|at| (start..start + time).contains(at)).count() as f64
+        / time.as_secs_f64()
 }

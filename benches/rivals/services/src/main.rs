@@ -3,31 +3,20 @@
 //! `benches/all services` runs it. The arguments are the folder with `seed` and `peer`, and optionally the number of rounds
 //! and the names of rows. It needs Debian's `etcd-server`, `nats-server` and `protobuf-compiler`.
 
-#[allow(dead_code)] // other benchmarks use the rest
-#[path = "../../../store/client.rs"]
-mod client;
-#[path = "../../../requests/cluster.rs"]
-mod cluster;
 mod etcd;
-#[allow(dead_code)] // benches/requests uses the rest
-#[path = "../../../requests/load.rs"]
-mod load;
 mod locks;
 mod nats;
-mod servers;
-#[allow(dead_code)] // other benchmarks use the rest
-#[path = "../../../registry/usage.rs"]
-mod usage;
 mod watchers;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use harness::figures::{Figures, median};
+use harness::load::{self, Kind};
+use harness::{Cluster, Launch, client};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use self::cluster::{Cluster, Launch};
 use self::etcd::Etcd;
-use self::load::Kind;
 
 const ROUNDS: usize = 5;
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -63,52 +52,47 @@ const ROWS: [(&str, Row); 10] = [
     ("messages", Row::Messages),
 ];
 
-/// The figures of a row, each with its unit.
-type Figures = Vec<(f64, &'static str)>;
-
-async fn ours(launch: Launch<'_>, row: Row) -> Figures {
+async fn ours(launch: &Launch, row: Row) -> Figures {
     let (kind, clients, cluster) = match row {
         Row::Requests(kind, clients) => (kind, clients, Cluster::start(launch, MEMBERS).await),
         Row::Messages => (
             Kind::PublishMany,
             4,
-            Cluster::start(Launch { log_level: "warn", ..launch }, RECEIVERS).await,
+            Cluster::start(
+                &Launch { options: &["--log-level", "warn"], ..launch.clone() },
+                RECEIVERS,
+            )
+            .await,
         ),
         Row::Turns { clients, counts } => {
             let cluster = Cluster::start(launch, clients).await;
             return vec![(
-                locks::turns::<client::Client>(&cluster.peers, counts).await,
+                locks::turns::<client::Client>(&cluster.peer_addresses(), counts, TIME).await,
                 "a second",
             )];
         }
         Row::Watchers => return watchers::of_peer(&Cluster::start(launch, 1).await).await,
     };
-    load::run(&cluster.peers[..1], kind, clients, WARM_UP).await;
-    vec![(load::run(&cluster.peers[..1], kind, clients, TIME).await.1, "a second")]
+    load::run(&cluster.peer_addresses()[..1], kind, clients, WARM_UP).await;
+    vec![(load::run(&cluster.peer_addresses()[..1], kind, clients, TIME).await.1, "a second")]
 }
 
-async fn theirs(launch: Launch<'_>, row: Row) -> Figures {
+async fn theirs(launch: &Launch, row: Row) -> Figures {
     let rate = match row {
         Row::Requests(kind, clients) => {
-            let etcd = Etcd::start(launch.scratch, MEMBERS).await;
+            let etcd = Etcd::start(&launch.scratch, MEMBERS).await;
             etcd.run(kind, clients, WARM_UP).await;
             etcd.run(kind, clients, TIME).await
         }
-        Row::Messages => nats::rate(launch.scratch, RECEIVERS, TIME).await,
+        Row::Messages => nats::rate(&launch.scratch, RECEIVERS, TIME).await,
         Row::Turns { clients, counts } => {
-            let etcd = Etcd::start(launch.scratch, MEMBERS).await;
+            let etcd = Etcd::start(&launch.scratch, MEMBERS).await;
             let servers: Vec<_> = etcd.members.iter().copied().cycle().take(clients).collect();
-            locks::turns::<etcd::Session>(&servers, counts).await
+            locks::turns::<etcd::Session>(&servers, counts, TIME).await
         }
-        Row::Watchers => return watchers::of_etcd(&Etcd::start(launch.scratch, 1).await).await,
+        Row::Watchers => return watchers::of_etcd(&Etcd::start(&launch.scratch, 1).await).await,
     };
     vec![(rate, "a second")]
-}
-
-fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -125,8 +109,7 @@ async fn main() {
     let is_named = |name: &str| words.iter().any(|word| word == name);
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536), most).unwrap();
-    let launch =
-        Launch { programs: &programs, scratch: &programs, wrapper: &[], log_level: "info" };
+    let launch = &Launch::new(&programs, &programs).with_key();
     println!("{:<12}{:>12}{:>12}{:>8}", "", "rumormill", "rival", "ratio");
     for (name, row) in ROWS {
         if !is_named(name) && ROWS.iter().any(|(name, _)| is_named(name)) {

@@ -4,14 +4,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use harness::load::PAYLOADS;
+use harness::{Servers, free_addresses};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-use crate::cluster::free_addresses;
-use crate::load::PAYLOADS;
-use crate::servers::Servers;
 
 /// Time in which the servers start and link up, and then that in which the subscriptions spread.
 const SETTLING: Duration = Duration::from_millis(1_500);

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use harness::Cluster;
+use harness::client::Client;
+use harness::figures::{Figures, median};
+use harness::usage::resident;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::cluster::Cluster;
 use crate::etcd::{self, Etcd};
-use crate::usage::resident;
-use crate::{Figures, median};
 
 const WATCHERS: usize = 5_000;
 const CHANGES: usize = 9;
@@ -46,7 +46,8 @@ async fn measure<T: Future<Output = ()> + Send + 'static>(
 }
 
 pub async fn of_peer(cluster: &Cluster) -> Figures {
-    let (peer, body) = (cluster.peers[0], json!({ "value": "v".repeat(VALUE_BYTES) }).to_string());
+    let (peer, body) =
+        (cluster.peers[0].addr, json!({ "value": "v".repeat(VALUE_BYTES) }).to_string());
     let watch = async |arrived: mpsc::UnboundedSender<()>| {
         let (mut stream, mut buffer) = (TcpStream::connect(peer).await.unwrap(), [0; 4_096]);
         stream

@@ -1,27 +1,20 @@
 //! The cost of each kind of request, in one build and against another. `benches/compare` runs it.
 //!
-//! `cargo bench --bench requests [-- [FOLDER FOLDER] [ROUNDS] [KIND...]]`: each FOLDER has a `seed` and a `peer`. The builds take
-//! turns, each time with a new network of three seeds and three durable peers with a key. The costs are those of all six
+//! `cargo bench -p harness -- FOLDER [FOLDER] [ROUNDS] [KIND...]`: each FOLDER is a full path, with a `seed` and a `peer`.
+//! The builds take turns, each time with a new network of three seeds and three durable peers with a key. The costs are those of all six
 //! processes. The kind `instructions` runs them under callgrind.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
-
-#[allow(dead_code)] // benches/store uses the rest
-#[path = "../store/client.rs"]
-mod client;
-mod cluster;
 mod counts;
-mod load;
-#[path = "../registry/usage.rs"]
-mod usage;
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use self::cluster::{Cluster, Launch};
+use harness::figures::median;
+use harness::load::{self, Kind, Worker};
+use harness::{Cluster, Launch, usage};
+
 use self::counts::{CALLGRIND, SystemCalls};
-use self::load::{Kind, Worker};
 
 const PEERS: usize = 3;
 const ROUNDS: usize = 7;
@@ -49,13 +42,13 @@ const LOADS: [Load; 9] = [
 const COLUMNS: [&str; 5] = ["a second", "µs", "switches", "system calls", "MiB"];
 type Figures = [f64; COLUMNS.len()];
 
-fn launch<'a>(programs: &'a Path, wrapper: &'a [&'a str]) -> Launch<'a> {
-    Launch { programs, scratch: Path::new(env!("CARGO_TARGET_TMPDIR")), wrapper, log_level: "info" }
+fn launch(programs: &Path, wrapper: &'static [&'static str]) -> Launch {
+    Launch { wrapper, ..Launch::new(programs, env!("CARGO_TARGET_TMPDIR")).with_key() }
 }
 
 async fn measure(programs: &Path, (_, kind, clients, used): Load) -> Figures {
-    let cluster = Cluster::start(launch(programs, &[]), PEERS).await;
-    let (peers, pids) = (&cluster.peers[..used], cluster.pids());
+    let cluster = Cluster::start(&launch(programs, &[]), PEERS).await;
+    let (peers, pids) = (&cluster.peer_addresses()[..used], cluster.pids());
     let sum = |of: fn(u32) -> f64| pids.iter().copied().map(of).sum::<f64>();
     load::run(peers, kind, clients, WARM_UP).await;
     let calls = SystemCalls::begin(&pids);
@@ -69,8 +62,8 @@ async fn measure(programs: &Path, (_, kind, clients, used): Load) -> Figures {
 
 /// The instructions of all machines for one request of a single client.
 async fn instructions(programs: &Path, kind: Kind) -> f64 {
-    let cluster = Cluster::start(launch(programs, &CALLGRIND), PEERS).await;
-    let mut worker = Worker::connect(cluster.peers[0], 0, kind).await;
+    let cluster = Cluster::start(&launch(programs, &CALLGRIND), PEERS).await;
+    let mut worker = Worker::connect(cluster.peers[0].addr, 0, kind).await;
     for command in ["--zero", "--dump"] {
         for _ in 0..COUNTED_REQUESTS {
             worker.step().await;
@@ -79,13 +72,7 @@ async fn instructions(programs: &Path, kind: Kind) -> f64 {
         }
         counts::control_callgrind(command, &cluster.pids());
     }
-    counts::dumped_instructions(cluster.dir.path()) / f64::from(COUNTED_REQUESTS)
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    counts::dumped_instructions(cluster.folder()) / f64::from(COUNTED_REQUESTS)
 }
 
 /// Prints the medians of the first build, and beside each the median of its ratios to the other build.
@@ -147,7 +134,7 @@ fn main() {
         }
     }
     if builds.is_empty() {
-        builds.push(Path::new(env!("CARGO_BIN_EXE_peer")).parent().unwrap());
+        return println!("name a folder with seed and peer, or run benches/compare");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(compare(&builds, rounds, |name| names.is_empty() || names.contains(&name)));

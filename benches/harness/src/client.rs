@@ -8,6 +8,9 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// Time in which a process has to start. It allows for callgrind.
+pub(crate) const START_TIME: Duration = Duration::from_secs(120);
+
 /// A connection that is kept open between requests.
 pub struct Client {
     stream: TcpStream,
@@ -78,6 +81,30 @@ impl Client {
         let mut body: Value = serde_json::from_slice(&body).unwrap();
         body["causal-metadata"].take()
     }
+}
+
+/// The body of the answer to a GET, if the process listens and answers with 200.
+pub async fn try_get(addr: SocketAddr, path: &str) -> Option<String> {
+    let (mut stream, mut answer) = (TcpStream::connect(addr).await.ok()?, String::new());
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    stream.read_to_string(&mut answer).await.ok()?;
+    let (_, body) = answer.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
+    Some(body.to_owned())
+}
+
+/// Repeats a GET until it is answered with 200, and with a body that meets a condition.
+pub async fn wait_for_body(addr: SocketAddr, path: &str, is_done: impl Fn(&str) -> bool) {
+    let began = Instant::now();
+    while !try_get(addr, path).await.is_some_and(|body| is_done(&body)) {
+        assert!(began.elapsed() < START_TIME, "{addr} does not answer {path} as expected");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Repeats a GET until it is answered with 200.
+pub async fn wait_for_answer(addr: SocketAddr, path: &str) {
+    wait_for_body(addr, path, |_| true).await;
 }
 
 /// A value of this size.
