@@ -13,6 +13,9 @@ use tokio::time::{sleep, timeout};
 use crate::load::{Figures, Ledger, Mode, WARM_UP, play};
 
 pub const NODES: usize = 30;
+/// Maximum bytes of a rival's message over limited links. It equals the longest payload of
+/// rumormill. The rivals' defaults would refuse the payloads.
+pub const MAX_MESSAGE: usize = 1 << 20;
 /// The second of the load in which a node is killed or stopped.
 const FAULT_AT: usize = 2;
 /// The longest time in which nodes must find each other.

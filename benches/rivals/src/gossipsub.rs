@@ -21,33 +21,18 @@ use libp2p::swarm::SwarmEvent;
 use libp2p::{Multiaddr, Swarm, SwarmBuilder, noise, tcp, yamux};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::contest::{Inbox, Library, Node};
-use crate::links::rounds::{Contestant, block_on};
-use crate::{MAX_MESSAGE, links, report};
+use crate::contest::{Inbox, Library, MAX_MESSAGE, Node};
+use crate::links;
 
-/// Gossipsub with signed messages over limited links.
-pub const LIMITED: Contestant = Contestant {
-    name: "gossipsub",
-    settings: || {
-        let config = Config::default();
-        format!(
-            "{}; max_transmit_size {MAX_MESSAGE}; by default drops an own message after {:?} in a queue, a forwarded one after {:?}",
-            report::describe("gossipsub"),
-            config.publish_queue_duration(),
-            config.forward_queue_duration()
-        )
-    },
-    run: |scenario, publisher| {
-        block_on(links::load::run(Gossipsub::new(true), scenario, publisher))
-    },
-};
-
-/// The same, but a publisher sends only to its mesh.
-pub const LIMITED_MESH: Contestant = Contestant {
-    name: "mesh",
-    settings: || "as gossipsub, but without flood publishing".to_owned(),
-    run: |scenario, publisher| block_on(links::load::run(Gossipsub::mesh(), scenario, publisher)),
-};
+/// The further settings that matter over limited links.
+pub fn settings_over_links() -> String {
+    let config = Config::default();
+    format!(
+        "max_transmit_size {MAX_MESSAGE}; by default drops an own message after {:?} in a queue, a forwarded one after {:?}",
+        config.publish_queue_duration(),
+        config.forward_queue_duration()
+    )
+}
 
 pub struct Gossipsub {
     signed: bool,

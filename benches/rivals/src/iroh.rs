@@ -17,16 +17,8 @@ use iroh_gossip::api::{Event, GossipReceiver, GossipSender};
 use iroh_gossip::proto::{DEFAULT_MAX_MESSAGE_SIZE, HyparviewConfig, PlumtreeConfig};
 use iroh_gossip::{ALPN, Gossip, TopicId};
 
-use crate::contest::{Inbox, Library, Node};
-use crate::links::rounds::{Contestant, block_on};
-use crate::{MAX_MESSAGE, links, report};
-
-/// iroh-gossip over limited links.
-pub const LIMITED: Contestant = Contestant {
-    name: "iroh-gossip",
-    settings: || format!("{}; max_message_size {MAX_MESSAGE}", report::describe("iroh-gossip")),
-    run: |scenario, publisher| block_on(links::load::run(Iroh::default(), scenario, publisher)),
-};
+use crate::contest::{Inbox, Library, MAX_MESSAGE, Node};
+use crate::links;
 
 const TOPIC: TopicId = TopicId::from_bytes([7; 32]);
 

@@ -15,6 +15,7 @@
 
 mod chitchat;
 mod contest;
+mod contestants;
 mod foca;
 mod gossipsub;
 mod iroh;
@@ -37,6 +38,7 @@ mod report;
 use std::process::{Command, ExitCode};
 
 use contest::{Fault, NODES};
+use contestants::{CONTESTANTS, OVER_LINKS};
 use gossipsub::Gossipsub;
 use load::Mode;
 use ours::{Protection, Rumormill};
@@ -49,10 +51,6 @@ const USAGE: &str =
     "usage: cargo run --release --manifest-path benches/rivals/Cargo.toml [-- [ROUNDS] [NAME...]]
        NAME is a contestant or a scenario; without any of a kind all of them run. --list shows them.
        With `-- links [ROUNDS] [SCENARIO...]` the links are limited or long.";
-
-/// Maximum bytes of a rival's message over limited links. It equals the longest payload of
-/// rumormill. The rivals' defaults would refuse the payloads.
-const MAX_MESSAGE: usize = 1 << 20;
 
 /// A scenario and its name.
 struct Scenario {
@@ -91,18 +89,12 @@ fn main() -> ExitCode {
         // Arguments of a child process.
         ["run", contestant, scenario] => run(contestant, scenario),
         ["links", ..] => {
-            let contestants = [
-                links::ours::CONTESTANT,
-                iroh::LIMITED,
-                gossipsub::LIMITED,
-                gossipsub::LIMITED_MESH,
-            ];
             let scenarios = &links::scenarios::SCENARIOS[..links::scenarios::FOR_RIVALS];
-            return links::rounds::main(&["links"], &args[1..], &contestants, scenarios);
+            return links::rounds::main(&["links"], &args[1..], &OVER_LINKS, scenarios);
         }
         ["--list"] => {
             println!("contestants");
-            for contestant in &report::CONTESTANTS {
+            for contestant in &CONTESTANTS {
                 println!("  {:<16}{}", contestant.name, contestant.title());
             }
             println!("scenarios");
@@ -158,7 +150,7 @@ fn run(contestant: &str, scenario: &str) {
 /// Runs the selected libraries and scenarios, and prints a table for each scenario. Returns false
 /// if a name is unknown.
 fn compare(rounds: usize, names: &[&str]) -> bool {
-    let contestants = pick(&report::CONTESTANTS, names, |contestant| contestant.name);
+    let contestants = pick(&CONTESTANTS, names, |contestant| contestant.name);
     let scenarios = pick(&SCENARIOS, names, |scenario| scenario.name);
     let known = |name| {
         contestants.iter().any(|one| one.name == name)
