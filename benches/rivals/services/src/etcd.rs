@@ -51,11 +51,11 @@ impl Etcd {
         Self { members, servers }
     }
 
-    /// The rate of requests a second that `clients` clients reach at the leader.
-    pub async fn run(&self, kind: Kind, clients: usize, time: Duration) -> f64 {
+    /// The rate of requests a second that `clients` clients reach. They take turns among the first `used` members.
+    pub async fn run(&self, kind: Kind, clients: usize, used: usize, time: Duration) -> f64 {
         let mut workers = Vec::new();
         for number in 0..clients {
-            workers.push((Session::connect(self.members[0]).await, kind, number, 0));
+            workers.push((Session::connect(self.members[number % used]).await, kind, number, 0));
         }
         let (_, rate) = repeat(workers, time, |(session, kind, number, steps)| {
             Box::pin(async move {

@@ -28,8 +28,12 @@ const RECEIVERS: usize = 5;
 
 #[derive(Clone, Copy)]
 enum Row {
-    /// So many clients send this kind of request to one member.
-    Requests(Kind, usize),
+    /// The clients take turns among `used` members. etcd has one request for all these kinds, and is measured once.
+    Requests {
+        kinds: &'static [(Kind, &'static str)],
+        clients: usize,
+        used: usize,
+    },
     Messages,
     /// So many clients take one lock in turn. Each has a peer of its own, or one of etcd's members.
     Turns {
@@ -39,12 +43,17 @@ enum Row {
     Watchers,
 }
 
-const ROWS: [(&str, Row); 10] = [
-    ("lock", Row::Requests(Kind::Lock, 16)),
-    ("lock-alone", Row::Requests(Kind::Lock, 1)),
-    ("put", Row::Requests(Kind::Put(1), 32)),
-    ("put-copies", Row::Requests(Kind::Put(2), 32)),
-    ("put-alone", Row::Requests(Kind::Put(1), 1)),
+const LOCKS: &[(Kind, &str)] = &[(Kind::Lock, "a second")];
+const PUTS: &[(Kind, &str)] =
+    &[(Kind::Put(1), "a second, one disk"), (Kind::Put(2), "a second, two disks")];
+
+const ROWS: [(&str, Row); 11] = [
+    ("lock", Row::Requests { kinds: LOCKS, clients: 16, used: 1 }),
+    ("lock-spread", Row::Requests { kinds: LOCKS, clients: 16, used: MEMBERS }),
+    ("lock-alone", Row::Requests { kinds: LOCKS, clients: 1, used: 1 }),
+    ("put", Row::Requests { kinds: PUTS, clients: 32, used: 1 }),
+    ("put-spread", Row::Requests { kinds: PUTS, clients: 32, used: MEMBERS }),
+    ("put-alone", Row::Requests { kinds: PUTS, clients: 1, used: 1 }),
     ("contention", Row::Turns { clients: 8, counts: false }),
     ("counter", Row::Turns { clients: 8, counts: true }),
     ("counter-3", Row::Turns { clients: 3, counts: true }),
@@ -52,37 +61,42 @@ const ROWS: [(&str, Row); 10] = [
     ("messages", Row::Messages),
 ];
 
+async fn rate(cluster: Cluster, kind: Kind, clients: usize, used: usize) -> f64 {
+    let peers = &cluster.peer_addresses()[..used];
+    load::run(peers, kind, clients, WARM_UP).await;
+    load::run(peers, kind, clients, TIME).await.1
+}
+
 async fn ours(launch: &Launch, row: Row) -> Figures {
-    let (kind, clients, cluster) = match row {
-        Row::Requests(kind, clients) => (kind, clients, Cluster::start(launch, MEMBERS).await),
-        Row::Messages => (
-            Kind::PublishMany,
-            4,
-            Cluster::start(
-                &Launch { options: &["--log-level", "warn"], ..launch.clone() },
-                RECEIVERS,
-            )
-            .await,
-        ),
+    let rate = match row {
+        Row::Requests { kinds, clients, used } => {
+            let mut figures = Vec::new();
+            for &(kind, unit) in kinds {
+                let cluster = Cluster::start(launch, MEMBERS).await;
+                figures.push((rate(cluster, kind, clients, used).await, unit));
+            }
+            return figures;
+        }
+        Row::Messages => {
+            let launch = Launch { options: &["--log-level", "warn"], ..launch.clone() };
+            rate(Cluster::start(&launch, RECEIVERS).await, Kind::PublishMany, 4, 1).await
+        }
         Row::Turns { clients, counts } => {
             let cluster = Cluster::start(launch, clients).await;
-            return vec![(
-                locks::turns::<client::Client>(&cluster.peer_addresses(), counts, TIME).await,
-                "a second",
-            )];
+            locks::turns::<client::Client>(&cluster.peer_addresses(), counts, TIME).await
         }
         Row::Watchers => return watchers::of_peer(&Cluster::start(launch, 1).await).await,
     };
-    load::run(&cluster.peer_addresses()[..1], kind, clients, WARM_UP).await;
-    vec![(load::run(&cluster.peer_addresses()[..1], kind, clients, TIME).await.1, "a second")]
+    vec![(rate, "a second")]
 }
 
 async fn theirs(launch: &Launch, row: Row) -> Figures {
     let rate = match row {
-        Row::Requests(kind, clients) => {
-            let etcd = Etcd::start(&launch.scratch, MEMBERS).await;
-            etcd.run(kind, clients, WARM_UP).await;
-            etcd.run(kind, clients, TIME).await
+        Row::Requests { kinds, clients, used } => {
+            let (etcd, (kind, _)) = (Etcd::start(&launch.scratch, MEMBERS).await, kinds[0]);
+            etcd.run(kind, clients, used, WARM_UP).await;
+            let rate = etcd.run(kind, clients, used, TIME).await;
+            return kinds.iter().map(|(_, unit)| (rate, *unit)).collect();
         }
         Row::Messages => nats::rate(&launch.scratch, RECEIVERS, TIME).await,
         Row::Turns { clients, counts } => {
