@@ -206,7 +206,7 @@ fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
         world.watch.as_ref().unwrap().lines.get("dead-node committed").map_or(0, |lines| lines / 3)
     };
     seeds.iter().for_each(|id| world.start(*id));
-    // The oldest return first, so that no peer misses its neighbours. The youngest stays away.
+    // The older half returns at once, and the others in order, so that no peer misses its neighbours. The youngest stays away.
     let mut returning = peers.clone();
     let registry = world.nodes[seeds[0]].seed().unwrap().registry();
     returning.sort_by_key(|id| {
@@ -214,6 +214,7 @@ fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
         (registry.alive(&addr).unwrap().at, addr)
     });
     returning.pop();
+    returning.drain(..peers.len() / 2).for_each(|id| world.start(id));
     for id in returning {
         world.start(id);
         world.run_for(2 * STEP);
