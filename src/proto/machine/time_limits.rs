@@ -28,7 +28,7 @@ const SEARCH_ALLOWANCE: Duration = Duration::from_secs(6);
 const SEARCH_EVERY: u32 = 4;
 /// Time for a busy process to answer a dial that its machine has accepted, in probe timeouts.
 const PATIENCE: u32 = 10;
-/// The same time for a seed that a starting peer dials. A whole fleet may wait before it in that seed's queue.
+/// The same time for a seed that a starting peer or another seed dials. A whole fleet may wait before it in that seed's queue.
 const QUEUE_PATIENCE: u32 = 60;
 /// Maximum number of addresses that are remembered. The one that was used least recently gives way.
 const MAX_ADDRESSES: usize = 1_024;
@@ -132,7 +132,7 @@ impl TimeLimits {
         self.probe_timeout.saturating_mul(PATIENCE)
     }
 
-    /// As [`patience`](Self::patience), for the dial of a seed by a starting peer. A new dial would lose its place in the seed's queue.
+    /// As [`patience`](Self::patience), for a dial that may wait behind a fleet. A new dial would lose its place in the seed's queue.
     pub fn queue_patience(&self) -> Duration {
         self.probe_timeout.saturating_mul(QUEUE_PATIENCE)
     }

@@ -992,9 +992,8 @@ impl StateMachine for SeedMachine {
             _ => {}
         }
         // A timer that is this late shows that the process was asleep.
-        let late = self.wake_at().map_or(Duration::ZERO, |due| now.since(due));
-        if late > OVERSLEPT {
-            self.connections.discount_sleep(now, late);
+        if self.wake_at().is_some_and(|due| now.since(due) > OVERSLEPT) {
+            self.connections.mark_awake(now);
             self.log.clocks.pause_after_sleep(now);
         }
         let parts = &mut self.parts;

@@ -278,10 +278,10 @@ impl SeedConnections {
         }
     }
 
-    /// Takes a time in which this process has not run off the silence of the other seeds. Their messages may wait unread.
-    pub fn discount_sleep(&mut self, now: Time, slept: Duration) {
+    /// Restarts the silence of the other seeds, because this process has not run. Their messages may wait unread.
+    pub fn mark_awake(&mut self, now: Time) {
         for seed in self.seeds.values_mut() {
-            seed.last_message = now.min(seed.last_message + slept);
+            seed.last_message = now;
         }
     }
 
@@ -435,7 +435,7 @@ impl SeedConnections {
             seed.dialling = Some(conn);
             let hello = electorate.hello(Purpose::Council);
             let within = self.limits.of_dial(turn.now, &addr);
-            turn.open(conn, addr, hello.into(), within, self.limits.patience());
+            turn.open(conn, addr, hello.into(), within, self.limits.queue_patience());
             self.limits.begin_dial(turn.now, conn, addr);
         }
     }
