@@ -10,6 +10,7 @@ use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::for_all;
+use super::distance::Regions;
 use super::large::{add_peer, join};
 use super::node::{NodeId, seed_addr};
 use super::processors::Processors;
@@ -136,6 +137,17 @@ fn is_ready(load: &Workload, id: NodeId) -> bool {
     load.world.nodes[id].peer().unwrap().is_ready()
 }
 
+fn dials(load: &Workload, kind: &str) -> u64 {
+    load.world.watch.as_ref().unwrap().dials.get(kind).copied().unwrap_or(0)
+}
+
+/// Keeps some processes from running for a while.
+fn pause(load: &mut Workload, nodes: &[NodeId], time: Duration) {
+    nodes.iter().for_each(|id| load.world.hang(*id));
+    load.run_for(time);
+    nodes.iter().for_each(|id| load.world.resume(*id));
+}
+
 #[test]
 fn a_join_waits_for_a_peer_that_is_only_slow() {
     let mut load = Workload::new(NUMBER, 3, 3);
@@ -147,7 +159,7 @@ fn a_join_waits_for_a_peer_that_is_only_slow() {
     load.world.resume(id);
     assert!(load.run_until(SECOND, |load| is_ready(load, id)).is_some());
     assert_eq!(load.logged("registration rejected"), 0);
-    assert_eq!(load.world.watch.as_ref().unwrap().dials["Seed Probe"], 3);
+    assert_eq!(dials(&load, "Seed Probe"), 3);
 
     // The seeds have taken the delay for distance. It must not put off the member's death.
     load.run_for(30 * SECOND);
@@ -173,17 +185,43 @@ fn a_starting_peer_keeps_its_place_in_the_queues_of_busy_seeds() {
     assert_eq!(load.logged("not registered yet"), 1);
     (0..3).for_each(|seed| load.world.resume(seed));
     assert!(load.run_until(2 * SECOND, |load| is_ready(load, id)).is_some());
-    assert_eq!(load.world.watch.as_ref().unwrap().dials["Peer Membership"], 3);
+    assert_eq!(dials(&load, "Peer Membership"), 3);
 }
 
 #[test]
 fn seeds_that_pause_together_stay_connected() {
     let mut load = Workload::new(NUMBER, 3, 1);
-    (0..3).for_each(|seed| load.world.hang(seed));
-    load.run_for(20 * SECOND);
-    (0..3).for_each(|seed| load.world.resume(seed));
+    pause(&mut load, &[0, 1, 2], 20 * SECOND);
     load.run_for(10 * SECOND);
     assert_eq!(load.logged("seed lost"), 0);
+}
+
+#[test]
+fn only_a_large_fleet_on_busy_machines_keeps_its_connections_to_slow_seeds() {
+    let new_connections = |size, is_busy| {
+        let mut load = Workload::new(NUMBER, 3, size);
+        load.run_for(30 * SECOND);
+        let (before, peers) = (dials(&load, "Peer Membership"), load.peers.clone());
+        if is_busy {
+            pause(&mut load, &peers, 6 * SECOND);
+        }
+        pause(&mut load, &[0, 1, 2], 25 * SECOND);
+        dials(&load, "Peer Membership") - before
+    };
+    assert_eq!(new_connections(17, true), 0);
+    assert!(new_connections(17, false) >= 3 * 17 && new_connections(16, true) >= 3 * 16);
+}
+
+#[test]
+fn a_peer_searches_for_a_near_member_only_once_its_own_delays_have_faded() {
+    let one_way = [[0, 40, 40], [40, 0, 40], [40, 40, 0]].map(|row| row.map(Duration::from_millis));
+    let of = [vec![0; 3 + 8], vec![1]].concat();
+    let mut load = Workload::apart(NUMBER, 3, 8, Some(Regions { of, one_way, loss: 0.0 }));
+    let far = load.add_peer();
+    load.run_until(10 * SECOND, |load| is_ready(load, far)).unwrap();
+    pause(&mut load, &[far], 6 * SECOND);
+    let waited = load.run_until(90 * SECOND, |load| dials(load, "Near") > 0).unwrap();
+    assert!((45 * SECOND..60 * SECOND).contains(&waited), "{waited:?}");
 }
 
 #[test]

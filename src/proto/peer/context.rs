@@ -17,6 +17,7 @@ use super::membership::lineage::Lineage;
 use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
 use super::overlay::neighbours::Neighbours;
+use super::own_delay::OwnDelay;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::sort;
@@ -56,6 +57,7 @@ pub(super) struct Context {
     pub neighbours: Neighbours,
     pub connections: Connections,
     pub limits: TimeLimits,
+    pub own_delay: OwnDelay,
     /// True until the replica is synced for the first time.
     pub is_starting: bool,
     pub rng: SmallRng,
@@ -79,6 +81,7 @@ impl Context {
     pub fn new(config: PeerConfig, rng: SmallRng) -> Self {
         Self {
             limits: TimeLimits::new(config.detection.probe_timeout),
+            own_delay: OwnDelay::default(),
             is_starting: true,
             config: Settings::new(config),
             own: OwnState::default(),

@@ -50,6 +50,7 @@ mod member_watch;
 mod membership;
 mod order;
 mod overlay;
+mod own_delay;
 mod own_messages;
 mod peer_states;
 mod pings;
@@ -89,6 +90,7 @@ use self::membership::seedless::{Absence, Seedless};
 use self::order::DeliveryOrder;
 use self::overlay::Overlay;
 use self::overlay::neighbours::Neighbour;
+use self::own_delay::BUSY;
 use self::own_messages::OwnMessages;
 use self::peer_states::PeerStates;
 use self::pings::{Pings, ping};
@@ -123,8 +125,6 @@ pub use crate::proto::machine::readiness::Readiness;
 /// Minimum correction of the wall clock, in microseconds, after which neighbours and seeds are sent
 /// the new time. They may have logged a warning about this clock.
 const MIN_CLOCK_CORRECTION: u64 = 1_000_000;
-/// A timer that fires this late means that the machine is busy. The timers of Windows alone may be 16 ms late.
-const BUSY: Duration = Duration::from_millis(20);
 /// A timer that fires this late means that the process was asleep: suspended or starved of CPU.
 const ASLEEP: Duration = Duration::from_millis(1_000);
 /// Duration of a sleep after which this peer closes its links. The age in buffered messages would
@@ -566,6 +566,7 @@ impl PeerMachine {
             _ => Duration::ZERO,
         };
         if late > BUSY {
+            self.cx.own_delay.add(now, late);
             self.overlay.mark_busy(&mut self.cx);
         }
         // After a suspension, queued messages are stale and silence proves nothing. So handle the

@@ -63,7 +63,7 @@ impl Pings {
     /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings all, because
     /// the others cannot tell its queues from a distance.
     pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
-        let doubts = cx.neighbours.values().filter_map(|neighbour| neighbour.measured.doubt());
+        let doubts = doubts(cx).map(|(_, doubt)| doubt);
         self.measures = match doubts.max() {
             Some(doubt) if cx.is_scale_free() => Some(cx.now() + doubt.min(MAX_DOUBT) * 3),
             _ => None,
@@ -100,9 +100,7 @@ impl Pings {
         let is_over = |until: &mut Time| *until <= cx.now() || !gossip.uplink.is_busy();
         if self.measures.take_if(is_over).is_some() && !gossip.is_busy(cx.now()) {
             self.quiet_ping = Some(cx.now());
-            let doubted =
-                cx.neighbours.values().filter(|neighbour| neighbour.measured.doubt().is_some());
-            ping(cx, doubted.map(|neighbour| neighbour.conn).collect());
+            ping(cx, doubts(cx).map(|(conn, _)| conn).collect());
         }
         self.measures
     }
@@ -130,6 +128,13 @@ impl Pings {
         let sent = Time::from_micros(number).shifted(cx.ahead().saturating_neg());
         (self.clock_set..=cx.now()).contains(&sent).then(|| cx.now().since(sent))
     }
+}
+
+/// The links whose route may have become longer, each with its new round trip. This peer's own delay may explain others.
+fn doubts(cx: &Context) -> impl Iterator<Item = (Conn, Duration)> {
+    let own_delay = cx.own_delay.recent(cx.now());
+    let all = cx.neighbours.values().filter_map(|link| Some((link.conn, link.measured.doubt()?)));
+    all.filter(move |(_, doubt)| *doubt > own_delay)
 }
 
 /// Sends a ping over each connection. It carries the time of this peer's wall clock.

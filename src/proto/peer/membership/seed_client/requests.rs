@@ -156,6 +156,12 @@ impl Requests {
             self.deadlines.set(id, now + timeout);
             return None;
         }
+        // The seed may share a busy machine with this peer. If a large fleet hung up, each peer would cost it a handshake
+        // and a list.
+        if may_extend && cx.is_large() && !cx.own_delay.recent(now).is_zero() {
+            self.deadlines.set(id, now + cx.limits.patience());
+            return None;
+        }
         Some((id, open.seed))
     }
 
