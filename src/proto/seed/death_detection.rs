@@ -45,7 +45,11 @@ const MAX_MEMBER_PROBES: usize = 512;
 /// Retry delay for unanswered probes. It is long enough for a process to start.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
 /// Time after a start with a registry in which joins put this seed's own probes off. It ends, because joins may never pause.
-const RETURN_TIME: Duration = Duration::from_secs(120);
+const RETURN_TIME: Duration = Duration::from_secs(300);
+/// Time for each member by which a join puts them off. A small network returns at once, and its deaths should not wait.
+const RETURN_PAUSE_A_MEMBER: Duration = Duration::from_millis(20);
+/// Maximum time by which one join puts them off.
+const MAX_RETURN_PAUSE: Duration = Duration::from_secs(20);
 /// Number of unanswered probes after which other members are asked.
 const MAX_FAILURES: u32 = 3;
 
@@ -323,6 +327,8 @@ pub(super) struct DeathDetector {
     inquiries: Inquiries,
     /// The end of [`RETURN_TIME`].
     returns_until: IgnoredInEq<Time>,
+    /// Before this time no probe is repeated, and no silent member is searched for.
+    put_off_until: IgnoredInEq<Time>,
 }
 
 /// Groups of timers, in the order in which they fire if they are due at the same time.
@@ -338,7 +344,7 @@ impl DeathDetector {
     fn next_timer(&self) -> Option<(Time, Wake)> {
         let timers = [
             (self.reports.deadlines.next(), Wake::Reports),
-            (self.probes.again, Wake::Probes),
+            (self.probes.again.map(|at| at.max(*self.put_off_until)), Wake::Probes),
             (self.absences.wake_at(), Wake::Absences),
             (self.inquiries.wake_at(), Wake::Inquiries),
         ];
@@ -524,19 +530,21 @@ impl DeathDetector {
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 
-    /// Notes a join. While the members return after a power cut, the missing ones are probably still starting. Probes
+    /// Notes a request to join. While the members return after a power cut, the missing ones are probably still starting. Probes
     /// and votes on their deaths would only delay them. Members can report a death as always.
-    pub fn member_joined(&mut self, now: Time) {
-        if now < *self.returns_until {
-            self.absences.searched = now;
-            if let Some(again) = &mut self.probes.again {
-                *again = now + SEARCH_INTERVAL;
-            }
+    pub fn join_requested(&mut self, cx: &SeedContext<'_>) {
+        if cx.turn.now < *self.returns_until {
+            let members = u32::try_from(cx.registry.size()).unwrap_or(u32::MAX);
+            *self.put_off_until =
+                cx.turn.now + (RETURN_PAUSE_A_MEMBER * members).min(MAX_RETURN_PAUSE);
         }
     }
 
     /// Searches for members that have been silent for too long.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
+        if cx.turn.now < *self.put_off_until {
+            return;
+        }
         let of = SeedRank::of(cx);
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
         let silent = self.absences.silent(cx.turn.now, cx.registry, messages, neighbours, of);

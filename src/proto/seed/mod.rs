@@ -621,7 +621,12 @@ impl SeedParts {
                 self.deaths.report(cx, &report);
                 Ok(())
             }
-            request => self.requests.request(cx, &self.proposals, conn, session, is_owner, request),
+            request => {
+                if matches!(request, ToSeed::Register { .. }) {
+                    self.deaths.join_requested(cx);
+                }
+                self.requests.request(cx, &self.proposals, conn, session, is_owner, request)
+            }
         }
     }
 
@@ -853,9 +858,7 @@ impl SeedParts {
         cx.turn.log(Event::PeerList { size: cx.registry.size() });
         self.record_changed(cx, &peer, Some(status));
         self.deaths.settle(peer, incarnation, status);
-        if status == Status::Alive {
-            self.deaths.member_joined(cx.turn.now);
-        } else {
+        if status != Status::Alive {
             self.links.remove(&peer);
         }
         let key: ChangeKey = (ChangeKind::to(status), peer, incarnation, identity);
