@@ -181,7 +181,7 @@ fn a_starting_peer_keeps_its_place_in_the_queues_of_busy_seeds() {
     load.run_for(30 * SECOND);
     (0..3).for_each(|seed| load.world.hang(seed));
     let id = load.add_peer();
-    load.run_for(50 * SECOND);
+    load.run_for(150 * SECOND);
     assert_eq!(load.logged("not registered yet"), 1);
     (0..3).for_each(|seed| load.world.resume(seed));
     assert!(load.run_until(2 * SECOND, |load| is_ready(load, id)).is_some());
@@ -221,7 +221,7 @@ fn a_peer_searches_for_a_near_member_only_once_its_own_delays_have_faded() {
     load.run_until(10 * SECOND, |load| is_ready(load, far)).unwrap();
     pause(&mut load, &[far], 6 * SECOND);
     let waited = load.run_until(90 * SECOND, |load| dials(load, "Near") > 0).unwrap();
-    assert!((45 * SECOND..60 * SECOND).contains(&waited), "{waited:?}");
+    assert!((75 * SECOND..90 * SECOND).contains(&waited), "{waited:?}");
 }
 
 #[test]

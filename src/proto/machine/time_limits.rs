@@ -29,7 +29,7 @@ const SEARCH_EVERY: u32 = 4;
 /// Time for a busy process to answer a dial that its machine has accepted, in probe timeouts.
 const PATIENCE: u32 = 10;
 /// The same time for a seed that a starting peer or another seed dials. A whole fleet may wait before it in that seed's queue.
-const QUEUE_PATIENCE: u32 = 60;
+const QUEUE_PATIENCE: u32 = 180;
 /// Maximum number of addresses that are remembered. The one that was used least recently gives way.
 const MAX_ADDRESSES: usize = 1_024;
 

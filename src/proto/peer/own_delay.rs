@@ -11,6 +11,8 @@ use crate::proto::base::time::Time;
 const HALF_LIFE: Duration = Duration::from_secs(15);
 /// Greatest delay that is remembered. So the longest pause of a process is forgotten after 75 s.
 const MAX_DELAY: Duration = Duration::from_millis(500);
+/// Number of delays in a round trip: each side waits for a processor to read, and may wait again before it has written.
+const DELAYS_OF_ROUND_TRIP: u32 = 4;
 /// A timer that fires this late means that the machine is busy. The timers of Windows alone may be 16 ms late.
 pub(super) const BUSY: Duration = Duration::from_millis(20);
 
@@ -28,8 +30,17 @@ impl OwnDelay {
         }
     }
 
-    /// The longest recent delay, or zero if the machine is not busy. An answer within that time shows no distance.
-    pub fn recent(&self, now: Time) -> Duration {
+    pub fn is_busy(&self, now: Time) -> bool {
+        !self.recent(now).is_zero()
+    }
+
+    /// Whether a round trip may take this long without any distance.
+    pub fn explains(&self, now: Time, round_trip: Duration) -> bool {
+        round_trip < self.recent(now) * DELAYS_OF_ROUND_TRIP
+    }
+
+    /// The longest recent delay, or zero if the machine is not busy.
+    fn recent(&self, now: Time) -> Duration {
         let halvings = (now.since(self.at).as_secs() / HALF_LIFE.as_secs()).min(31);
         let delay = self.delay / (1 << halvings);
         if delay > BUSY { delay } else { Duration::ZERO }

@@ -132,9 +132,8 @@ impl Pings {
 
 /// The links whose route may have become longer, each with its new round trip. This peer's own delay may explain others.
 fn doubts(cx: &Context) -> impl Iterator<Item = (Conn, Duration)> {
-    let own_delay = cx.own_delay.recent(cx.now());
     let all = cx.neighbours.values().filter_map(|link| Some((link.conn, link.measured.doubt()?)));
-    all.filter(move |(_, doubt)| *doubt > own_delay)
+    all.filter(|(_, doubt)| !cx.own_delay.explains(cx.now(), *doubt))
 }
 
 /// Sends a ping over each connection. It carries the time of this peer's wall clock.

@@ -5,8 +5,8 @@
 //! short that only a much nearer member answers.
 //!
 //! A busy processor looks like distance, and the probes would make it busier. So a peer searches only once it is
-//! synced, and only after a pause in which its own timers were on time and its links were measured again. The distance
-//! also has to exceed its own recent delays.
+//! synced, and only after a pause in which its own timers were on time and its links were measured again. Nor does
+//! it search while its own recent delays explain the round trips.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -121,7 +121,7 @@ impl NearSearch {
     /// Begins a search if one is due.
     pub fn begin(&mut self, cx: &mut Context) {
         if self.next_search(cx).is_some_and(|at| at <= cx.now()) {
-            if probe_time(cx) <= Some(cx.own_delay.recent(cx.now())) {
+            if probe_time(cx).is_some_and(|time| cx.own_delay.explains(cx.now(), time)) {
                 return self.put_off(cx);
             }
             if cx.now().since(self.next_search) > FORGOTTEN {

@@ -16,6 +16,9 @@ use crate::proto::peer::context::Context;
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of messages that wait for one dial, which may take minutes. Further ones are lost, as all are if the dial
+/// fails, and their senders repeat them.
+const MAX_QUEUED: usize = 16_384;
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
 
@@ -120,7 +123,9 @@ impl SeedConnections {
             cx.turn().send(conn, message);
             return;
         }
-        known.queue.push(message.into());
+        if known.queue.len() < MAX_QUEUED {
+            known.queue.push(message.into());
+        }
         if known.dialling.is_none() {
             known.dial(cx, seed);
         }

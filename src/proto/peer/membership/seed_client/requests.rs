@@ -158,7 +158,7 @@ impl Requests {
         }
         // The seed may share a busy machine with this peer. If a large fleet hung up, each peer would cost it a handshake
         // and a list.
-        if may_extend && cx.is_large() && !cx.own_delay.recent(now).is_zero() {
+        if may_extend && cx.is_large() && cx.own_delay.is_busy(now) {
             self.deadlines.set(id, now + cx.limits.patience());
             return None;
         }

@@ -134,3 +134,11 @@ fn messages_wait_for_the_connection_and_a_list_for_its_last_frame() {
     assert_eq!(frame(seed(1), false), Some(1), "it is not the one that was asked");
     assert_eq!(frame(seed(0), false), None, "the list is complete");
 }
+
+#[test]
+fn the_messages_that_wait_for_a_connection_are_bounded() {
+    let mut stage = Stage::new();
+    (0..20_000).for_each(|_| stage.ping(0));
+    stage.connect(0);
+    assert_eq!(stage.cx.turn().effects.len(), 1 + 16_384, "the dial, and the first messages");
+}
