@@ -22,8 +22,8 @@ pub const POLL: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(5);
 /// Time for an overlay to settle, before the warm-up and after it.
 const SETTLING: Duration = Duration::from_secs(1);
-/// The same over distance, for libraries that learn who is near.
-const SETTLING_APART: Duration = Duration::from_secs(4);
+/// The same over distance, for libraries that learn who is near. rumormill begins its search after up to 10 s.
+const SETTLING_APART: Duration = Duration::from_secs(8);
 /// Interval of the warm-up, in which each peer publishes one short message, so that trees form.
 const WARM_UP_PACE: Duration = Duration::from_millis(50);
 /// Time without a delivery after which the missing messages of a burst or a stream count as lost.
@@ -357,7 +357,7 @@ impl Run {
             }
         }
         let granted = 100.0 * times.len() as f64 / self.scenario.count as f64;
-        vec![(READY, ready), (GRANTED, granted), (CLAIM_TIME, median(times.into_iter()))]
+        vec![(READY, ready), (GRANTED, granted), (CLAIM_TIME, median(times))]
     }
 
     /// The figures of the interface counters.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 const SIZES: [usize; 2] = [100, 800];
 const WRITERS: usize = 10;
-const GIVE_UP: Duration = Duration::from_secs(150);
+const GIVE_UP: Duration = Duration::from_secs(300);
 
 /// The cost of one start of all processes.
 struct Start {

@@ -35,7 +35,7 @@ pub fn print_table(contestants: &[&Contestant], runs: &[Vec<Run>], with_fault: b
     let row = |name: &str, figure: &dyn Fn(&Run) -> f64| {
         print!("{name:<28}");
         for runs in runs {
-            let value = median(runs.iter().map(figure).collect());
+            let value = median(runs.iter().map(figure));
             let text = match name {
                 _ if value.is_nan() => "-".to_owned(),
                 // Rounded down, so that one lost message of a thousand is visible.
