@@ -50,6 +50,8 @@ pub struct Fleet {
     pub world: World,
     seeds: Vec<NodeId>,
     peers: Vec<NodeId>,
+    /// The joins that restarted seeds have rejected before they had found each other. A seed without a quorum has to.
+    early_rejections: u64,
 }
 
 impl Fleet {
@@ -59,7 +61,7 @@ impl Fleet {
         let (seeds, _) = join(&mut world, 3, 0);
         let network = Network::new("simulated", (0..3).map(seed_addr));
         let peers = (0..members).map(|place| add_peer(&mut world, &network, place)).collect();
-        let mut fleet = Self { world, seeds, peers };
+        let mut fleet = Self { world, seeds, peers, early_rejections: 0 };
         if start == Start::WithData {
             fleet.start(Machine::Fast, Watch::default());
             for (token, id) in (0..WRITERS).zip(&fleet.peers) {
@@ -79,14 +81,23 @@ impl Fleet {
         let slowness = 1_000.0 / self.peers.len() as f64;
         let processors = (machine == Machine::Slow).then(|| Box::new(Processors::new(2, slowness)));
         (self.world.processors, self.world.watch) = (processors, Some(Box::new(watch)));
+        let do_seeds_start = !self.world.nodes[self.seeds[0]].is_up();
         self.seeds.iter().chain(&self.peers).for_each(|id| self.world.start(*id));
         let began = self.world.now;
         while !self.is_settled() && self.world.now.since(began) < GIVE_UP {
+            let are_seeds_apart = do_seeds_start && self.logged("seed connected") < 6;
             self.world.run_for(STEP);
+            if are_seeds_apart {
+                self.early_rejections = self.logged("registration rejected");
+            }
         }
         let took = self.is_settled().then(|| self.world.now.since(began));
         self.world.run_for(AFTERMATH);
         took
+    }
+
+    fn logged(&self, words: &str) -> u64 {
+        self.world.watch.as_ref().unwrap().lines.get(words).copied().unwrap_or(0)
     }
 
     fn is_settled(&self) -> bool {
@@ -109,12 +120,12 @@ fn assert_a_slow_machine_makes_no_further_work(start: Start) {
         let machine = [Machine::Fast, Machine::Slow][place as usize];
         let mut fleet = Fleet::new(members, start);
         let took = fleet.start(machine, Watch::default());
-        let watch = fleet.world.watch.take().unwrap();
+        let watch = fleet.world.watch.as_ref().unwrap();
         println!("{machine:?}: ready after {took:?}, connections {:?}", watch.dials);
         assert!(took.is_some(), "{machine:?}: {:?}", watch.lines);
-        for line in ["registration denied", "dead-node committed"] {
-            assert_eq!(watch.lines.get(line), None, "{machine:?}: {line}");
-        }
+        let denied = fleet.logged("registration denied");
+        assert!(denied <= fleet.early_rejections, "{machine:?}: {denied} joins were denied");
+        assert_eq!(fleet.logged("dead-node committed"), 0, "{machine:?}");
         (watch.connections(), fleet.writes())
     });
     let [(fast, fast_writes), (slow, slow_writes)] = outcomes[..] else { unreachable!() };
@@ -238,7 +249,7 @@ fn the_wait_for_a_hung_seed_does_not_delay_a_registration_at_the_others() {
 
 #[test]
 fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
-    let Fleet { mut world, seeds, peers } = Fleet::new(60, Start::WithData);
+    let Fleet { mut world, seeds, peers, .. } = Fleet::new(60, Start::WithData);
     world.watch = Some(Box::default());
     let deaths = |world: &World| {
         world.watch.as_ref().unwrap().lines.get("dead-node committed").map_or(0, |lines| lines / 3)
