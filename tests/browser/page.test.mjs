@@ -143,7 +143,8 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   await until('it is drawn as dead', () => page.evaluate(() => window.drawnStates.at(-1) === 'dead'));
   // Under load the other seeds may commit the death before this one proposes it.
   const proposed = await page.evaluate(async () => (await import('/dashboard/parts.js')).log.lines.some(({ event }) => event === 'dead-node proposed'));
-  if (proposed) assert.deepEqual((await page.evaluate(() => window.drawnStates)).slice(-2), ['suspect', 'dead']);
+  // A poll may bring the death before the log brings the proposal. The suspicion is then drawn afterwards.
+  if (proposed) await until('it is drawn as suspect, then dead', () => page.evaluate(() => window.drawnStates.slice(-2).join() === 'suspect,dead'));
   await page.getByLabel('Find').fill('');
   await page.getByLabel('Find').blur();
   await page.setViewportSize({ width: 1200, height: 620 });
