@@ -24,9 +24,9 @@ pub(crate) struct Inherited {
     pub had: VersionVector,
     pub lacks: VersionVector,
     missing: MissingWrites,
-    /// What the next holder needs if this one runs nothing.
+    /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
-    /// What it needs if this one runs, and so accepts an incomplete grant.
+    /// The writes that the next holder needs if this one runs, and so accepts an incomplete grant.
     pub accepted: NeededWrites,
 }
 
