@@ -84,7 +84,7 @@ limits! {
     Neighbours, "reported_links", "a list of links was shortened: the peer reports too many";
     HttpConnections, "http_connections", "an HTTP connection was closed: too many are open";
     Body, "http_body", "a request was refused: its body is too long";
-    Followers, "log_followers", "a client that wants to follow the log was refused: too many follow it";
+    Followers, "log_followers", "a stream or a request that waits, such as a claim, was refused: too many are open";
     SlowFollower, "slow_follower", "a client that follows the log was disconnected: it reads too slowly";
 }
 
