@@ -109,7 +109,7 @@ pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
     marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
 }
 
-/// The last messages in the order of their delivery, each with its mark. With a `topic`,
+/// The last messages in the order of their delivery, each with its flag `incomplete`. With a `topic`,
 /// only its messages count.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,

@@ -98,6 +98,6 @@ pub enum OrderFlaw {
     AwaitsStrangers,
     /// A new message waits for its publisher's history, which no subscriber wants.
     AwaitsHistory,
-    /// An incomplete delivery has no mark.
+    /// An incomplete delivery lacks its flag.
     HidesMark,
 }

@@ -36,14 +36,14 @@ impl Arrival {
     }
 }
 
-/// A held message, with the mark of its delivery.
+/// A held message, with its flag `incomplete`.
 pub type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
 
 /// The deliveries of the messages that the list still holds. They are numbered from 0.
 #[derive(Debug, Default)]
 pub struct Deliveries {
     first: u64,
-    /// The position of each message in the list, with its mark.
+    /// The position of each message in the list, with its flag `incomplete`.
     positions: VecDeque<(u64, Option<Incomplete>)>,
     /// The audience of each delivery that is not for all subscribers, by its number.
     audiences: SortedMap<u64, Audience>,
@@ -60,7 +60,7 @@ impl Deliveries {
         self.audiences.get(&number).is_none_or(|audience| audience.has(began))
     }
 
-    /// A message with its mark. None if the list has dropped it.
+    /// A message with its flag `incomplete`. None if the list has dropped it.
     pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<Marked<'a>> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
         let (position, mark) = self.positions.get(index)?;
