@@ -180,8 +180,7 @@ fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
     world.run_for(Duration::from_secs(5));
     world.cut(EVERY_OTHER);
     world.run_for(Duration::from_secs(30));
-    let suspected = world.watch.as_ref().and_then(|watch| watch.lines.get("suspected").copied());
-    let suspected = suspected.unwrap_or(0) as usize;
+    let suspected = world.logged("suspected") as usize;
     // The maximum number of suspicions: each peer in one half could suspect each peer in the other
     // half.
     let all = peers.len() / 2 * (peers.len() / 2);

@@ -85,19 +85,15 @@ impl Fleet {
         self.seeds.iter().chain(&self.peers).for_each(|id| self.world.start(*id));
         let began = self.world.now;
         while !self.is_settled() && self.world.now.since(began) < GIVE_UP {
-            let are_seeds_apart = do_seeds_start && self.logged("seed connected") < 6;
+            let are_seeds_apart = do_seeds_start && self.world.logged("seed connected") < 6;
             self.world.run_for(STEP);
             if are_seeds_apart {
-                self.early_rejections = self.logged("registration rejected");
+                self.early_rejections = self.world.logged("registration rejected");
             }
         }
         let took = self.is_settled().then(|| self.world.now.since(began));
         self.world.run_for(AFTERMATH);
         took
-    }
-
-    fn logged(&self, words: &str) -> u64 {
-        self.world.watch.as_ref().unwrap().lines.get(words).copied().unwrap_or(0)
     }
 
     fn is_settled(&self) -> bool {
@@ -123,9 +119,9 @@ fn assert_a_slow_machine_makes_no_further_work(start: Start) {
         let watch = fleet.world.watch.as_ref().unwrap();
         println!("{machine:?}: ready after {took:?}, connections {:?}", watch.dials);
         assert!(took.is_some(), "{machine:?}: {:?}", watch.lines);
-        let denied = fleet.logged("registration denied");
+        let denied = fleet.world.logged("registration denied");
         assert!(denied <= fleet.early_rejections, "{machine:?}: {denied} joins were denied");
-        assert_eq!(fleet.logged("dead-node committed"), 0, "{machine:?}");
+        assert_eq!(fleet.world.logged("dead-node committed"), 0, "{machine:?}");
         (watch.connections(), fleet.writes())
     });
     let [(fast, fast_writes), (slow, slow_writes)] = outcomes[..] else { unreachable!() };
@@ -251,9 +247,6 @@ fn the_wait_for_a_hung_seed_does_not_delay_a_registration_at_the_others() {
 fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
     let Fleet { mut world, seeds, peers, .. } = Fleet::new(60, Start::WithData);
     world.watch = Some(Box::default());
-    let deaths = |world: &World| {
-        world.watch.as_ref().unwrap().lines.get("dead-node committed").map_or(0, |lines| lines / 3)
-    };
     seeds.iter().for_each(|id| world.start(*id));
     // The older half returns at once, and the others in order, so that no peer misses its neighbours. The youngest stays away.
     let mut returning = peers.clone();
@@ -268,7 +261,7 @@ fn seeds_do_not_vote_on_members_that_are_still_returning_after_a_power_cut() {
         world.start(id);
         world.run_for(2 * STEP);
     }
-    let early = deaths(&world);
+    let early = world.logged("dead-node committed") / 3;
     assert!(early <= 5, "{early} deaths; only the peers' random probes may cause a few");
     world.run_for(10 * SECOND);
     assert_eq!(world.nodes[seeds[0]].seed().unwrap().registry().size(), peers.len() - 1);

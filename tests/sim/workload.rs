@@ -198,7 +198,7 @@ impl Workload {
 
     /// How often any node has logged this line since the network settled.
     pub fn logged(&self, line: &str) -> u64 {
-        self.world.watch.as_ref().and_then(|watch| watch.lines.get(line).copied()).unwrap_or(0)
+        self.world.logged(line)
     }
 
     pub fn run_for(&mut self, time: Duration) {

@@ -213,6 +213,11 @@ impl World {
         self.now = until.max(self.now);
     }
 
+    /// How often any node has logged these words since the watch began.
+    pub fn logged(&self, words: &str) -> u64 {
+        self.watch.as_ref().and_then(|watch| watch.lines.get(words).copied()).unwrap_or(0)
+    }
+
     pub fn run_for(&mut self, time: Duration) {
         self.run_until(self.now + time);
     }
