@@ -413,6 +413,12 @@ fn networks_with_changing_seeds_keep_invariants_and_heal_after_faults() {
     check_runs(Rule::Changing, 16, 160);
 }
 
+/// In this run a starting peer waits for a hung seed, which then crashes behind a partition.
+#[test]
+fn a_starting_peer_does_not_wait_in_the_queue_of_a_seed_that_has_vanished() {
+    assert!(run_checked(385, Rule::Changing, Flaw::None, false).violations.is_empty());
+}
+
 fn check_runs(rule: Rule, quick: u64, deep: u64) {
     let numbers = numbers(quick, deep);
     let must_cover = must_cover(&numbers, quick, deep);

@@ -283,15 +283,19 @@ impl World {
         }
         if self.is_cut(link) || self.is_handshake_lost() {
             self.tally.one("lost frames");
-            // TCP would send the answer again, or end the connection. Either way a patient caller does not wait in vain.
-            let give_up = Action::GiveUp { link, is_for_near: false };
-            return self.schedule(self.now + LOST_ANSWER, give_up);
+            return self.lose_answer(link);
         }
         let at = self.now + self.crosses(link);
         let link_ends = &mut self.links[link];
         link_ends.floor[0] = at;
         link_ends.last[0] = at;
         self.schedule(at, Action::Answered { link, answer });
+    }
+
+    /// Ends a dial whose answer or reset was lost. TCP would send the answer again, or its keep-alive would find the
+    /// connection gone. Either way a patient caller does not wait in vain.
+    fn lose_answer(&mut self, link: usize) {
+        self.schedule(self.now + LOST_ANSWER, Action::GiveUp { link, is_for_near: false });
     }
 
     pub(super) fn answered(&mut self, link: usize, answer: Response) {
@@ -540,9 +544,11 @@ impl World {
         let at = self.now + self.crosses(link);
         match self.links[link].ends[other].phase {
             Phase::Gone | Phase::Nobody => {}
-            // The caller learns at once that no answer comes, or waits until its timeout.
+            // The caller learns at once that no answer comes, unless that is lost too.
             Phase::Calling if self.links[link].last[0] == Time::default() => {
-                if !self.is_cut(link) {
+                if self.is_cut(link) {
+                    self.lose_answer(link);
+                } else {
                     self.schedule(at, Action::Unreachable { link });
                 }
             }
