@@ -85,11 +85,16 @@ is_answered() {
         jq -e "[.answers[] | select(.answer == \"hi\")] | length == ${#SERVING[@]}"
 }
 
+# A build of 0.1.0 prints nothing here.
+versions_of() { "$1/peer" --version | sed -n 's/^protocol versions //p'; }
+
 check_log() {
-    [ "$(grep -o ' version=[0-9]*' outputfile.txt | sort -u | wc -l)" = 2 ] || fail 'one version was not spoken'
+    local expected=2
+    [ "$(versions_of "${FOLDERS[0]}")" != "$(versions_of "${FOLDERS[1]}")" ] || expected=1
+    [ "$(grep -o ' version=[0-9]*' outputfile.txt | sort -u | wc -l)" = $expected ] || fail "the links did not have $expected protocol versions"
     ! grep -E 'suspected|\b[dD]ead\b|not allowed|not a valid message|left over|message not sent|another network' outputfile.txt ||
         fail 'the log has a suspicion or an invalid message'
-    echo 'ok: both versions were spoken, and no peer was suspected'
+    echo 'ok: each release spoke its version, and no peer was suspected'
     stop
 }
 
