@@ -97,7 +97,10 @@ fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds,
     let file = SmallFile::new(dir, KNOWN_SEEDS);
     let mut learned = file.read_lines("a seed's address and its identity", |line| {
         let (seed, identity) = line.split_once(' ')?;
-        Some((Addr::listed(seed).ok()?, identity.trim().parse::<Identity>().ok()?))
+        // A new seed may call before this process knows its host name. Its line then has the synthetic address, which
+        // settings must not have.
+        let seed = seed.parse().or_else(|_| Addr::listed(seed)).ok()?;
+        Some((seed, identity.trim().parse::<Identity>().ok()?))
     })?;
     // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
     // list yet.
@@ -154,6 +157,18 @@ mod tests {
         fs::write(&file, "").unwrap();
         assert!(matches!(open_secret(dir.path()), Err(StorageError::Damaged { .. })));
         assert_eq!(fs::read(&file).unwrap(), b"", "it is left as it is");
+    }
+
+    #[test]
+    fn each_address_that_was_written_is_read_again() {
+        let (dir, network) = (tempfile::tempdir().unwrap(), Network::new("test", []));
+        let open = || open_known_seeds(dir.path(), &network).unwrap();
+        let of_unknown_name = "[100::7]:5000";
+        for (byte, text) in (1..).zip([of_unknown_name, "0.0.0.0:0", "[::ffff:10.0.0.1]:5000"]) {
+            let (seed, identity) = (text.parse().unwrap(), Identity([byte; 32]));
+            assert!(open().answered(seed, &identity));
+            assert_eq!(open().known(&seed), Some(identity), "{text}");
+        }
     }
 
     #[test]
