@@ -43,7 +43,10 @@ pub enum Manner {
 struct Counts {
     /// Clients that have sent their request, or have lost their connection.
     started: AtomicUsize,
+    /// Successful answers that have begun.
     served: AtomicUsize,
+    /// Bytes of successful answers, counted with each head and each chunk.
+    served_bytes: AtomicUsize,
     refused: AtomicUsize,
     /// Answers that are neither a success nor a 503 with `Retry-After`.
     wrong: AtomicUsize,
@@ -86,6 +89,11 @@ impl Crowd {
         self.counts.served.load(Ordering::Relaxed)
     }
 
+    /// Bytes of those answers. They show progress also while each client is in the middle of a long answer.
+    pub fn served_bytes(&self) -> usize {
+        self.counts.served_bytes.load(Ordering::Relaxed)
+    }
+
     pub fn refused(&self) -> usize {
         self.counts.refused.load(Ordering::Relaxed)
     }
@@ -120,16 +128,23 @@ async fn client(stream: TcpStream, manner: Manner, request: &[u8], counts: &Coun
         }
         let retry_after = head.lines().find_map(|line| line.strip_prefix("retry-after: "));
         let is_refused = head.starts_with("HTTP/1.1 503") && retry_after.is_some();
-        let count = match (head.starts_with("HTTP/1.1 2"), is_refused) {
+        let is_served = head.starts_with("HTTP/1.1 2");
+        let count = match (is_served, is_refused) {
             (true, _) => &counts.served,
             (_, true) => &counts.refused,
             _ => &counts.wrong,
         };
         count.fetch_add(1, Ordering::Relaxed);
+        let count_bytes = |bytes| {
+            if is_served {
+                counts.served_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+        };
+        count_bytes(head.len());
         if let Manner::Pauses = manner {
             return std::future::pending().await;
         }
-        skip_body(&mut stream, &head).await?;
+        skip_body(&mut stream, &head, count_bytes).await?;
         if let Manner::Listens = manner {
             return None;
         }
@@ -140,21 +155,31 @@ async fn client(stream: TcpStream, manner: Manner, request: &[u8], counts: &Coun
     }
 }
 
-async fn skip_body(stream: &mut BufReader<TcpStream>, head: &str) -> Option<()> {
+/// Reads a body, and passes its length or that of each chunk to `count_bytes`.
+async fn skip_body(
+    stream: &mut BufReader<TcpStream>,
+    head: &str,
+    count_bytes: impl Fn(usize),
+) -> Option<()> {
     if let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
-        return skip(stream, length.parse().unwrap()).await;
+        let length = length.parse().unwrap();
+        skip(stream, length).await?;
+        count_bytes(length);
+        return Some(());
     }
     loop {
         let mut line = String::new();
         stream.read_line(&mut line).await.ok()?;
-        let length = u64::from_str_radix(line.trim(), 16).ok()?;
-        skip(stream, length + "\r\n".len() as u64).await?;
+        let length = usize::from_str_radix(line.trim(), 16).ok()?;
+        skip(stream, length + "\r\n".len()).await?;
+        count_bytes(length);
         if length == 0 {
             return Some(());
         }
     }
 }
 
-async fn skip(stream: &mut BufReader<TcpStream>, bytes: u64) -> Option<()> {
+async fn skip(stream: &mut BufReader<TcpStream>, bytes: usize) -> Option<()> {
+    let bytes = bytes as u64;
     (copy_buf(&mut stream.take(bytes), &mut sink()).await.ok()? == bytes).then_some(())
 }

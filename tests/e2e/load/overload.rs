@@ -106,15 +106,17 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
             changes += 1;
         }
         if !matches!(manner, Waits) {
-            // Clients that repeat their request have to make progress also now.
-            let before = if matches!(manner, Repeats) { crowd.served() } else { 0 };
-            until("a client is served", || (crowd.served() > before).then_some(()));
+            // Clients that repeat their request have to make progress also now. That is counted in bytes, because they
+            // share the peer evenly: of 1,000 long lists of messages, the first may end only after a minute.
+            let before = if matches!(manner, Repeats) { crowd.served_bytes() } else { 0 };
+            until(&format!("{name} are served"), || (crowd.served_bytes() > before).then_some(()));
         }
         let peak = peak_memory(cluster.network.pid(peer));
         println!(
-            "{} {name}: {} served, {} refused, {changes} changes; urgent requests within {slowest:.0?}; peak {} MiB",
+            "{} {name}: {} served with {} MiB, {} refused, {changes} changes; urgent requests within {slowest:.0?}; peak {} MiB",
             usual * times,
             crowd.served(),
+            crowd.served_bytes() >> 20,
             crowd.refused(),
             peak >> 20
         );
