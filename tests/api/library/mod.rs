@@ -325,32 +325,23 @@ async fn a_new_replica_serves_no_request_before_it_has_caught_up() {
     }
 }
 
-#[tokio::test]
+/// A restarted replica holds its clients for only about a second. In real time a busy machine could outlast that.
+#[tokio::test(start_paused = true)]
 async fn a_restarted_first_peer_without_seeds_serves_no_stale_value() {
-    let network = Network::without_seeds("library");
-    let start = async |at: SocketAddr, contact: Option<Addr>, disk: &tempfile::TempDir| {
-        let listener = bind(at).await.unwrap();
-        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
-        let config =
-            config.gossip_count(0).membership(Membership::Open(contact.into_iter().collect()));
-        let replica = OpenReplica::open(disk.path()).unwrap();
-        Peer::start_durable(listener, config, replica).unwrap()
-    };
-    let disks = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let first = start(SocketAddr::from(ANY), None, &disks[0]).await;
-    let second = start(SocketAddr::from(ANY), Some(first.address()), &disks[1]).await;
-    let seen = first.store().put("k", value(json!("old")), None).await.unwrap().seen;
-    second.store().get("k", Some(seen.clone())).await.unwrap();
-    let kept = async || std::fs::read_to_string(disks[0].path().join("neighbours"));
-    until_async("its neighbour on disk", kept, |kept| kept.is_ok()).await.unwrap();
-    let at = first.address().socket().unwrap();
-    first.kill();
-    second.store().put("k", value(json!("new")), Some(seen)).await.unwrap();
-    until_async("the disk", async || OpenReplica::open(disks[0].path()).is_ok(), |free| *free)
-        .await;
-    // This peer has no contact in its settings.
-    let first = start(at, None, &disks[0]).await;
-    assert_eq!(first_answer(&first, "k").await, Ok(json!("new")));
+    for number in 0..10 {
+        let network = TestNetwork::strict(number);
+        let start = async |index| network.peer(index).data_dir("data").peer().await.unwrap();
+        let (first, second) = (start(0).await, start(1).await);
+        let seen = first.store().put("k", value(json!("old")), None).await.unwrap().seen;
+        second.store().get("k", Some(seen.clone())).await.unwrap();
+        // No event shows that the neighbour is on disk.
+        sleep(Duration::from_secs(1)).await;
+        network.crash(first.address());
+        second.store().put("k", value(json!("new")), Some(seen)).await.unwrap();
+        // The only contact in the settings of this peer is its own address.
+        let first = start(0).await;
+        assert_eq!(first_answer(&first, "k").await, Ok(json!("new")), "number {number}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
