@@ -13,7 +13,7 @@ use super::seed_model::{Action, DECIDED, SeedModel};
 use rumormill::proto::base::sorted::SortedMap;
 
 /// Threads of one checker. Several tests run at the same time.
-const THREADS: usize = 2;
+pub const THREADS: usize = 2;
 
 /// The least number of steps of all random walks through one scenario, in a quick run.
 const MIN_STEPS: usize = 2_000;

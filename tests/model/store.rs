@@ -19,6 +19,7 @@ use rumormill::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use self::Step::{Barrier, Delete, Get, OtherDelete, OtherPut, Put, Restart, Seal};
+use super::runner::THREADS;
 use super::scenario::has_depth;
 use crate::support::depth::quick_or_deep;
 
@@ -344,7 +345,9 @@ fn explore(scripts: &[&'static [Step]], steps: usize) -> bool {
     for &script in scripts {
         let writes = if script.iter().any(|step| matches!(step, Seal)) { 2 } else { 1 };
         let checker = Stores::new(script, writes, StoreFlaw::None).checker();
-        let checker = checker.target_state_count(steps).spawn_dfs().join();
+        // A sample is the same in each run only on one thread.
+        let threads = if steps == usize::MAX { THREADS } else { 1 };
+        let checker = checker.threads(threads).target_state_count(steps).spawn_dfs().join();
         let mut found = checker.discoveries();
         has_forgotten |= found.remove(FORGETS).is_some();
         let found: Vec<_> =
