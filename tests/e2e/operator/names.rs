@@ -231,26 +231,28 @@ fn a_seed_that_waits_for_its_name_rereads_config_and_the_key_file() {
 #[test]
 fn a_seed_restarts_after_it_has_met_a_seed_whose_name_its_config_lacks() {
     require!(Mounts);
-    let hosts = Hosts::new(&["one.test", "two.test", "three.test"]);
-    hosts.lead(&[("one.test", 1), ("two.test", 2), ("three.test", 3), ("four.test", 4)]);
-    let port = hosts.port;
-    let (edited, three) = ([hosts.seed(1), hosts.seed(2)], hosts.seed(3));
-    for name in ["one", "two", "three"] {
-        hosts.wait_for_line(&format!("seed {name}.test:{port} voting from now on"));
-    }
-    let config = fs::read_to_string(hosts.sandbox.path("c")).unwrap();
-    hosts.sandbox.write("c", &format!("{config}four.test:{port}\n"));
-    let _four = hosts.seed(4);
-    // The third seed does not reread CONFIG, so it has only a synthetic address for the new name.
-    for seed in &edited {
-        seed.signal("HUP");
-    }
-    let connected = format!("seed three.test:{port} seed connected seed=four.test:{port}");
-    hosts.wait_for_line(&connected);
-    let known = hosts.sandbox.path(&format!("data/seed-{}-{port}/known-seeds", ip(3)));
-    until("the identity is stored under that address", || {
-        fs::read_to_string(&known).ok()?.contains("[100::").then_some(())
-    });
+    let (hosts, connected, three, _others) =
+        until("an identity is stored under a synthetic address", || {
+            let hosts = Hosts::new(&["one.test", "two.test", "three.test"]);
+            hosts.lead(&[("one.test", 1), ("two.test", 2), ("three.test", 3), ("four.test", 4)]);
+            let port = hosts.port;
+            let (edited, three) = ([hosts.seed(1), hosts.seed(2)], hosts.seed(3));
+            for name in ["one", "two", "three"] {
+                hosts.wait_for_line(&format!("seed {name}.test:{port} voting from now on"));
+            }
+            let config = fs::read_to_string(hosts.sandbox.path("c")).unwrap();
+            hosts.sandbox.write("c", &format!("{config}four.test:{port}\n"));
+            let four = hosts.seed(4);
+            // The third seed does not reread CONFIG, so it usually stores the new identity before it has the name.
+            for seed in &edited {
+                seed.signal("HUP");
+            }
+            let connected = format!("seed three.test:{port} seed connected seed=four.test:{port}");
+            hosts.wait_for_line(&connected);
+            let known = hosts.sandbox.path(&format!("data/seed-{}-{port}/known-seeds", ip(3)));
+            let is_synthetic = fs::read_to_string(known).unwrap().contains("[100::");
+            is_synthetic.then_some((hosts, connected, three, (edited, four)))
+        });
     drop(three);
     let before = hosts.sandbox.log().len();
     let mut three = hosts.seed(3);
