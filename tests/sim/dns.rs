@@ -30,12 +30,13 @@ impl World {
         let node = &self.nodes[caller];
         let answers = if node.is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
         let (answer, hints) = (answers.get(&to).copied(), node.network()?.hints(&to));
-        let leads_there = |at: &Addr| {
+        let leads_to = |at: &Addr, state| {
             let called = self.places.get(at).map(|id| &self.nodes[*id]);
-            called.is_some_and(|node| node.addr == to && node.state != State::Down)
+            called.is_some_and(|node| node.addr == to && node.state == state)
         };
-        let all = answer.into_iter().chain(hints.into_iter().map(Addr::from));
-        let found = (0..).zip(all).find(|(_, at)| leads_there(at));
+        let all = (0..).zip(answer.into_iter().chain(hints.into_iter().map(Addr::from)));
+        let find = |state| all.clone().find(|(_, at)| leads_to(at, state));
+        let found = find(State::Up).or_else(|| find(State::Hung));
         let found = found.map(|(tried, at)| (at, NEXT_ADDRESS_DELAY * tried));
         found.or(answer.map(|at| (at, Duration::ZERO)))
     }

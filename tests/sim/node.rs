@@ -192,6 +192,8 @@ pub struct Node {
     pub backlog: VecDeque<Input>,
     /// True if the last process ended itself.
     pub left: bool,
+    /// True if its machine was told that the disk has stalled.
+    pub has_stalled: bool,
 }
 
 impl Node {
@@ -214,6 +216,7 @@ impl Node {
             spins: 0,
             backlog: VecDeque::new(),
             left: false,
+            has_stalled: false,
         }
     }
 

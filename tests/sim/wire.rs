@@ -27,8 +27,31 @@ use super::world::{Action, World};
 /// Time after which a dial ends whose answer was lost.
 const LOST_ANSWER: Duration = Duration::from_secs(11);
 
-/// Time after which a message is sent again that did not get through, if connections are orderly.
+/// Time after which TCP first repeats lost bytes, if connections are orderly. It doubles with each further loss.
 const RESENT: Duration = Duration::from_millis(200);
+/// Longest pause between two such repetitions, as in Linux.
+const MAX_RESENT: Duration = Duration::from_secs(120);
+/// Silence after which TCP's keep-alive probes an open connection.
+#[cfg(test)]
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// A loss of single packets, which TCP repeats. It applies if connections are orderly.
+#[derive(Clone, Copy, Debug)]
+pub struct PacketLoss {
+    /// The nodes at both ends, as bits.
+    pub senders: u64,
+    pub receivers: u64,
+    pub probability: f64,
+    /// True if only packets with bytes are lost. Connections then open, and carry nothing.
+    pub spares_empty: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Packet {
+    /// It opens a connection, or acknowledges bytes.
+    Empty,
+    Bytes,
+}
 
 /// Conditions of the network.
 #[derive(Clone, Debug)]
@@ -64,6 +87,7 @@ pub struct Conditions {
     pub unaccepting: Option<(NodeId, OpenError)>,
     /// The nodes whose new connections get no answer, as bits. Their open ones work.
     pub undialling: u64,
+    pub packet_losses: Vec<PacketLoss>,
 }
 
 impl Default for Conditions {
@@ -83,6 +107,7 @@ impl Default for Conditions {
             black_hole: 0,
             unaccepting: None,
             undialling: 0,
+            packet_losses: Vec::new(),
         }
     }
 }
@@ -94,11 +119,15 @@ impl Conditions {
     }
 
     fn is_blocked(&self, from: NodeId, to: NodeId) -> bool {
-        let on = |side: u64, node: NodeId| (side >> (node % 64)) & 1 == 1;
-        let blocks = |&(one, other): &(u64, u64)| on(one, from) && on(other, to);
+        let blocks = |&(one, other): &(u64, u64)| has_node(one, from) && has_node(other, to);
         self.cuts.iter().any(|&(one, other)| blocks(&(one, other)) || blocks(&(other, one)))
             || self.one_way.iter().any(blocks)
     }
+}
+
+/// Whether a set of nodes, as bits, has this one.
+pub fn has_node(bits: u64, node: NodeId) -> bool {
+    (bits >> (node % 64)) & 1 == 1
 }
 
 /// Bytes of the largest message that passes a black hole.
@@ -124,6 +153,9 @@ enum Phase {
     Called,
     Open,
     Gone,
+    /// Its machine was replaced, and has sent no reset. The next packet that arrives causes one.
+    #[cfg_attr(not(test), expect(dead_code))]
+    Vanished,
 }
 
 /// One side of a link.
@@ -149,6 +181,8 @@ pub struct Link {
     disorderly: bool,
     /// The messages for each end that wait for the end of a partition, oldest first.
     held: [Vec<Envelope>; 2],
+    /// For each end, how often in a row the bytes for it were lost.
+    losses: [u32; 2],
     /// The numbers of replicas in the direction from each end, if sizes matter.
     numbers: [Option<Box<(Numbering, Naming)>>; 2],
 }
@@ -188,6 +222,7 @@ impl World {
             last,
             disorderly: false,
             held,
+            losses: [0; 2],
             numbers: [None, None],
         });
         // A probe for a near member has a shorter limit, which far members have to miss.
@@ -200,9 +235,9 @@ impl World {
             return self.schedule(self.now + Duration::from_millis(1), Action::Unresolved { link });
         }
         let target = self.places.get(&to).copied();
-        if target.is_some_and(|target| self.conditions.is_cut(id, target))
+        if target.is_some_and(|target| !self.has_round_trip(id, target))
             || self.dns.silent.contains(&to)
-            || (self.conditions.undialling >> (id % 64)) & 1 == 1
+            || has_node(self.conditions.undialling, id)
             || self.is_handshake_lost()
         {
             self.tally.one("lost frames");
@@ -235,6 +270,12 @@ impl World {
         }
         let caller = self.links[link].ends[0].node;
         let called = self.places.get(&self.links[link].to).copied();
+        if self.conditions.is_orderly
+            && called.is_some_and(|called| self.drops(caller, called, Packet::Bytes))
+        {
+            return self.repeat(link, 1, Action::Knock { link, hello });
+        }
+        self.links[link].losses[1] = 0;
         let error = self.conditions.unaccepting.as_ref().filter(|(node, _)| Some(*node) == called);
         if error.is_some_and(|(_, error)| *error == OpenError::TimedOut) {
             return;
@@ -281,7 +322,7 @@ impl World {
                 self.nodes[id].conns.remove(&conn);
             }
         }
-        if self.is_cut(link) || self.is_handshake_lost() {
+        if !self.conditions.is_orderly && self.is_cut(link) || self.is_handshake_lost() {
             self.tally.one("lost frames");
             return self.lose_answer(link);
         }
@@ -303,6 +344,9 @@ impl World {
         if phase != Phase::Calling {
             return;
         }
+        if self.conditions.is_orderly && self.drops_bytes_for(link, 0) {
+            return self.repeat(link, 0, Action::Answered { link, answer });
+        }
         match OpenFailure::check(answer) {
             Ok(welcome) => {
                 self.links[link].ends[0].phase = Phase::Open;
@@ -312,6 +356,7 @@ impl World {
                 if seed.is_of_name() && self.nodes[node].conns.contains_key(&conn) {
                     self.command(node, AboutSeeds::Reached { seed, at });
                 }
+                self.deliver_held(link, 0);
             }
             Err(failure) => self.dial_failed(link, failure),
         }
@@ -448,7 +493,7 @@ impl World {
 
     fn has_black_hole(&self, link: usize, end: usize) -> bool {
         let (from, to) = self.nodes_of((link, 1 - end));
-        let is_behind = |node: NodeId| (self.conditions.black_hole >> (node % 64)) & 1 == 1;
+        let is_behind = |node: NodeId| has_node(self.conditions.black_hole, node);
         is_behind(to) && !is_behind(from) && self.nodes[from].is_peer()
     }
 
@@ -471,7 +516,7 @@ impl World {
     }
 
     pub(super) fn is_receiver_gone(&self, (link, from): Side) -> bool {
-        self.links[link].ends[1 - from].phase == Phase::Gone
+        matches!(self.links[link].ends[1 - from].phase, Phase::Gone | Phase::Vanished)
     }
 
     /// Reports to a sender that its queue has passed the high-water or the low-water mark.
@@ -497,31 +542,84 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, link: usize, end: usize, message: Envelope) {
-        let is_behind = !self.links[link].held[end].is_empty();
-        let is_blocked = self.is_blocked(link, end) || self.is_too_large(link, end, &message);
-        if is_behind || self.conditions.is_orderly && is_blocked {
+        let Link { held, ends, .. } = &mut self.links[link];
+        if !held[end].is_empty() || self.conditions.is_orderly && ends[end].phase == Phase::Calling
+        {
+            return held[end].push(message);
+        }
+        if self.conditions.is_orderly && self.drops_bytes_for(link, end) {
             self.links[link].held[end].push(message);
-            if !is_behind {
-                self.schedule(self.now + RESENT, Action::Resend { link, end });
-            }
-            return;
+            return self.repeat(link, end, Action::Resend { link, end });
+        }
+        self.deliver(link, end, message);
+    }
+
+    /// Hands a message whose first packet has arrived to its machine, unless a black hole stops the rest.
+    fn deliver(&mut self, link: usize, end: usize, message: Envelope) {
+        if !self.links[link].held[end].is_empty() {
+            return self.links[link].held[end].push(message);
+        }
+        if self.conditions.is_orderly && self.is_too_large(link, end, &message) {
+            self.links[link].held[end].push(message);
+            return self.schedule(self.now + RESENT, Action::Resend { link, end });
         }
         let End { node, conn, phase } = self.links[link].ends[end];
         if phase == Phase::Open {
-            self.give(node, Input::Received { conn, message });
-        } else if let Some(checks) = &mut self.checks {
+            return self.give(node, Input::Received { conn, message });
+        }
+        if phase == Phase::Vanished {
+            self.hang_up(link, end);
+        }
+        if let Some(checks) = &mut self.checks {
             checks.lost((link, 1 - end), &message);
         }
     }
 
+    fn deliver_held(&mut self, link: usize, end: usize) {
+        self.links[link].losses[end] = 0;
+        for message in std::mem::take(&mut self.links[link].held[end]) {
+            self.deliver(link, end, message);
+        }
+    }
+
     pub(super) fn resend(&mut self, link: usize, end: usize) {
-        if self.is_blocked(link, end) && self.links[link].ends[end].phase == Phase::Open {
-            return self.schedule(self.now + RESENT, Action::Resend { link, end });
+        if self.links[link].ends[end].phase == Phase::Gone {
+            self.links[link].held[end].clear();
+        } else if self.drops_bytes_for(link, end) {
+            self.repeat(link, end, Action::Resend { link, end });
+        } else {
+            self.deliver_held(link, end);
         }
-        let held = std::mem::take(&mut self.links[link].held[end]);
-        if self.links[link].ends[end].phase == Phase::Open {
-            held.into_iter().for_each(|message| self.arrive(link, end, message));
-        }
+    }
+
+    /// Schedules TCP's next attempt with the bytes for an end.
+    fn repeat(&mut self, link: usize, end: usize, attempt: Action) {
+        let losses = &mut self.links[link].losses[end];
+        let pause = RESENT.saturating_mul(2_u32.saturating_pow(*losses)).min(MAX_RESENT);
+        *losses += 1;
+        self.schedule(self.now + pause, attempt);
+    }
+
+    /// Draws whether one packet is lost.
+    fn drops(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
+        let applies = |loss: &&PacketLoss| {
+            has_node(loss.senders, from)
+                && has_node(loss.receivers, to)
+                && !(loss.spares_empty && packet == Packet::Empty)
+        };
+        let losses = self.conditions.packet_losses.iter().filter(applies);
+        let probability = losses.map(|loss| loss.probability).fold(0.0, f64::max);
+        self.conditions.is_blocked(from, to) || self.chance(probability)
+    }
+
+    fn drops_bytes_for(&mut self, link: usize, end: usize) -> bool {
+        let (from, to) = self.nodes_of((link, 1 - end));
+        self.drops(from, to, Packet::Bytes)
+    }
+
+    /// Draws whether an empty packet and its answer arrive.
+    fn has_round_trip(&mut self, from: NodeId, to: NodeId) -> bool {
+        !self.drops(from, to, Packet::Empty) && !self.drops(to, from, Packet::Empty)
     }
 
     /// True if no message reaches this end of a link.
@@ -543,7 +641,7 @@ impl World {
         let other = 1 - end;
         let at = self.now + self.crosses(link);
         match self.links[link].ends[other].phase {
-            Phase::Gone | Phase::Nobody => {}
+            Phase::Gone | Phase::Vanished | Phase::Nobody => {}
             // The caller learns at once that no answer comes, unless that is lost too.
             Phase::Calling if self.links[link].last[0] == Time::default() => {
                 if self.is_cut(link) {
@@ -561,10 +659,16 @@ impl World {
 
     pub(super) fn close_arrives(&mut self, link: usize, end: usize) {
         let End { node, conn, phase } = self.links[link].ends[end];
-        if !matches!(phase, Phase::Called | Phase::Open) {
+        let is_behind_answer = phase == Phase::Calling && self.links[link].losses[end] > 0;
+        if !matches!(phase, Phase::Called | Phase::Open) && !is_behind_answer {
             return;
         }
-        if self.is_cut(link) || !self.links[link].held[end].is_empty() {
+        let (from, to) = self.nodes_of((link, 1 - end));
+        if self.is_cut(link)
+            || is_behind_answer
+            || !self.links[link].held[end].is_empty()
+            || self.drops(from, to, Packet::Empty)
+        {
             self.schedule(self.now + RETRY, Action::Close { link, end });
             return;
         }
@@ -623,6 +727,20 @@ impl World {
     pub fn break_links_of(&mut self, id: NodeId) {
         let links: Vec<usize> = self.nodes[id].conns.values().map(|(link, _)| *link).collect();
         links.into_iter().for_each(|link| self.break_link(link));
+    }
+
+    /// Ends a node together with its kernel, so that its connections get no reset.
+    #[cfg(test)]
+    pub fn vanish(&mut self, id: NodeId) {
+        for (link, end) in std::mem::take(&mut self.nodes[id].conns).into_values() {
+            self.links[link].ends[end].phase = Phase::Vanished;
+            if self.links[link].ends[1 - end].phase == Phase::Calling {
+                self.lose_answer(link);
+            } else {
+                self.schedule(self.now + KEEP_ALIVE, Action::Close { link, end: 1 - end });
+            }
+        }
+        self.crash(id);
     }
 
     /// A node's open connections.

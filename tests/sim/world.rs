@@ -36,7 +36,7 @@ use super::trace::{Trace, shortened};
 use super::versions::{old_nodes, old_version};
 use super::volume::Volume;
 use super::watch::Watch;
-use super::wire::{Conditions, Link};
+use super::wire::{Conditions, Link, has_node};
 use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 
 /// The start time of every simulation, a day in 2026.
@@ -44,6 +44,9 @@ pub const START: Time = Time::from_millis(1_795_206_851_000);
 
 /// The number of ticks at the same time after which a machine counts as hanging.
 const MAX_SPINS: u32 = 10_000;
+
+/// Time after which a host reports a disk that has not synced a write.
+const DISK_STALL: Duration = Duration::from_secs(5);
 
 /// An event of the simulation.
 pub enum Action {
@@ -74,6 +77,8 @@ pub enum Action {
     Break { link: usize },
     /// The disk has synced a batch.
     Persisted { node: NodeId, life: u32, batch: u64 },
+    /// A write has waited too long for a disk that hangs.
+    DiskStalls { node: NodeId, life: u32 },
     /// The queue of a congested connection is empty again.
     Relieve { node: NodeId, life: u32, conn: Conn },
     /// A process has to take a step of a handshake, which needs a core.
@@ -91,6 +96,8 @@ pub struct World {
     pub disks: SortedMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
     pub replica_disks: SortedMap<NodeId, Disk<ReplicaDisk>>,
+    /// The nodes whose disks sync nothing, as bits. A write that was made meanwhile is lost.
+    pub hung_disks: u64,
     /// The sizes of those disks that have one.
     pub(super) volumes: SortedMap<NodeId, Volume>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
@@ -152,6 +159,7 @@ impl World {
             nodes: Vec::new(),
             disks: SortedMap::new(),
             replica_disks: SortedMap::new(),
+            hung_disks: 0,
             volumes: SortedMap::new(),
             peer_files: SortedMap::new(),
             keeps_neighbours: false,
@@ -235,6 +243,13 @@ impl World {
                         self.report_room(node);
                     }
                     self.give(node, Input::Persisted { batch });
+                }
+            }
+            Action::DiskStalls { node, life } => {
+                if self.nodes[node].life == life
+                    && !std::mem::replace(&mut self.nodes[node].has_stalled, true)
+                {
+                    self.give(node, Input::DiskStalled(true));
                 }
             }
             Action::Relieve { node, life, conn } => {
@@ -581,6 +596,10 @@ impl World {
                 if let Some((link, end)) = self.nodes[id].conns.remove(&conn) {
                     self.hang_up(link, end);
                 }
+            }
+            Effect::Persist { .. } if has_node(self.hung_disks, id) => {
+                let life = self.nodes[id].life;
+                self.schedule(self.now + DISK_STALL, Action::DiskStalls { node: id, life });
             }
             Effect::Persist { batch, changes } => {
                 let life = self.nodes[id].life;
