@@ -38,6 +38,10 @@ mod sealed;
 /// Time that a caller has to send its hello.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time without an acknowledgement of the called machine after which a dial ends, however patient it is. TCP repeats
+/// lost bytes after pauses that double, so a new dial would get through much sooner. It allows for two lost keep-alives.
+const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+
 /// Delay before redialling a process that closed the connection without answering.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -314,7 +318,8 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 /// Opens a link `within` the given time: connects, sends the hello, and reads the answer. With
 /// `security`, the link is encrypted. If the other side is known by the name of its host, the name
 /// is looked up now. All its addresses are tried, and then the `hints`. On a connection that
-/// was accepted in time, the answer may be late by `patience`.
+/// was accepted in time, the answer may be late by `patience`. That wait is for a busy process, so it ends early if the
+/// called machine stops acknowledging the connection.
 ///
 /// # Errors
 ///
@@ -505,18 +510,21 @@ async fn dial(
     let connected = timeout_at(connect_by, transport.connect(at, probe)).await;
     let connected = connected.map_err(|_| DialError::Final(OpenError::TimedOut))?;
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
-    // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
-    if !probe {
-        stream.prepare_to_last()?;
-    }
+    stream.prepare_to_wait(UNACKNOWLEDGED.max(connect_by - Instant::now()));
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
-    match security {
-        None => opening.send_hello(hello).await,
+    let (opened, welcome) = match security {
+        None => opening.send_hello(hello).await?,
         #[cfg(not(feature = "encryption"))]
         Some(security) => security.unreachable(),
         #[cfg(feature = "encryption")]
-        Some(security) => opening.send_sealed_hello(to, hello, security, key).await,
+        Some(security) => opening.send_sealed_hello(to, hello, security, key).await?,
+    };
+    // A probe ends with its answer.
+    if !probe {
+        opened.stream.read.limit_unacknowledged(None);
+        opened.stream.prepare_to_last()?;
     }
+    Ok((opened, welcome))
 }
 
 impl Incomplete {

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::memory;
+use crate::os;
 
 /// The bytes of all connections of a node, with their handshakes and encryption.
 #[derive(Debug, Default)]
@@ -85,6 +86,20 @@ impl Stream {
         self.socket().map_or(Ok(()), prepare_to_last)
     }
 
+    /// Lets the kernel check each second that the other machine still has this connection, and end it once that
+    /// machine has acknowledged nothing for `limit`. A busy process passes that check, because its kernel answers.
+    pub(crate) fn prepare_to_wait(&self, limit: Duration) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        /// The most probes that Linux takes.
+        const MAX_PROBES: u32 = 127;
+        let Some(socket) = self.socket() else { return };
+        let count = u32::try_from(limit.as_secs()).unwrap_or(u32::MAX).min(MAX_PROBES);
+        let probes =
+            TcpKeepalive::new().with_time(INTERVAL).with_interval(INTERVAL).with_retries(count);
+        let _ = SockRef::from(socket).set_tcp_keepalive(&probes);
+        self.read.limit_unacknowledged(Some(limit));
+    }
+
     pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.write.try_write(&[IoSlice::new(bytes)]) {
@@ -128,6 +143,13 @@ impl ReadHalf {
         match &self.0 {
             Source::Tcp(read) => Some(read.as_ref()),
             Source::Memory(_) => None,
+        }
+    }
+
+    /// As [`os::limit_unacknowledged`].
+    pub fn limit_unacknowledged(&self, time: Option<Duration>) {
+        if let Some(socket) = self.socket() {
+            os::limit_unacknowledged(socket, time);
         }
     }
 }

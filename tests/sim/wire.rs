@@ -24,8 +24,12 @@ use super::distance::{Regions, one_way};
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
 
-/// Time after which a dial ends whose answer was lost.
-const LOST_ANSWER: Duration = Duration::from_secs(11);
+/// Interval at which a host checks a patient dial.
+const DIAL_CHECK: Duration = Duration::from_secs(1);
+/// Time without an acknowledgement after which the caller's host ends such a dial.
+const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+/// The same time for the answer, at the called host.
+const ANSWER_UNACKNOWLEDGED: Duration = Duration::from_secs(5);
 
 /// Time after which TCP first repeats lost bytes, if connections are orderly. It doubles with each further loss.
 const RESENT: Duration = Duration::from_millis(200);
@@ -173,6 +177,10 @@ pub struct Link {
     to: Addr,
     /// The time for which the caller still waits after its timeout, once the called machine has accepted the connection.
     patience: Duration,
+    /// When the called machine last acknowledged a packet of the dial.
+    acknowledged: Time,
+    /// When the answer was sent, if it has been lost.
+    answer_lost: Option<Time>,
     /// When the last message in order arrives at each end. The next one does not arrive before it.
     floor: [Time; 2],
     /// When the last message of all arrives at each end. A close arrives after it.
@@ -218,6 +226,8 @@ impl World {
             ends,
             to,
             patience: Duration::ZERO,
+            acknowledged: self.now,
+            answer_lost: None,
             floor,
             last,
             disorderly: false,
@@ -333,10 +343,28 @@ impl World {
         self.schedule(at, Action::Answered { link, answer });
     }
 
-    /// Ends a dial whose answer or reset was lost. TCP would send the answer again, or its keep-alive would find the
-    /// connection gone. Either way a patient caller does not wait in vain.
     fn lose_answer(&mut self, link: usize) {
-        self.schedule(self.now + LOST_ANSWER, Action::GiveUp { link, is_for_near: false });
+        self.links[link].answer_lost.get_or_insert(self.now);
+    }
+
+    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has reset it.
+    pub(super) fn check_dial(&mut self, link: usize) {
+        let Link { ends: [caller, called], losses, answer_lost, .. } = self.links[link];
+        if caller.phase != Phase::Calling {
+            return;
+        }
+        let is_hello_lost = called.phase == Phase::Nobody && losses[1] > 0;
+        let is_answered = !is_hello_lost && self.has_round_trip(caller.node, called.node);
+        if is_answered {
+            self.links[link].acknowledged = self.now;
+        }
+        let is_gone = called.phase == Phase::Vanished
+            || answer_lost.is_some_and(|at| at + ANSWER_UNACKNOWLEDGED <= self.now);
+        if is_answered && is_gone || self.links[link].acknowledged + UNACKNOWLEDGED <= self.now {
+            self.give_up(link, false);
+        } else {
+            self.schedule(self.now + DIAL_CHECK, Action::CheckDial { link });
+        }
     }
 
     pub(super) fn answered(&mut self, link: usize, answer: Response) {
@@ -345,6 +373,7 @@ impl World {
             return;
         }
         if self.conditions.is_orderly && self.drops_bytes_for(link, 0) {
+            self.lose_answer(link);
             return self.repeat(link, 0, Action::Answered { link, answer });
         }
         match OpenFailure::check(answer) {
@@ -372,7 +401,8 @@ impl World {
         let patience = std::mem::take(&mut self.links[link].patience);
         if self.links[link].ends[0].phase == Phase::Calling {
             if !patience.is_zero() {
-                return self.schedule(self.now + patience, Action::GiveUp { link, is_for_near });
+                self.schedule(self.now + patience, Action::GiveUp { link, is_for_near });
+                return self.check_dial(link);
             }
             self.tally.one(if is_for_near {
                 "members that are not near"
@@ -734,11 +764,7 @@ impl World {
     pub fn vanish(&mut self, id: NodeId) {
         for (link, end) in std::mem::take(&mut self.nodes[id].conns).into_values() {
             self.links[link].ends[end].phase = Phase::Vanished;
-            if self.links[link].ends[1 - end].phase == Phase::Calling {
-                self.lose_answer(link);
-            } else {
-                self.schedule(self.now + KEEP_ALIVE, Action::Close { link, end: 1 - end });
-            }
+            self.schedule(self.now + KEEP_ALIVE, Action::Close { link, end: 1 - end });
         }
         self.crash(id);
     }

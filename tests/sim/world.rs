@@ -62,6 +62,8 @@ pub enum Action {
     Unresolved { link: usize },
     /// The caller's timeout has passed.
     GiveUp { link: usize, is_for_near: bool },
+    /// The caller's host checks a patient dial.
+    CheckDial { link: usize },
     /// A message reaches an end of a link.
     Frame { link: usize, end: usize, message: Envelope },
     /// A part of a message reaches an end of a link.
@@ -262,6 +264,7 @@ impl World {
             Action::Unreachable { link } => self.ends_with(link, OpenError::Unreachable),
             Action::Unresolved { link } => self.ends_with(link, OpenError::Unresolved),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
+            Action::CheckDial { link } => self.check_dial(link),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
             Action::Part { link, end } => self.part_arrives(link, end),
             Action::Transmit => self.transmit(),

@@ -362,6 +362,7 @@ async fn read_messages<M: Hosted>(
     let turns = Arc::new(Semaphore::new(BATCHES));
     // The time since which bytes arrive without completing a message, or since that was reported.
     let mut incomplete: Option<Instant> = None;
+    let mut is_first_read = true;
     loop {
         let mut messages = Vec::new();
         let mut wrong = None;
@@ -410,6 +411,10 @@ async fn read_messages<M: Hosted>(
         match source.read(buffer).await {
             Ok(false) if buffer.is_empty() => return None,
             Ok(false) => return Some("closed in the middle of a frame".to_owned()),
+            // The answer to the hello has arrived, so the limit that the listener has set is over.
+            Ok(true) if std::mem::take(&mut is_first_read) => {
+                source.read.limit_unacknowledged(None)
+            }
             Ok(true) => {}
             // `Other` means that a record failed to decrypt.
             Err(error) if error.kind() == io::ErrorKind::Other => return Some(error.to_string()),

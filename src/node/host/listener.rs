@@ -379,7 +379,16 @@ impl<M: Hosted> Acceptor<M> {
             lock(&self.half_open).remove(&number);
             return self.pass_on(from, stream);
         }
+        // The caller may be patient, and cannot see that the answer was lost. It gets a reset once this side has given up.
+        // The caller's first message lifts the limit.
+        stream.read.limit_unacknowledged(Some(handshake::HELLO_TIMEOUT));
         let said = handshake::read_greeting(stream, &self.network, self.security.as_ref()).await;
+        if let Ok((opened, hello)) = &said
+            && hello.purpose == Purpose::Council
+        {
+            // A seed sends no message over a connection that it has opened.
+            opened.stream.read.limit_unacknowledged(None);
+        }
         lock(&self.half_open).remove(&number);
         self.admit(from, said).await;
     }

@@ -28,19 +28,25 @@ pub fn delay_acks(socket: &TcpSocket) {
 }
 
 /// Ends a connection whose other side has acknowledged nothing for this time. Linux would retransmit for 15 minutes,
-/// and only it has that option.
+/// and only it has that option. None lifts the limit.
 ///
-/// The option also ends a connection whose other side is there, but has read nothing for that time. So it is off while
-/// that side pauses, and the caller has to repeat this call well within the time. It is also off if the kernel does not
-/// report pauses, as in some sandboxes.
+/// The option also ends a connection whose other side is there, but whose buffer has been full for that time.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
+    // After a failure the system's own limit applies.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(time);
+}
+
+/// As [`limit_unacknowledged`], but the limit is off while the other side reads nothing. The caller has to repeat this
+/// call well within the time. The limit is also off if the kernel does not report pauses, as in some sandboxes.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
-    {
-        let limit = (super::tcp_state::is_paused(stream) == Some(false)).then_some(time);
-        // After a failure the system's own limit applies.
-        let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(limit);
-    }
+    limit_unacknowledged(
+        stream,
+        (super::tcp_state::is_paused(stream) == Some(false)).then_some(time),
+    );
 }
 
 /// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes for each

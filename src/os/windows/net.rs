@@ -43,6 +43,8 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
 }
 
 /// Windows gives up after five retransmissions, which take some seconds.
+pub fn limit_unacknowledged(_: &TcpStream, _: Option<Duration>) {}
+
 pub fn limit_retransmission(_: &TcpStream, _: Duration) {}
 
 pub fn limit_unsent(_: &TcpStream, _: u32) {}
