@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
 use super::interfaces;
@@ -41,6 +41,9 @@ pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time without an acknowledgement of the called machine after which a dial ends, however patient it is. TCP repeats
 /// lost bytes after pauses that double, so a new dial would get through much sooner. It allows for two lost keep-alives.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+
+/// Interval at which a patient dial looks its name up again. The process may have a successor at another address.
+const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
 
 /// Delay before redialling a process that closed the connection without answering.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
@@ -319,7 +322,7 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 /// `security`, the link is encrypted. If the other side is known by the name of its host, the name
 /// is looked up now. All its addresses are tried, and then the `hints`. On a connection that
 /// was accepted in time, the answer may be late by `patience`. That wait is for a busy process, so it ends early if the
-/// called machine stops acknowledging the connection.
+/// called machine stops acknowledging the connection, or if the name gets a new address.
 ///
 /// # Errors
 ///
@@ -349,9 +352,15 @@ async fn open_by_name(
     (connect_by, patience): (Instant, Duration),
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let open = async |addresses| {
-        let first = open_first(transport, to, addresses, hello, connect_by, terms);
-        timeout_at(connect_by + patience, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
+    let open = async |addresses: Vec<SocketAddr>| {
+        let first = open_first(transport, to, addresses.clone(), hello, connect_by, terms);
+        // The branches that lose are dropped with their connections.
+        tokio::select! {
+            biased;
+            opened = first => opened,
+            () = sleep_until(connect_by + patience) => Err(OpenError::TimedOut.into()),
+            () = until_moved(transport, to, &addresses, connect_by) => Err(OpenError::TimedOut.into()),
+        }
     };
     let without_dns = async {
         tokio::time::sleep(NEXT_ADDRESS_DELAY).await;
@@ -370,6 +379,14 @@ async fn open_by_name(
             open([addresses, further].concat()).await
         }
         Err(error) => open(hints).await.map_err(|_| error.into()),
+    }
+}
+
+/// Ends once a name has an address that was not `dialled`. The first lookup is at the time `from`.
+async fn until_moved(transport: &Transport, name: Addr, dialled: &[SocketAddr], from: Instant) {
+    sleep_until(from).await;
+    while transport.look_up(name).await.unwrap_or_default().iter().all(|at| dialled.contains(at)) {
+        tokio::time::sleep(LOOK_UP_AGAIN).await;
     }
 }
 

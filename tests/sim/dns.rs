@@ -21,15 +21,18 @@ pub struct Dns {
 }
 
 impl World {
+    pub(super) fn look_up(&self, caller: NodeId, name: Addr) -> Option<Addr> {
+        let is_seed = self.nodes[caller].is_seed();
+        if is_seed { &self.dns.of_seeds } else { &self.dns.of_peers }.get(&name).copied()
+    }
+
     /// The address at which a dial ends, and the time that those before it have taken. The first one
     /// that leads to the dialled seed wins. None if there is no address to dial.
     pub(super) fn resolve(&self, caller: NodeId, to: Addr) -> Option<(Addr, Duration)> {
         if !to.is_of_name() {
             return Some((to, Duration::ZERO));
         }
-        let node = &self.nodes[caller];
-        let answers = if node.is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
-        let (answer, hints) = (answers.get(&to).copied(), node.network()?.hints(&to));
+        let (answer, hints) = (self.look_up(caller, to), self.nodes[caller].network()?.hints(&to));
         let leads_to = |at: &Addr, state| {
             let called = self.places.get(at).map(|id| &self.nodes[*id]);
             called.is_some_and(|node| node.addr == to && node.state == state)

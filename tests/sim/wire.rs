@@ -174,6 +174,8 @@ struct End {
 /// and all its connections end with it.
 pub struct Link {
     ends: [End; 2],
+    /// The address that the caller has dialled, and the one to which that has led.
+    dialled: Addr,
     to: Addr,
     /// The time for which the caller still waits after its timeout, once the called machine has accepted the connection.
     patience: Duration,
@@ -206,7 +208,7 @@ impl World {
     ) {
         hello.base.identity = self.identity(id);
         let hello = self.hello_on_wire(id, hello);
-        let resolved = self.resolve(id, to);
+        let (dialled, resolved) = (to, self.resolve(id, to));
         let (to, delay) = resolved.unwrap_or((to, Duration::ZERO));
         let node = &mut self.nodes[id];
         assert!(
@@ -224,6 +226,7 @@ impl World {
         let (ends, held) = ([caller, callee], Default::default());
         self.links.push(Link {
             ends,
+            dialled,
             to,
             patience: Duration::ZERO,
             acknowledged: self.now,
@@ -347,9 +350,11 @@ impl World {
         self.links[link].answer_lost.get_or_insert(self.now);
     }
 
-    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has reset it.
+    /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has reset it, or if its
+    /// name has moved.
     pub(super) fn check_dial(&mut self, link: usize) {
-        let Link { ends: [caller, called], losses, answer_lost, .. } = self.links[link];
+        let Link { ends: [caller, called], dialled, to, losses, answer_lost, .. } =
+            self.links[link];
         if caller.phase != Phase::Calling {
             return;
         }
@@ -360,7 +365,9 @@ impl World {
         }
         let is_gone = called.phase == Phase::Vanished
             || answer_lost.is_some_and(|at| at + ANSWER_UNACKNOWLEDGED <= self.now);
-        if is_answered && is_gone || self.links[link].acknowledged + UNACKNOWLEDGED <= self.now {
+        let is_silent = self.links[link].acknowledged + UNACKNOWLEDGED <= self.now;
+        let has_moved = self.look_up(caller.node, dialled).is_some_and(|at| at != to);
+        if is_answered && is_gone || is_silent || has_moved {
             self.give_up(link, false);
         } else {
             self.schedule(self.now + DIAL_CHECK, Action::CheckDial { link });
