@@ -104,7 +104,9 @@ pub(super) enum ConnectionTimer {
 struct OtherSeed {
     /// Whether it is in the list in force. Otherwise it is a candidate.
     is_seed: bool,
-    /// This seed's connection to it while the handshake runs.
+    /// A patient dial to it, and the time from which that is overdue. It keeps a place in the queue of a busy seed.
+    queued: Option<(Conn, Time)>,
+    /// A further dial without patience, while the first one is overdue. A proxy may hold that one for a seed that is gone.
     dialling: Option<Conn>,
     /// This seed's open connection to it, over which its messages count.
     conn: Option<Conn>,
@@ -136,6 +138,10 @@ struct OtherSeed {
 }
 
 impl OtherSeed {
+    fn dials(&self) -> impl Iterator<Item = Conn> {
+        self.queued.map(|(conn, _)| conn).into_iter().chain(self.dialling)
+    }
+
     /// The other seed's bootstrap stage; `None` without a connection on which to receive its
     /// messages.
     fn reported(&self) -> Option<BootstrapStage> {
@@ -382,7 +388,7 @@ impl SeedConnections {
         for addr in removed {
             self.timers.cancel(&ConnectionTimer::Redial(addr));
             if let Some(seed) = self.seeds.remove(&addr) {
-                closed.extend(seed.conn.into_iter().chain(seed.dialling));
+                closed.extend(seed.conn.into_iter().chain(seed.dials()));
             }
         }
         let mut new = seeds.clone();
@@ -426,18 +432,25 @@ impl SeedConnections {
         }
     }
 
-    /// Dials a seed, unless this seed has a connection to it or is opening one.
+    /// Dials a seed, unless this seed has a connection to it, or a dial that is not overdue.
     pub fn dial(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate, addr: Addr) {
         let conn = self.next_conn();
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
-        self.timers.cancel(&ConnectionTimer::Redial(addr));
-        if seed.dialling.is_none() && seed.conn.is_none() {
-            seed.dialling = Some(conn);
-            let hello = electorate.hello(Purpose::Council);
-            let within = self.limits.of_dial(turn.now, &addr);
-            turn.open(conn, addr, hello.into(), within, self.limits.queue_patience());
-            self.limits.begin_dial(turn.now, conn, addr);
+        let is_in_time = seed.queued.is_some_and(|(_, overdue)| turn.now < overdue);
+        if seed.conn.is_some() || seed.dialling.is_some() || is_in_time {
+            return;
         }
+        let within = self.limits.of_dial(turn.now, &addr);
+        let patience = if seed.queued.is_some() {
+            seed.dialling = Some(conn);
+            Duration::ZERO
+        } else {
+            seed.queued = Some((conn, turn.now + within));
+            self.timers.set(ConnectionTimer::Redial(addr), turn.now + within);
+            self.limits.queue_patience()
+        };
+        turn.open(conn, addr, electorate.hello(Purpose::Council).into(), within, patience);
+        self.limits.begin_dial(turn.now, conn, addr);
     }
 
     /// Dials all seeds and candidates, and sets the timer of the first comparison.
@@ -457,7 +470,7 @@ impl SeedConnections {
         result: OpenResult,
     ) -> DialResult {
         self.limits.end_dial(turn.now, conn, result.as_ref().err());
-        let found = self.seeds.iter_mut().find(|(_, seed)| seed.dialling == Some(conn));
+        let found = self.seeds.iter_mut().find(|(_, seed)| seed.dials().any(|dial| dial == conn));
         let Some((addr, seed)) = found else {
             if result.is_ok() {
                 turn.close(conn);
@@ -465,9 +478,13 @@ impl SeedConnections {
             return DialResult::Nothing;
         };
         let addr = *addr;
-        seed.dialling = None;
+        seed.dialling.take_if(|dial| *dial == conn);
+        seed.queued.take_if(|(dial, _)| *dial == conn);
         let opened = match network.check_answer(addr, result, || turn.close(conn)) {
             Ok(welcome) if welcome.is_of(Role::Seed, addr) => {
+                seed.dials().for_each(|other| turn.close(other));
+                (seed.queued, seed.dialling) = (None, None);
+                self.timers.cancel(&ConnectionTimer::Redial(addr));
                 (seed.conn, seed.identity) = (Some(conn), welcome.identity);
                 (seed.stage, seed.walking, seed.comparing_list) = (None, None, None);
                 (seed.list, seed.failures, *seed.failure) = (0, 0, None);
