@@ -101,6 +101,12 @@ impl TimeLimits {
         self.allowance_of(self.round_trip(to))
     }
 
+    /// Whether the handshake with a process has needed patience. That may have been a queue and no distance, so the caller
+    /// sends a ping, whose shorter round trip replaces the measurement.
+    pub fn was_slow(&self, to: &Addr) -> bool {
+        self.round_trip(to).is_some_and(|time| time * HANDSHAKE > self.probe_timeout)
+    }
+
     /// The allowance for the nearest process. It is large if this process is far from all others.
     pub fn least_allowance(&self) -> Duration {
         self.allowance_of(self.paths.values().filter_map(|path| Some(path.round_trip?.0)).min())

@@ -420,7 +420,7 @@ impl PeerMachine {
                 clocks.observe_ping(&mut turn, seed, number);
                 seeds.connections_mut().send(cx, seed, Message::Pong(number));
             }
-            // The ping followed a correction of this peer's clock, or a silence of the seed.
+            // The ping followed a slow handshake, a correction of this peer's clock, or a silence of the seed.
             Base(Message::Pong(number)) => {
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     cx.limits.add_round_trip(cx.now(), seed, sample);

@@ -9,6 +9,7 @@ use super::seed_connections::SeedConnections;
 use super::seed_registry::SeedRegistry;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
+use crate::proto::base::time::Time;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
@@ -95,6 +96,12 @@ impl SeedContext<'_> {
     pub fn seeds_allowance(&self) -> Duration {
         let seeds = self.electorate.seeds().iter();
         seeds.map(|seed| self.connections.limits.measured_allowance(seed)).max().unwrap_or_default()
+    }
+
+    /// Learns the round trip to a process from its answer to a ping.
+    pub fn pong_received(&mut self, from: Addr, number: u64) {
+        let sample = self.turn.wall().since(Time::from_micros(number));
+        self.connections.limits.add_round_trip(self.turn.now, from, sample);
     }
 
     /// Opens a connection that only shows whether a peer answers.

@@ -541,7 +541,10 @@ impl SeedParts {
                         Ok(())
                     }
                     Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
-                    Base(Message::Pong(_)) => Ok(()),
+                    Base(Message::Pong(number)) => {
+                        cx.pong_received(seed, number);
+                        Ok(())
+                    }
                     Envelope::ListNews(news) => {
                         self.lists.news_received(cx, &self.bootstrap, seed, news);
                         Ok(())
@@ -577,8 +580,7 @@ impl SeedParts {
                         Ok(())
                     }
                     Base(Message::Pong(number)) => {
-                        let sample = cx.turn.wall().since(Time::from_micros(number));
-                        cx.connections.limits.add_round_trip(cx.turn.now, session.peer, sample);
+                        cx.pong_received(session.peer, number);
                         self.judge.connection_changed(cx, &self.deaths, session.peer);
                         Ok(())
                     }

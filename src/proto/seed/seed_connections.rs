@@ -28,7 +28,7 @@ use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Registry;
-use crate::proto::message::{Envelope, Purpose, Role};
+use crate::proto::message::{Envelope, Message, Purpose, Role};
 
 /// Interval between two comparisons of the registries, which also serve as the seeds' heartbeat.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
@@ -490,6 +490,9 @@ impl SeedConnections {
                 (seed.list, seed.failures, *seed.failure) = (0, 0, None);
                 seed.last_message = turn.now;
                 self.open.insert(conn, SeedSession::ToSeed(addr));
+                if self.limits.was_slow(&addr) {
+                    turn.send(conn, Message::Ping(turn.wall().micros()));
+                }
                 return DialResult::Seed { seed: addr, clock: welcome.clock };
             }
             Ok(welcome) => {

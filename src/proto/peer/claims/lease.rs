@@ -69,9 +69,7 @@ pub(super) struct Lease {
     valid_until: Time,
     /// Whether a quorum has ever confirmed the votes.
     was_valid: bool,
-    /// The shortest round trip to a quorum. Zero on a local network.
-    distance: Duration,
-    /// Time that the last quorum took to answer.
+    /// Time that the last quorum took to answer. Before the first one it is the distance.
     round_trip: Duration,
     /// Time of the next request.
     next: Time,
@@ -81,6 +79,11 @@ pub(super) struct Lease {
     pub is_try: bool,
     /// Whether a program has the name. Until then the seeds tell no rival that it is held.
     is_granted: bool,
+}
+
+/// The shortest round trip to a quorum. Zero on a local network.
+fn distance(cx: &Context) -> Duration {
+    cx.quorum_allowance() / ROUND_TRIPS
 }
 
 impl Lease {
@@ -95,8 +98,7 @@ impl Lease {
             unconfirmed: None,
             valid_until: Time::default(),
             was_valid: false,
-            distance: cx.quorum_allowance() / ROUND_TRIPS,
-            round_trip: Duration::ZERO,
+            round_trip: distance(cx),
             next: cx.now(),
             longest: Duration::ZERO,
             is_try,
@@ -162,7 +164,7 @@ impl Lease {
         if now < self.next {
             return self.next;
         }
-        let lease = self.lease_for(need);
+        let lease = self.lease_for(cx, need);
         self.longest = self.longest.max(lease);
         // No two requests have the same time, because the answer names no other property.
         let sent = now.max(self.last_sent + Duration::from_micros(1));
@@ -180,9 +182,9 @@ impl Lease {
     }
 
     /// The lease to request, in whole milliseconds. Two round trips pass before it counts.
-    fn lease_for(&self, Need { lease, ttl, rest }: Need) -> Duration {
-        let round_trip = self.round_trip.max(self.distance);
-        let allowance = (round_trip * 3).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE + self.distance * 3);
+    fn lease_for(&self, cx: &Context, Need { lease, ttl, rest }: Need) -> Duration {
+        let round_trip = self.round_trip;
+        let allowance = (round_trip * 3).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE + distance(cx) * 3);
         // Otherwise a renewal is confirmed within two of their intervals.
         let is_slow = round_trip * RENEWALS > lease;
         let lease = if is_slow { lease + allowance } else { lease };

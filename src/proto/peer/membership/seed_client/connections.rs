@@ -181,6 +181,10 @@ impl SeedConnections {
     /// Sends the messages that have waited for this connection.
     pub(super) fn opened(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) {
         cx.connections.insert(conn, Session::Seed(seed));
+        if cx.limits.was_slow(&seed) {
+            let ping = Message::Ping(cx.wall().micros());
+            cx.turn().send(conn, ping);
+        }
         self.change(&seed, |known| {
             (known.dialling, known.conn) = (None, Some(conn));
             (known.refusal, known.unanswered) = (None, None);
