@@ -639,6 +639,11 @@ impl World {
 
     /// Draws whether one packet is lost.
     fn drops(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
+        self.conditions.is_blocked(from, to) || self.loses(from, to, packet)
+    }
+
+    /// As [`drops`](Self::drops), without the partitions.
+    fn loses(&mut self, from: NodeId, to: NodeId, packet: Packet) -> bool {
         let applies = |loss: &&PacketLoss| {
             has_node(loss.senders, from)
                 && has_node(loss.receivers, to)
@@ -646,12 +651,13 @@ impl World {
         };
         let losses = self.conditions.packet_losses.iter().filter(applies);
         let probability = losses.map(|loss| loss.probability).fold(0.0, f64::max);
-        self.conditions.is_blocked(from, to) || self.chance(probability)
+        self.chance(probability)
     }
 
     fn drops_bytes_for(&mut self, link: usize, end: usize) -> bool {
         let (from, to) = self.nodes_of((link, 1 - end));
-        self.drops(from, to, Packet::Bytes)
+        // TCP sends little more while its acknowledgements are lost.
+        self.drops(from, to, Packet::Bytes) || self.loses(to, from, Packet::Empty)
     }
 
     /// Draws whether an empty packet and its answer arrive.
