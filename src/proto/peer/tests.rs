@@ -238,37 +238,19 @@ fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
 }
 
 #[test]
-fn a_young_peer_asks_the_oldest_members_if_its_older_neighbour_is_not_synced_in_10_s() {
+fn a_young_peer_asks_the_oldest_members_once_it_has_waited_for_its_older_neighbours() {
     let mut stage = Stage::joined_in(100, 40, |config| config);
-    let conn = stage.link(30);
-    let state = PeerState { is_stopping: false, replica: ReplicaState::Fetching };
-    stage.hear(conn, Custody::State(state));
-    // The wait begins after the second of the initial sync.
-    stage.pass(Duration::from_millis(1_500));
-    let mut asks_within = |seconds| {
-        stage.effects.clear();
-        stage.pass(Duration::from_secs(seconds));
-        stage.opened(|to, purpose| to == addr(0) && purpose == Purpose::Ask).is_some()
-    };
-    assert!(!asks_within(9));
-    assert!(asks_within(1));
-}
-
-#[test]
-fn a_young_peer_asks_nobody_while_two_older_neighbours_are_starting() {
-    let mut stage = Stage::joined_in(100, 40, |config| config);
-    let conns = [30, 31].map(|older| stage.link(older));
     let question =
         |stage: &Stage| stage.opened(|to, purpose| to == addr(0) && purpose == Purpose::Ask);
-    let mut report = |conn, replica| {
-        stage.hear(conn, Custody::State(PeerState { is_stopping: false, replica }));
-        stage.pass(Duration::from_secs(1));
-        question(&stage)
-    };
-    for conn in conns.repeat(30) {
-        assert_eq!(report(conn, ReplicaState::Fetching), None);
+    for conn in [30, 31].map(|older| stage.link(older)) {
+        let state = PeerState { is_stopping: false, replica: ReplicaState::Fetching };
+        stage.hear(conn, Custody::State(state));
     }
-    let conn = report(conns[0], ReplicaState::Absent).expect("only one is left");
+    // The wait begins after the second of the initial sync. The turn of the 41st member comes 13 s later.
+    stage.pass(Duration::from_millis(13_500));
+    assert_eq!(question(&stage), None);
+    stage.pass(Duration::from_secs(1));
+    let conn = question(&stage).expect("its turn has come");
     stage.effects.clear();
     stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
     stage.pass(Duration::from_millis(999));

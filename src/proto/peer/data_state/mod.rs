@@ -632,23 +632,34 @@ impl DataState {
     }
 
     /// Whether this peer still leaves the questions to older members. If a whole fleet asked, the oldest members would
-    /// be too busy to get synced. The wait for a single member has an end, because that one may never get synced.
+    /// be too busy to get synced. But any number of them may never get synced, so ever more members ask.
     fn waits_for_older(&mut self, cx: &Context, starting: &mut Starting) -> bool {
+        let awaits_links = cx.oldest_neighbour().is_none()
+            && older(&cx.members, &cx.me(), MEMBERS_TO_ASK) == MEMBERS_TO_ASK;
+        if !awaits_links && self.older_starting(cx, starting).next().is_none() {
+            return false;
+        }
+        let since = *starting.waits_since.get_or_insert(cx.now());
+        let seconds = cx.now().since(since).as_secs();
+        let askers = askers_after(seconds);
+        older(&cx.members, &cx.me(), askers) == askers
+            && self.waits_until(cx.now(), since + Duration::from_secs(seconds + 1))
+    }
+
+    /// The older neighbours that are not synced either, or have not said so yet.
+    fn older_starting<'a>(
+        &'a self,
+        cx: &'a Context,
+        starting: &'a Starting,
+    ) -> impl Iterator<Item = Addr> + 'a {
         let mine = seniority(&cx.members, &cx.me());
-        let is_older_and_starting = |(peer, link): &(&Addr, &Neighbour)| {
+        let is_older_and_starting = move |(peer, link): &(&Addr, &Neighbour)| {
             let is_report_due = cx.connections.has(link.conn, Ability::ReportsState)
                 && self.reports.get(peer).is_none();
             seniority(&cx.members, peer) < mine
                 && (is_report_due || starting.unsynced.contains(peer))
         };
-        let ahead = cx.neighbours.iter().filter(is_older_and_starting).count();
-        let rank = older(&cx.members, &cx.me(), MEMBERS_TO_ASK);
-        let awaits_links = rank == MEMBERS_TO_ASK && cx.oldest_neighbour().is_none();
-        if rank < 2 || ahead == 0 && !awaits_links {
-            return false;
-        }
-        let since = *starting.waits_since.get_or_insert(cx.now());
-        ahead >= 2 || self.waits_until(cx.now(), since + STALL)
+        cx.neighbours.iter().filter(is_older_and_starting).map(|(peer, _)| *peer)
     }
 
     /// Asks the oldest members that have not answered. Returns whether all have, or are silent and may be skipped.
@@ -754,6 +765,12 @@ impl DataState {
         cx.report(PeerEvent::StoreWaitEnded);
         cx.report(PeerEvent::Synced);
     }
+}
+
+/// Number of the oldest members that ask for themselves after this many seconds without a synced neighbour: 2 at once,
+/// 3 after 2 s, 27 after 10 s, and 902 after a minute. A fleet on busy machines gets synced before most of it asks.
+fn askers_after(seconds: u64) -> usize {
+    usize::try_from(2 + seconds.saturating_pow(2) / 4).unwrap_or(usize::MAX)
 }
 
 /// The time by which the members that run have reported. Each report needs a handshake first.
