@@ -256,7 +256,7 @@ test('the header shows a lost quorum and a node that is not ready, and recovers 
   const before = wrong.length;
   const killed = small.seeds.splice(1);
   await Promise.all(killed.map(({ child }) => new Promise((done) => { child.once('exit', done).kill('SIGKILL'); })));
-  await header(seed, /^not ready: not connected to a quorum of seeds; 1 of 3 seeds reachable$/);
+  await header(seed, /^not ready: not connected to a quorum of seeds; waiting for [^;]+; 1 of 3 seeds reachable$/);
   await header(peer, /^no quorum: registered; .*1 of 3 seeds reachable$/);
   small.peers.push(await small.peer());
   const joiner = await open(small.peers[1], 'overlay', LOOKS[2], {}, /^not ready: not registered/);

@@ -88,6 +88,16 @@ impl Addr {
         addresses.iter().map(Addr::to_string).collect::<Vec<_>>().join(",")
     }
 
+    /// The first few addresses, and the number of the others, for a sentence.
+    pub(crate) fn name_some(addresses: &[Addr]) -> String {
+        const NAMED: usize = 3;
+        let named: Vec<String> = addresses.iter().take(NAMED).map(Addr::to_string).collect();
+        match addresses.len() - named.len() {
+            0 => named.join(", "),
+            more => format!("{} and {more} more", named.join(", ")),
+        }
+    }
+
     /// The address of a process that is listed by host name. Case is ignored. So is a trailing dot,
     /// which only turns off the resolver's search domains. The name is stored for dialling later,
     /// so do not pass untrusted input.

@@ -79,13 +79,7 @@ pub struct MissingWrites {
 
 impl fmt::Display for MissingWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// Number of addresses that the text names.
-        const NAMED: usize = 3;
-        let list = |all: &[Addr]| {
-            let named: Vec<String> = all.iter().take(NAMED).map(Addr::to_string).collect();
-            let more = all.len() - named.len();
-            named.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
-        };
+        let list = Addr::name_some;
         let of = if self.writers.is_empty() {
             String::new()
         } else {

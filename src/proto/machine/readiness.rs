@@ -1,6 +1,7 @@
 //! Whether a node is ready. Each machine has one function that lists its conditions, and `/ready`, systemd, the
 //! metrics and the library all report its result.
 
+use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 
 /// Whether a node is ready for use, and why.
@@ -55,6 +56,14 @@ impl Obstacle {
 
     pub fn stalled_disk() -> Self {
         Self::new(ObstacleKind::Disk, format!("the disk does not answer; {}", advice::CHECK_VOLUME))
+    }
+}
+
+/// A reason, followed by the nodes that this one waits for.
+pub(crate) fn waiting_for(reason: &str, nodes: &[Addr]) -> String {
+    match nodes {
+        [] => reason.to_owned(),
+        nodes => format!("{reason}; waiting for {}", Addr::name_some(nodes)),
     }
 }
 

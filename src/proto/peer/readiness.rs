@@ -2,8 +2,9 @@
 
 use super::PeerMachine;
 use super::data_state::Lack;
+use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
-use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waiting_for};
 
 /// The end of the reason while the disk is full. That is no obstacle, because the peer still reads and deletes.
 /// `health.js` of the dashboard recognises the first words.
@@ -60,18 +61,36 @@ impl PeerMachine {
             && (self.has_member_list() || is_open)
         {
             let lack = match lack {
-                Lack::Writes(count, peer) => format!("{count} writes of {peer} have not arrived"),
+                Lack::Writes(count, peer, others) => {
+                    waiting_for(&format!("{count} writes of {peer} have not arrived"), &others)
+                }
                 Lack::Silent(peer) => format!(
                     "{peer} may have the data, and does not answer; {}",
                     advice::REMOVE_SILENT
                 ),
-                Lack::Answer => "no replica that has the data has answered".to_owned(),
+                Lack::Answer(awaited) => {
+                    waiting_for("no replica that has the data has answered", &awaited)
+                }
             };
             Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))
         } else if !self.knows_members() || !self.data.is_ready() {
-            Obstacle::new(ObstacleKind::Members, "fetching the members and their tags")
+            let words =
+                waiting_for("fetching the members and their tags", &self.sources_of_members());
+            Obstacle::new(ObstacleKind::Members, words)
         } else {
             return None;
         })
+    }
+
+    /// The nodes from which a starting peer still needs the members or their tags.
+    fn sources_of_members(&self) -> Vec<Addr> {
+        match self.authority.seeds() {
+            Some(seeds) if !self.has_member_list() => seeds.polling.without_list(&self.cx),
+            _ if self.cx.neighbours.is_empty() => {
+                let members = self.cx.members.members().map(|(peer, _)| *peer);
+                members.filter(|peer| *peer != self.cx.me()).collect()
+            }
+            _ => self.neighbours(),
+        }
     }
 }

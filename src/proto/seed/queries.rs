@@ -7,7 +7,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signature;
 use crate::proto::base::time::Time;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waiting_for};
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::{Record, Registry};
 use crate::proto::membership::seed_list::SeedList;
@@ -118,6 +118,10 @@ impl SeedMachine {
 
     /// The first condition for being ready that this seed does not meet.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        let without_others = |reason| {
+            let others = self.connections.unconnected().map(|(seed, _)| seed);
+            waiting_for(reason, &others.collect::<Vec<_>>())
+        };
         Some(if self.connections.is_disk_stalled() {
             Obstacle::stalled_disk()
         } else if !self.electorate.is_listed()
@@ -125,7 +129,10 @@ impl SeedMachine {
         {
             Obstacle::new(ObstacleKind::Quorum, advice::NOT_LISTED)
         } else if self.seeds_reachable() < self.electorate.network().quorum() {
-            Obstacle::new(ObstacleKind::Quorum, "not connected to a quorum of seeds")
+            Obstacle::new(
+                ObstacleKind::Quorum,
+                without_others("not connected to a quorum of seeds"),
+            )
         } else if !self.has_quorum() {
             Obstacle::new(
                 ObstacleKind::Quorum,
@@ -134,7 +141,7 @@ impl SeedMachine {
         } else if !self.is_voting() {
             Obstacle::new(
                 ObstacleKind::Members,
-                "connected to a quorum of seeds; fetching the members",
+                without_others("connected to a quorum of seeds; fetching the members"),
             )
         } else {
             return None;

@@ -59,14 +59,14 @@ const GRACE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why a replica is not ready.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
-    /// It lacks this many writes of a member.
-    Writes(u64, Addr),
+    /// It lacks this many writes of a member, and some of these further members.
+    Writes(u64, Addr, Vec<Addr>),
     /// This address may have the data, and is silent.
     Silent(Addr),
-    /// No synced replica has answered.
-    Answer,
+    /// No synced replica has answered. It waits for these addresses.
+    Answer(Vec<Addr>),
 }
 
 /// What the other parts know about the members, as far as a starting replica needs it.
@@ -195,12 +195,31 @@ impl DataState {
         if let Some((missing, peer)) =
             self.reports.lacking().map(|(peer, report)| (report.missing, *peer)).max()
         {
-            return Some(Lack::Writes(missing, peer));
+            let others = self.reports.lacking().map(|(other, _)| *other);
+            return Some(Lack::Writes(
+                missing,
+                peer,
+                others.filter(|other| *other != peer).collect(),
+            ));
         }
-        let mut awaited =
-            self.starting.iter().flat_map(|starting| starting.contacts.awaited(cx, false));
-        let silent = awaited.find(|(_, doubt)| *doubt == Doubt::Silent);
-        Some(silent.map_or(Lack::Answer, |(peer, _)| Lack::Silent(peer)))
+        let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
+        let contacts = || starting.contacts.awaited(cx, false);
+        if let Some((peer, _)) = contacts().find(|(_, doubt)| *doubt == Doubt::Silent) {
+            return Some(Lack::Silent(peer));
+        }
+        let asked = starting.questions.iter().filter(|(peer, question)| {
+            **question != Question::Absent && cx.has_peer(peer) && !self.has_answered(peer)
+        });
+        let mut awaited: SortedSet<Addr> = asked.map(|(peer, _)| *peer).collect();
+        awaited.extend(contacts().map(|(peer, _)| peer));
+        if awaited.is_empty() {
+            awaited.extend(self.older_starting(cx, starting));
+        }
+        Some(Lack::Answer(awaited.into_iter().collect()))
+    }
+
+    fn has_answered(&self, peer: &Addr) -> bool {
+        self.reports.get(peer).is_some_and(|report| report.kind > ReportKind::Unanswered)
     }
 
     /// A contact that may have the data which this replica waits for, and its reason to refuse this peer.
@@ -680,10 +699,8 @@ impl DataState {
         let (mut have_answered, mut chosen) = (true, Vec::new());
         for peer in oldest {
             let question = starting.questions.get(&peer).copied();
-            let has_answered =
-                self.reports.get(&peer).is_some_and(|report| report.kind > ReportKind::Unanswered);
             let is_silent = match question {
-                _ if has_answered => continue,
+                _ if self.has_answered(&peer) => continue,
                 Some(Question::Absent) => continue,
                 Some(Question::Open(asked)) => !self.waits_until(now, silent_from(&peer, asked)),
                 Some(Question::Failed(_)) => true,

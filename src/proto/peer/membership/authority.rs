@@ -7,9 +7,10 @@ use super::lifecycle::Lifecycle;
 use super::seed_client::SeedClient;
 use super::seed_reports::Probed;
 use super::seedless::{Absence, Seedless};
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::config::{Membership, PeerConfig};
-use crate::proto::machine::readiness::{Obstacle, ObstacleKind};
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind, waiting_for};
 use crate::proto::message::{Envelope, Parting};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::data_state::{DataState, Surroundings};
@@ -169,20 +170,20 @@ impl Authority {
                     format!("refused by a quorum of seeds: {rejection}"),
                 )),
                 None if seeds.registration.is_member(cx) => None,
-                None => Some(not_registered(seeds.registration.accepted(), cx)),
+                None => Some(not_registered(&seeds.registration.awaited(cx), cx)),
             },
             Self::Peers(seedless) => {
                 Some(Obstacle::new(ObstacleKind::Membership, seedless.absence()?.words()))
             }
-            Self::Nobody => (!cx.own.is_registered()).then(|| not_registered(0, cx)),
+            Self::Nobody => (!cx.own.is_registered()).then(|| not_registered(&[], cx)),
         }
     }
 }
 
-fn not_registered(accepted: usize, cx: &Context) -> Obstacle {
+fn not_registered(awaited: &[Addr], cx: &Context) -> Obstacle {
     let of = cx.config.network.seeds().len();
-    let words = format!("not registered with a quorum of seeds ({accepted} of {of})");
-    Obstacle::new(ObstacleKind::Membership, words)
+    let words = format!("not registered with a quorum of seeds ({} of {of})", of - awaited.len());
+    Obstacle::new(ObstacleKind::Membership, waiting_for(&words, awaited))
 }
 
 fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent) {

@@ -68,6 +68,13 @@ impl Polling {
         lists >= cx.quorum() && !(self.may_seeds_lag() && view.has_unconfirmed(&cx.members))
     }
 
+    /// The seeds that have not sent their lists.
+    pub fn without_list(&self, cx: &Context) -> Vec<Addr> {
+        let mut seeds = cx.config.network.seeds().to_vec();
+        seeds.retain(|seed| self.seeds.get(seed).is_none_or(|seed| seed.list_answered.is_none()));
+        seeds
+    }
+
     /// Whether this peer has registered so recently that a seed may not report all changes up to then.
     pub(super) fn may_seeds_lag(&self) -> bool {
         self.timers.is_set(&Timer::Confirmation)

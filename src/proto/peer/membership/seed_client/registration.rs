@@ -73,6 +73,12 @@ impl Registration {
         self.accepted.len()
     }
 
+    /// The seeds that have not accepted this incarnation.
+    pub fn awaited(&self, cx: &Context) -> Vec<Addr> {
+        let seeds = cx.config.network.seeds().iter().copied();
+        seeds.filter(|seed| !self.accepted.contains(seed)).collect()
+    }
+
     /// Whether this peer is registered. It also counts while it refutes a suspicion: the seeds have its
     /// earlier incarnation as alive until they have the new one.
     pub fn is_member(&self, cx: &Context) -> bool {
@@ -151,8 +157,7 @@ impl Registration {
         self.failed_attempts += 1;
         if self.failed_attempts == 3 {
             let accepted = format!("{}/{}", self.accepted(), cx.quorum());
-            let seeds =
-                cx.config.network.seeds().iter().filter(|seed| !self.accepted.contains(seed));
+            let seeds = self.awaited(cx).into_iter();
             let (refusing, silent): (Vec<Addr>, _) =
                 seeds.partition(|seed| requests.connections.refusal_of(seed).is_some());
             let advice = match refusing[..] {
