@@ -1,4 +1,4 @@
-//! The messages that versions 11 to 14 have added keep their bytes, and their meaning in earlier versions.
+//! The messages that versions 11 to 15 have added keep their bytes, and their meaning in earlier versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rumormill::net::codec::{
     self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
-    VERSION_12, VERSION_13, VERSION_14, VersionRange,
+    VERSION_12, VERSION_13, VERSION_14, VERSION_15, VersionRange,
 };
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::Signature;
@@ -131,6 +131,7 @@ kinds! {
     "Ordered::Unordered" Envelope::Ordered(it) if matches!(**it, Ordered::Unordered(_)),
     "Ordered::PromptTags" Envelope::Ordered(it) if matches!(**it, Ordered::PromptTags(_)),
     "Ordered::FirstNew" Envelope::Ordered(it) if matches!(**it, Ordered::FirstNew(..)),
+    "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
 
@@ -297,6 +298,10 @@ fn of_version_14() -> Vec<Envelope> {
     narrowed().into_iter().map(|(message, _)| message).chain(new).collect()
 }
 
+fn of_version_15() -> Vec<Envelope> {
+    vec![Custody::Blocked(true).into()]
+}
+
 fn of_version_12() -> Vec<Envelope> {
     let dot = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
     let state = |is_stopping, replica| Custody::State(PeerState { is_stopping, replica }).into();
@@ -386,6 +391,7 @@ pub fn examples() -> Vec<Envelope> {
         of_version_13(),
         pasts,
         of_version_14(),
+        of_version_15(),
     ]
     .concat()
 }
@@ -441,8 +447,8 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_14() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14] {
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_15() {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15] {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
     }
 }

@@ -13,11 +13,13 @@ pub const VERSION_12: ProtocolVersion = ProtocolVersion(12);
 pub const VERSION_13: ProtocolVersion = ProtocolVersion(13);
 /// Adds deliveries without an order, and names the writes that a lost holder may have left.
 pub const VERSION_14: ProtocolVersion = ProtocolVersion(14);
+/// Adds the unconfirmed writes of a release, and the report of a disk that takes no writes.
+pub const VERSION_15: ProtocolVersion = ProtocolVersion(15);
 
 /// Lowest version that this build speaks.
 pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_14;
+pub const HIGHEST: ProtocolVersion = VERSION_15;
 
 /// A feature that the other end of a connection has from some protocol version on. The machines check abilities, and
 /// compare no versions.

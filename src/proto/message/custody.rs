@@ -22,6 +22,9 @@ pub enum Custody {
     AwaitCopy(Dot),
     /// The sender has this write on disk, and the earlier ones of its replica.
     Copied(Dot),
+    /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender passes no writes on
+    /// meanwhile. A link begins with false. Since protocol version 15.
+    Blocked(bool),
 }
 
 /// How far other members can rely on a peer.

@@ -10,7 +10,7 @@ use super::progress::Progress;
 use super::signal::{Exchange, Signal};
 use super::{Envelope, Message};
 use crate::proto::base::protocol_version::{
-    LOWEST, ProtocolVersion, VERSION_12, VERSION_13, VERSION_14,
+    LOWEST, ProtocolVersion, VERSION_12, VERSION_13, VERSION_14, VERSION_15,
 };
 
 /// Whether a message may pass those that wait in the queue of its connection.
@@ -95,6 +95,7 @@ impl Envelope {
                 | Custody::Answer { .. }
                 | Custody::AwaitCopy(..)
                 | Custody::Copied(..) => (VERSION_12, AHEAD),
+                Custody::Blocked(_) => (VERSION_15, AHEAD),
             },
             Self::Numbered(message) => (VERSION_12, message.goes_ahead()),
             Self::Progress(message) => match message {

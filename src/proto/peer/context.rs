@@ -16,7 +16,7 @@ use super::event::PeerEvent;
 use super::membership::lineage::Lineage;
 use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
-use super::overlay::neighbours::Neighbours;
+use super::overlay::neighbours::{Neighbour, Neighbours};
 use super::own_delay::OwnDelay;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
@@ -60,6 +60,8 @@ pub(super) struct Context {
     pub own_delay: OwnDelay,
     /// True until the replica is synced for the first time.
     pub is_starting: bool,
+    /// Whether this peer's own disk takes no writes, as its neighbours were last told.
+    pub is_blocked: bool,
     pub rng: SmallRng,
     /// The time of the present turn.
     now: Time,
@@ -83,6 +85,7 @@ impl Context {
             limits: TimeLimits::new(config.detection.probe_timeout),
             own_delay: OwnDelay::default(),
             is_starting: true,
+            is_blocked: false,
             config: Settings::new(config),
             own: OwnState::default(),
             members: MemberList::default(),
@@ -325,6 +328,11 @@ impl Context {
         let all = self.neighbours.iter();
         let oldest = all.map(|(peer, n)| (seniority(&self.members, peer), n.conn)).min()?;
         (oldest.0 < seniority(&self.members, &self.me())).then_some((oldest.0.1, oldest.1))
+    }
+
+    /// Whether the disk of this neighbour takes no writes, while the own one does.
+    pub fn is_blocked_there(&self, neighbour: &Neighbour) -> bool {
+        neighbour.is_blocked && !self.is_blocked
     }
 
     /// Number of older neighbours that hang.

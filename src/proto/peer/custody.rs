@@ -79,6 +79,12 @@ impl PeerMachine {
         if self.states.update(self.cx.own.is_stopping(), self.data.is_ready()) {
             self.send_state(self.cx.links());
         }
+        let is_blocked = self.replica.is_disk_stalled() || self.replica.lacks_room(self.cx.now());
+        if std::mem::replace(&mut self.cx.is_blocked, is_blocked) != is_blocked {
+            let links = self.cx.links();
+            self.cx.turn().send_many(links, Custody::Blocked(is_blocked));
+            self.fill_links();
+        }
     }
 
     /// Handles the state of a member, from a link or before the answer to a question.
@@ -120,6 +126,10 @@ impl PeerMachine {
                         hand_over.answered(cx, own, link, serial, &lacking)
                     };
                 return self.with_hand_over(answered).unwrap_or(Ok(()));
+            }
+            Custody::Blocked(is_blocked) => {
+                self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
+                self.fill_links();
             }
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {

@@ -20,6 +20,7 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
+use crate::proto::message::custody::Custody;
 use crate::proto::message::needs::Need;
 use crate::proto::message::signal::Signal;
 
@@ -254,6 +255,9 @@ impl PeerMachine {
         self.replica.send_anchors(&mut self.cx.turn(), conn);
         self.send_state(vec![conn]);
         let cx = &mut self.cx;
+        if cx.is_blocked {
+            cx.turn().send(conn, Custody::Blocked(true));
+        }
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
         let version = cx.connections.version(conn);
@@ -305,7 +309,7 @@ impl PeerMachine {
         self.tree.choose_parent(&mut self.cx, &mut self.gossip);
     }
 
-    fn fill_links(&mut self) {
+    pub(super) fn fill_links(&mut self) {
         self.overlay.fill(&mut self.cx, &self.detector);
     }
 

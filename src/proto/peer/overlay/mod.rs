@@ -54,6 +54,9 @@ const NEWCOMER_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of ranks drawn for one link. If none fits, any other member is taken. That
 /// happens only if nearly all members are linked already.
 const RANK_DRAWS: usize = 64;
+/// Number of blocked older neighbours at which a peer stops looking for one that is not. It leaves room for the links of
+/// others if nearly all disks are full.
+const MAX_BLOCKED: usize = 32;
 /// Timeout for a member that has left to close its link. A leave usually takes less.
 const FAREWELL: Duration = Duration::from_secs(2);
 /// Retry interval for dialling missing links.
@@ -194,6 +197,7 @@ impl Overlay {
                 unregistered_since: now,
                 opened_here,
                 is_hanging: false,
+                is_blocked: false,
                 is_near_link: false,
                 measured: RoundTrip::default(),
             },
@@ -375,6 +379,13 @@ impl Overlay {
         }
     }
 
+    /// Notes whether a neighbour's disk takes no writes.
+    pub fn set_blocked(&mut self, cx: &mut Context, peer: &Addr, is_blocked: bool) {
+        if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
+            neighbour.is_blocked = is_blocked;
+        }
+    }
+
     // Distances.
 
     pub fn set_round_trip(&mut self, cx: &mut Context, peer: Addr, measured: RoundTrip) {
@@ -483,6 +494,23 @@ impl Overlay {
             && !self.is_avoided(cx.now(), peer)
     }
 
+    /// The number of older neighbours, unless data arrives through one of them. Each peer looks for such a neighbour, so
+    /// the healthy peers are connected among themselves, however many others hang or take no writes.
+    fn older_dead_ends(cx: &Context) -> Option<usize> {
+        let mine = seniority(&cx.members, &cx.me());
+        let mut count = 0;
+        for (peer, neighbour) in cx.neighbours.iter() {
+            if seniority(&cx.members, peer) < mine {
+                let is_blocked = cx.is_blocked_there(neighbour) && count < MAX_BLOCKED;
+                if !neighbour.is_hanging && !is_blocked {
+                    return None;
+                }
+                count += 1;
+            }
+        }
+        Some(count)
+    }
+
     /// Number of links to dial, in addition to those that are being opened. A peer opens `--links`
     /// links to older members. This matches the model in the module docs, and gives every peer at
     /// least that degree.
@@ -490,22 +518,19 @@ impl Overlay {
         let members = &cx.members;
         let opened =
             cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
-        let mine = seniority(members, &cx.me());
-        let is_older = |(peer, neighbour): (&Addr, &Neighbour)| {
-            !neighbour.is_hanging && seniority(members, peer) < mine
-        };
-        let has_older = cx.neighbours.iter().any(is_older);
+        let dead_ends = Self::older_dead_ends(cx);
+        let has_older = dead_ends.is_none();
         if opened >= cx.config.topology.links && has_older {
             // Fast path: usually no link is missing, so skip the scan of the members.
             return 0;
         }
         let (links, max_links) = (cx.config.topology.links, cx.config.topology.max_links);
-        let older = older(members, &cx.me(), links.max(1));
+        let older = older(members, &cx.me(), links.max(dead_ends.unwrap_or(0) + 1));
         let others = members.size().saturating_sub(1);
         let by_model = older.min(links).saturating_sub(opened);
         let by_degree = links.min(others).saturating_sub(cx.neighbours.len());
         // A peer without an older neighbour would be the root of a separate tree.
-        let by_tree = usize::from(!has_older && older > cx.older_hanging());
+        let by_tree = usize::from(dead_ends.is_some_and(|dead_ends| older > dead_ends));
         let free = others.min(max_links).saturating_sub(cx.neighbours.len());
         by_model
             .max(by_degree)
@@ -526,7 +551,12 @@ impl Overlay {
         let ranking = cx.members.ranking();
         let mine = ranking.rank(&seniority(&cx.members, &cx.me()));
         // A peer without an older neighbour links with an older member first, as a newcomer does.
-        let older = mine.filter(|rank| *rank > 0 && cx.oldest_neighbour().is_none());
+        // So does a peer that has all its links, and only dead ends among the older ones.
+        let has_links = cx.neighbours.len() >= cx.config.topology.links;
+        let needs_older = |rank: &usize| {
+            Self::older_dead_ends(cx).is_some_and(|ends| ends < *rank && (ends == 0 || has_links))
+        };
+        let older = mine.filter(needs_older);
         let choice = older.unwrap_or(ranking.len());
         let mine = mine.filter(|rank| *rank < choice);
         let others = choice - usize::from(mine.is_some());
@@ -769,6 +799,7 @@ mod tests {
                 unregistered_since: time,
                 opened_here: *opened_here,
                 is_hanging: false,
+                is_blocked: false,
                 is_near_link: false,
                 measured: RoundTrip::default(),
             };

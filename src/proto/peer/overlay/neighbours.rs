@@ -27,6 +27,8 @@ pub struct Neighbour {
     pub opened_here: bool,
     /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
     pub is_hanging: bool,
+    /// Whether it has reported that its disk takes no writes, so that none arrive through it.
+    pub is_blocked: bool,
     /// Whether this peer opened the link because the neighbour is near. It is none of the `--links`.
     pub is_near_link: bool,
     pub(crate) measured: RoundTrip,
