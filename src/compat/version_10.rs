@@ -293,7 +293,10 @@ fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
             Claims::Request { name, token, lease, list, sent, waits, holds }
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
-        ToVoter::Try(_) | ToVoter::ReleaseAfter { .. } | ToVoter::ReleaseWith { .. } => {
+        ToVoter::Try(_)
+        | ToVoter::ReleaseAfter { .. }
+        | ToVoter::ReleaseWith { .. }
+        | ToVoter::ReleaseUnconfirmed { .. } => {
             return None;
         }
     })
@@ -334,7 +337,10 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
         ToClaimant::Free { name, place } => Claims::Free { name, place },
         ToClaimant::NoRival { name, number } => answer(name, number << 1, ClaimVote::Low(1)),
         ToClaimant::Unready { name, number } => answer(name, number << 1, ClaimVote::Unready),
-        ToClaimant::NotFree { .. } | ToClaimant::VoteAfter { .. } | ToClaimant::VoteWith { .. } => {
+        ToClaimant::NotFree { .. }
+        | ToClaimant::VoteAfter { .. }
+        | ToClaimant::VoteWith { .. }
+        | ToClaimant::VoteUnconfirmed { .. } => {
             return None;
         }
     })

@@ -18,6 +18,7 @@ use crate::proto::base::identity::{IDENTITY, Identity};
 use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::sorted::sort_by_key;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Batch;
 use crate::proto::machine::claims::{MissedHolders, StoredClaim, forgotten_claims};
 use crate::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
@@ -95,17 +96,21 @@ struct HoldersRow {
     /// The whole record, unless `earlier` has all of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exact: Option<LastHolders>,
+    /// Releases up to 0.1.5 ignore it, and take these writes for confirmed.
+    #[serde(default, skip_serializing_if = "VersionVector::is_empty")]
+    unconfirmed: VersionVector,
 }
 
 impl HoldersRow {
     fn of(holders: &LastHolders) -> Self {
-        let earlier = LastHolders13::of(holders, None);
-        let exact = (earlier.clone().read().0 != *holders).then(|| holders.clone());
-        Self { earlier, exact }
+        let (earlier, mut holders) = (LastHolders13::of(holders, None), holders.clone());
+        let unconfirmed = holders.take_unconfirmed();
+        let exact = (earlier.clone().read().0 != holders).then_some(holders);
+        Self { earlier, exact, unconfirmed }
     }
 
     fn read(self) -> LastHolders {
-        self.exact.unwrap_or_else(|| self.earlier.read().0)
+        self.exact.unwrap_or_else(|| self.earlier.read().0).with_unconfirmed(self.unconfirmed)
     }
 }
 
@@ -636,6 +641,8 @@ mod tests {
         let needed = &holders.release.as_ref().unwrap().needed;
         assert!(needed.is_whole() && needed.past.get("10.9.0.2:6000@1798681084573") == 1);
         assert_eq!(json(&HoldersRow::of(&holders)), released.as_bytes());
+        let holders = holders.clone().with_unconfirmed(needed.past.clone());
+        assert_eq!(read(&json(&HoldersRow::of(&holders))), holders);
 
         let mut holders = read(lost.as_bytes());
         assert_eq!((holders.lost, holders.unknown), (1798681084647, 1798681084647));

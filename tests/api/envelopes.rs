@@ -131,6 +131,8 @@ kinds! {
     "Ordered::Unordered" Envelope::Ordered(it) if matches!(**it, Ordered::Unordered(_)),
     "Ordered::PromptTags" Envelope::Ordered(it) if matches!(**it, Ordered::PromptTags(_)),
     "Ordered::FirstNew" Envelope::Ordered(it) if matches!(**it, Ordered::FirstNew(..)),
+    "ToVoter::ReleaseUnconfirmed" Envelope::ToVoter { message: ToVoter::ReleaseUnconfirmed { .. }, .. },
+    "ToClaimant::VoteUnconfirmed" Envelope::ToClaimant(ToClaimant::VoteUnconfirmed { .. }),
     "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
@@ -249,7 +251,7 @@ fn narrowed() -> Vec<(Envelope, Envelope)> {
         past: clock(),
         given_up: clock(),
         lost_holders: vec![addr(6001)],
-        all: false,
+        ..NeededWrites::default()
     };
     let release = Release { token, needed, is_finished: None };
     let release_13 = Release13 { token, past: clock(), is_whole: false, is_finished: true };
@@ -298,8 +300,28 @@ fn of_version_14() -> Vec<Envelope> {
     narrowed().into_iter().map(|(message, _)| message).chain(new).collect()
 }
 
+/// The messages of version 15 that version 14 has another form for, each with that form.
+fn with_unconfirmed() -> Vec<(Envelope, Envelope)> {
+    let later = |earlier| match earlier {
+        Envelope::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
+            let message = ToVoter::ReleaseUnconfirmed { name, release, unconfirmed: clock() };
+            Some(Envelope::ToVoter { list, message })
+        }
+        Envelope::ToClaimant(ToClaimant::VoteWith { name, token, sent, last, gap }) => {
+            let unconfirmed = clock();
+            Some(ToClaimant::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed }.into())
+        }
+        _ => None,
+    };
+    narrowed()
+        .into_iter()
+        .filter_map(|(earlier, _)| Some((later(earlier.clone())?, earlier)))
+        .collect()
+}
+
 fn of_version_15() -> Vec<Envelope> {
-    vec![Custody::Blocked(true).into()]
+    let with_earlier_form = with_unconfirmed().into_iter().map(|(message, _)| message);
+    with_earlier_form.chain([Custody::Blocked(true).into()]).collect()
 }
 
 fn of_version_12() -> Vec<Envelope> {
@@ -422,6 +444,7 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
             |pairs: Vec<(Envelope, Envelope)>| pairs.iter().any(|(later, _)| *later == message);
         if version < VERSION_13 && is_among(with_pasts())
             || version < VERSION_14 && is_among(narrowed())
+            || version < VERSION_15 && is_among(with_unconfirmed())
         {
             continue;
         }
@@ -462,9 +485,14 @@ fn version_9_has_no_form_for_claims_and_calls() {
 
 #[test]
 fn an_earlier_version_gets_its_own_form_of_a_message() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13] {
-        let pasts = if version < VERSION_13 { with_pasts() } else { Vec::new() };
-        for (later, earlier) in pasts.into_iter().chain(narrowed()) {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14] {
+        let added = [
+            (VERSION_13, with_pasts()),
+            (VERSION_14, narrowed()),
+            (VERSION_15, with_unconfirmed()),
+        ];
+        let later_ones = added.into_iter().filter(|(since, _)| version < *since);
+        for (later, earlier) in later_ones.flat_map(|(_, pairs)| pairs) {
             let [later, earlier] = [later, earlier].map(|message| {
                 let mut frame = Vec::new();
                 codec::encode_envelope(&message, version, &mut frame).unwrap();
@@ -478,8 +506,8 @@ fn an_earlier_version_gets_its_own_form_of_a_message() {
 /// A host of the released `Machine` would otherwise lose such a message, for example the release of a lock.
 #[test]
 fn the_released_type_of_messages_has_the_form_of_version_10_for_each_later_message() {
-    for (later, _) in with_pasts().into_iter().chain(narrowed()) {
-        let [newest, in_10] = [VERSION_14, VERSION_10].map(|version| {
+    for (later, _) in [with_pasts(), narrowed(), with_unconfirmed()].concat() {
+        let [newest, in_10] = [VERSION_15, VERSION_10].map(|version| {
             let mut frame = Vec::new();
             codec::encode_envelope(&later, version, &mut frame).unwrap();
             codec::decode(&frame[HEADER..], version).unwrap()

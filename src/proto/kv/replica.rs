@@ -356,6 +356,11 @@ impl Replication {
         self.durability.shown.accepted()
     }
 
+    /// The first write under this replica's name that waits for the disk.
+    pub(crate) fn first_unconfirmed(&self) -> Option<Dot> {
+        self.durability.unpushed().find(|dot| dot.replica == *self.store.name()).cloned()
+    }
+
     /// Counts all writes of this replica as shown, because a client may have got any of them.
     pub(crate) fn mark_all_shown(&mut self) {
         self.durability.shown.add(self.store.cover());

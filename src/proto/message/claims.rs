@@ -10,6 +10,7 @@ use super::last_holders::{Gap, LastHolders, LastHolders13, Release, Release13};
 use super::order::is_past;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
@@ -154,9 +155,24 @@ pub enum ToVoter {
         name: Arc<str>,
         release: Box<Release>,
     },
+    /// A `ReleaseWith` that has unconfirmed writes. Since protocol version 15.
+    ReleaseUnconfirmed {
+        name: Arc<str>,
+        release: Box<Release>,
+        unconfirmed: VersionVector,
+    },
 }
 
 impl ToVoter {
+    /// The message that releases a name which a program had.
+    pub(crate) fn release(name: Arc<str>, release: Release) -> Self {
+        let mut release = Box::new(release);
+        match std::mem::take(&mut release.needed.unconfirmed) {
+            none if none.is_empty() => Self::ReleaseWith { name, release },
+            unconfirmed => Self::ReleaseUnconfirmed { name, release, unconfirmed },
+        }
+    }
+
     /// Whether its name, ticket, lease and token are within their limits.
     pub(crate) fn is_sane(&self) -> bool {
         let is_name = |name: &str| (1..=MAX_NAME).contains(&name.len());
@@ -171,6 +187,9 @@ impl ToVoter {
             }
             Self::ReleaseAfter { release, .. } => is_past(&release.past),
             Self::ReleaseWith { release, .. } => release.needed.is_sane(),
+            Self::ReleaseUnconfirmed { release, unconfirmed, .. } => {
+                release.needed.is_sane() && is_past(unconfirmed)
+            }
             Self::List { .. } | Self::Release { .. } => true,
         }
     }
@@ -294,4 +313,28 @@ pub enum ToClaimant {
         last: Box<LastHolders>,
         gap: Option<Gap>,
     },
+    /// A `VoteWith` whose release has unconfirmed writes. Since protocol version 15.
+    VoteUnconfirmed {
+        name: Arc<str>,
+        token: FencingToken,
+        sent: Time,
+        last: Box<LastHolders>,
+        gap: Option<Gap>,
+        unconfirmed: VersionVector,
+    },
+}
+
+impl ToClaimant {
+    /// The message that grants a name to a candidate.
+    pub(crate) fn grant(
+        name: Arc<str>,
+        (token, sent): (FencingToken, Time),
+        (last, gap): (LastHolders, Option<Gap>),
+    ) -> Self {
+        let mut last = Box::new(last);
+        match last.take_unconfirmed() {
+            none if none.is_empty() => Self::VoteWith { name, token, sent, last, gap },
+            unconfirmed => Self::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed },
+        }
+    }
 }

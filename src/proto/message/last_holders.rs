@@ -1,5 +1,6 @@
 //! What the holders of a name leave to the next one: in a release, and in a seed's vote (docs/design/order.md).
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,12 @@ pub struct NeededWrites {
     pub lost_holders: Vec<Addr>,
     /// Whether some holder is unknown, so that each write of each member is needed.
     pub all: bool,
+    /// For some writers, the first write of `past` that still waited for the disk at the release. It and the later ones
+    /// may never have been confirmed, so they are needed only while a member has them.
+    ///
+    /// Protocol version 15 and the registry keep this field beside the others. Without it, those writes are needed.
+    #[serde(skip)]
+    pub unconfirmed: VersionVector,
 }
 
 impl NeededWrites {
@@ -56,6 +63,7 @@ impl NeededWrites {
     pub(crate) fn is_sane(&self) -> bool {
         is_past(&self.past)
             && is_past(&self.given_up)
+            && is_past(&self.unconfirmed)
             && self.lost_holders.len() <= MAX_LOST_HOLDERS
     }
 }
@@ -86,6 +94,26 @@ pub struct LastHolders {
 impl LastHolders {
     pub(crate) fn released_token(&self) -> u64 {
         self.release.as_ref().map_or(0, |release| release.token.0)
+    }
+
+    /// Takes [`NeededWrites::unconfirmed`] out of the release, because it is not serialised with it.
+    pub(crate) fn take_unconfirmed(&mut self) -> VersionVector {
+        let needed = self.release.as_mut().map(|release| &mut release.needed);
+        needed.map(|needed| std::mem::take(&mut needed.unconfirmed)).unwrap_or_default()
+    }
+
+    /// Undoes [`take_unconfirmed`](Self::take_unconfirmed).
+    pub(crate) fn with_unconfirmed(mut self, unconfirmed: VersionVector) -> Self {
+        if let Some(release) = &mut self.release {
+            release.needed.unconfirmed = unconfirmed;
+        }
+        self
+    }
+
+    /// Whether a release is later than the stored one. The same holder repeats its release once its writes are confirmed.
+    pub(crate) fn is_news(&self, release: &Release) -> bool {
+        let order = |release: &Release| (release.token, Reverse(release.needed.unconfirmed.len()));
+        self.release.as_ref().is_none_or(|stored| order(stored) < order(release))
     }
 
     /// The greatest token in this record.

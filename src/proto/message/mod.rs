@@ -70,7 +70,7 @@ use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
 pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13, VERSION_14};
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13, VERSION_14, VERSION_15};
 
 /// A message over an open connection. The position of a variant is its number on the wire, so a new one
 /// is added at the end (CONTRIBUTING.md).
@@ -224,13 +224,30 @@ impl From<Ordered> for Envelope {
 impl Envelope {
     /// The form of this message in an earlier protocol version. None if that is the same, or if it has none.
     pub(crate) fn earlier_form(&self, version: ProtocolVersion) -> Option<Self> {
-        let in_13 = if version < VERSION_14 { self.in_version_13() } else { None };
-        let before_13 = if version < VERSION_13 {
-            in_13.as_ref().unwrap_or(self).without_pasts()
-        } else {
-            None
-        };
-        before_13.or(in_13)
+        let mut form = if version < VERSION_15 { self.in_version_14() } else { None };
+        if version < VERSION_14 {
+            form = form.as_ref().unwrap_or(self).in_version_13().or(form);
+        }
+        if version < VERSION_13 {
+            form = form.as_ref().unwrap_or(self).without_pasts().or(form);
+        }
+        form
+    }
+
+    fn in_version_14(&self) -> Option<Self> {
+        Some(match self {
+            Self::ToVoter { list, message: ToVoter::ReleaseUnconfirmed { name, release, .. } } => {
+                let (name, release) = (name.clone(), release.clone());
+                Self::ToVoter { list: *list, message: ToVoter::ReleaseWith { name, release } }
+            }
+            Self::ToClaimant(ToClaimant::VoteUnconfirmed {
+                name, token, sent, last, gap, ..
+            }) => {
+                let (name, last) = (name.clone(), last.clone());
+                ToClaimant::VoteWith { name, token: *token, sent: *sent, last, gap: *gap }.into()
+            }
+            _ => return None,
+        })
     }
 
     fn in_version_13(&self) -> Option<Self> {

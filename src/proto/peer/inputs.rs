@@ -72,6 +72,7 @@ impl PeerMachine {
             Input::Persisted { batch } => {
                 let paths = self.paths();
                 self.replica.persisted(&mut self.cx.turn(), batch, &paths);
+                self.claims.writes_confirmed(&mut self.cx, &self.replica);
             }
             Input::Command(command) => self.command(command),
         }

@@ -30,6 +30,8 @@ pub(super) struct LocalWrites {
     pub shown: VersionVector,
     /// The last write that it has accepted from a client. It may still wait for the disk.
     pub accepted: Option<Dot>,
+    /// The first one that does wait for it.
+    pub unconfirmed: Option<Dot>,
     /// The latest write that has given up the lost writes of all names.
     pub write_off: Option<Dot>,
 }
@@ -121,7 +123,12 @@ impl Held {
             (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
             (Work::NotBegun, LastHolder::Unknown) => None,
         };
-        Release { token: self.votes.token, needed: self.needed_next(work, local), is_finished }
+        let mut needed = self.needed_next(work, local);
+        if let Some(first) = local.unconfirmed.as_ref().filter(|first| needed.past.contains(first))
+        {
+            needed.unconfirmed.set_all(vec![first.clone()]);
+        }
+        Release { token: self.votes.token, needed, is_finished }
     }
 
     /// The writes that the next holder needs.

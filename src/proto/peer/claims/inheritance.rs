@@ -36,9 +36,13 @@ impl Records {
         let records = || self.of_seeds.values().map(|(last, _)| last);
         let released = records().map(LastHolders::released_token).max().unwrap_or(0);
         let (mut needed, mut last_holder) = (NeededWrites::default(), LastHolder::Unknown);
-        for release in
-            records().flat_map(|last| &last.release).filter(|last| last.token.0 == released)
-        {
+        let releases =
+            || records().flat_map(|last| &last.release).filter(|last| last.token.0 == released);
+        // Some seed may have got the release again after its writes were confirmed.
+        let unconfirmed = releases().map(|release| &release.needed.unconfirmed);
+        needed.unconfirmed =
+            unconfirmed.min_by_key(|writes| writes.len()).cloned().unwrap_or_default();
+        for release in releases() {
             needed.past.merge(&release.needed.past);
             needed.given_up.merge(&release.needed.given_up);
             needed.all |= release.needed.all;

@@ -142,6 +142,14 @@ impl PeerClaims {
         if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
             local.accepted = replica.last_accepted().cloned();
         }
+        local.unconfirmed = replica.first_unconfirmed();
+    }
+
+    /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
+    pub fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
+        let Common { local, releases, .. } = &mut self.common;
+        local.unconfirmed = replica.first_unconfirmed();
+        releases.amend(cx, local.unconfirmed.as_ref(), replica.store().name());
     }
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have founded their network
@@ -294,6 +302,15 @@ impl PeerClaims {
             }
             ToClaimant::VoteWith { name, token, sent, last, gap } => {
                 self.granted(cx, seed, &name, (token, sent), (*last, gap));
+            }
+            ToClaimant::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed } => {
+                self.granted(
+                    cx,
+                    seed,
+                    &name,
+                    (token, sent),
+                    (last.with_unconfirmed(unconfirmed), gap),
+                );
             }
             ToClaimant::NotFree { name, token } => {
                 self.change(cx, &name, |claims, cx, _| claims.not_free(cx, seed, token));

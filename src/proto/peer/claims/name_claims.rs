@@ -27,7 +27,7 @@ use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
+    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, LastHolder, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
@@ -706,13 +706,17 @@ impl NameClaims {
         };
         let place = self.waiting.iter().position(|waiter| waiter.command == command);
         let waiter = place.and_then(|place| self.waiting.remove(place));
-        let (Some(waiter), Some(Won { inheritance, inherited: Some(inherited), .. })) =
+        let (Some(waiter), Some(Won { mut inheritance, inherited: Some(inherited), .. })) =
             (waiter, won)
         else {
             return debug_assert!(false, "a name is granted before it is won");
         };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");
         let (token, ttl, is_ordered) = (votes.token, waiter.need().ttl, waiter.data.is_some());
+        if inherited.was_cut_short {
+            // Such a write may have been confirmed behind a cut, and lost with its disk.
+            inheritance.last_holder = LastHolder::Lost;
+        }
         let (last_holder, is_incomplete) = (inheritance.last_holder, inherited.missing().is_some());
         if is_ordered {
             self.fetch.reset(cx);

@@ -10,6 +10,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
+use crate::proto::base::version_vector::Dot;
 use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
 use crate::proto::message::last_holders::Release;
 use crate::proto::peer::context::Context;
@@ -36,6 +37,8 @@ pub(super) struct Releases {
     unconfirmed: SortedSet<Key>,
     /// The time at which each release is dropped.
     expiries: Timers<Key>,
+    /// For each name the last release, if it has named writes of this peer that wait for the disk.
+    early: SortedMap<Arc<str>, (Release, Duration)>,
     /// Time of the next repetition.
     next: Time,
 }
@@ -49,10 +52,38 @@ impl Releases {
         lease: &Lease,
         held: Option<Release>,
     ) {
-        let key = (Arc::clone(name), lease.token);
+        match &held {
+            Some(release)
+                if !release.needed.unconfirmed.is_empty() && self.early.len() < MAX_RELEASES =>
+            {
+                self.early.insert(Arc::clone(name), (release.clone(), lease.longest));
+            }
+            Some(_) => drop(self.early.remove(name)),
+            None => {}
+        }
+        self.open(cx, (Arc::clone(name), lease.token), lease.longest, held);
+    }
+
+    /// Repeats each release whose unconfirmed writes of this peer are on disk now. Their clients rely on them from now
+    /// on, so the next holder must not go on without them.
+    pub fn amend(&mut self, cx: &mut Context, first_unconfirmed: Option<&Dot>, own_name: &str) {
+        for (name, (mut release, lease)) in std::mem::take(&mut self.early) {
+            let needed = &mut release.needed;
+            if needed.unconfirmed.get(own_name) == 0 {
+                continue;
+            } else if first_unconfirmed.is_some_and(|first| needed.past.contains(first)) {
+                self.early.insert(name, (release, lease));
+            } else {
+                needed.unconfirmed = needed.unconfirmed.without(own_name);
+                self.open(cx, (name, release.token), lease, Some(release));
+            }
+        }
+    }
+
+    fn open(&mut self, cx: &mut Context, key: Key, lease: Duration, held: Option<Release>) {
         // The release of a held name also ends this peer's earlier claims of it.
         if held.is_some() {
-            let earlier = self.open.range((Arc::clone(name), FencingToken(0))..key.clone());
+            let earlier = self.open.range((Arc::clone(&key.0), FencingToken(0))..key.clone());
             for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 self.remove(&key);
             }
@@ -66,9 +97,9 @@ impl Releases {
             self.next = cx.now() + REPEAT;
         }
         // Seeds that are down count the lease anew when they start.
-        self.expiries.set(key.clone(), cx.now() + lease.longest + LEASES.1);
+        self.expiries.set(key.clone(), cx.now() + lease + LEASES.1);
         self.unconfirmed.insert(key.clone());
-        let release = OpenRelease { held, lease: lease.longest, acknowledged: SortedSet::new() };
+        let release = OpenRelease { held, lease, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
     }
@@ -87,7 +118,7 @@ impl Releases {
             if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {
                 let name = Arc::clone(name);
                 let message = match held.clone() {
-                    Some(release) => ToVoter::ReleaseWith { name, release: Box::new(release) },
+                    Some(release) => ToVoter::release(name, release),
                     None => ToVoter::Release { name, token: *token, held: false },
                 };
                 send(cx, seed, message);

@@ -24,6 +24,8 @@ pub(crate) struct Inherited {
     pub had: VersionVector,
     pub lacks: VersionVector,
     missing: MissingWrites,
+    /// Whether the last holder's peer has ended with writes under way, which no member has.
+    pub was_cut_short: bool,
     /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
     /// The writes that the next holder needs if this one runs, and so accepts an incomplete grant.
@@ -35,7 +37,7 @@ impl Inherited {
     pub fn unasked(me: Addr, needed: NeededWrites) -> Self {
         let missing = MissingWrites { silent: vec![me], ..MissingWrites::default() };
         let had = needed.past.clone();
-        Self { had, lacks: VersionVector::new(), missing, given: needed.clone(), accepted: needed }
+        Self { had, missing, given: needed.clone(), accepted: needed, ..Self::default() }
     }
 
     /// What this peer may lack. None if the grant is complete.
@@ -73,6 +75,8 @@ pub(crate) struct DataWaiter {
     silent: Vec<Addr>,
     /// The needed writes that no other member has. It is known only if all have answered.
     nowhere: VersionVector,
+    was_cut_short: bool,
+    has_last_poll: bool,
 }
 
 impl DataWaiter {
@@ -95,6 +99,8 @@ impl DataWaiter {
         let (arrived, still_missing) = split(store, &needed.given_up);
         needed.past.merge(&arrived);
         needed.given_up = still_missing;
+        let NeededWrites { past, unconfirmed, .. } = &mut needed;
+        unconfirmed.retain(|replica, _| store.count(replica) < past.get(replica));
         Self {
             held,
             needed,
@@ -102,6 +108,8 @@ impl DataWaiter {
             closes_gap,
             silent: Vec::new(),
             nowhere: VersionVector::new(),
+            was_cut_short: false,
+            has_last_poll: false,
         }
     }
 
@@ -129,6 +137,30 @@ impl DataWaiter {
         })
     }
 
+    /// Prepares one more poll after a wait in vain, if an unconfirmed write is missing. Its peer may have given it up by now.
+    pub(super) fn needs_last_poll(&mut self, store: &StoreState) -> bool {
+        let is_needed = !std::mem::replace(&mut self.has_last_poll, true)
+            && !self.needed.unconfirmed.is_empty();
+        if is_needed {
+            self.patience = Patience::UsedUpFor(split(store, &self.needed.past).1);
+        }
+        is_needed
+    }
+
+    /// Stops needing the unconfirmed writes that no member has, because no peer can confirm them any more. Such a write
+    /// may stand for others, so each write that a member has is needed instead.
+    fn drop_unconfirmed(&mut self, cx: &Context, store: &StoreState, found: &VersionVector) {
+        let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
+        for (replica, first) in unconfirmed.clone().iter() {
+            if found.get(replica).max(store.count(replica)) < past.get(replica) {
+                (*past, *unconfirmed) = (past.without(replica), unconfirmed.without(replica));
+                past.raise(replica, first.saturating_sub(1));
+                *all = true;
+                self.was_cut_short |= ended_for(cx, replica).is_some();
+            }
+        }
+    }
+
     /// Adds the needed writes that the members have. Returns the time for which the missing writes are known to have made
     /// no progress, because their writers have ended and no member has them.
     pub(super) fn add_findings(
@@ -137,15 +169,19 @@ impl DataWaiter {
         store: &StoreState,
         findings: &Findings,
     ) -> Duration {
+        // A seal hides the entries of the runs that it ends.
+        let may_hide_some =
+            |replica: &str, count| is_seal_name(replica) && store.count(replica) < count;
+        let is_certain = findings.silent.is_empty()
+            && !findings.writes.iter().any(|(replica, count)| may_hide_some(replica, count));
+        if is_certain {
+            self.drop_unconfirmed(cx, store, &findings.writes);
+        }
         let needed = &mut self.needed;
-        let mut is_certain = findings.silent.is_empty();
         for (replica, count) in findings.writes.iter() {
             let is_of_lost_holder = !is_anchor_name(replica)
                 && run_of(replica).is_some_and(|(at, _)| needed.lost_holders.contains(&at.into()));
-            // A seal hides the entries of the runs that it ends.
-            let may_hide_some = is_seal_name(replica) && store.count(replica) < count;
-            is_certain &= !may_hide_some;
-            let is_needed = needed.all || is_of_lost_holder || may_hide_some;
+            let is_needed = needed.all || is_of_lost_holder || may_hide_some(replica, count);
             let count = if is_needed { count } else { count.min(needed.given_up.get(replica)) };
             needed.past.raise(replica, count);
         }
@@ -222,11 +258,13 @@ impl DataWaiter {
         }
         let missing = self.missing(store, silent);
         let had = accepted.past.clone();
-        match (is_complete, self.waits()) {
-            (true, _) => Inherited { had, lacks, missing, given: accepted.clone(), accepted },
-            (false, true) => Inherited { had, lacks, missing, given: self.needed, accepted },
-            (false, false) => Inherited { had, lacks, missing, ..self.pass_through() },
-        }
+        let was_cut_short = self.was_cut_short;
+        let (given, accepted) = match (is_complete, self.waits()) {
+            (true, _) => (accepted.clone(), accepted),
+            (false, true) => (self.needed, accepted),
+            (false, false) => (self.needed.clone(), self.needed),
+        };
+        Inherited { had, lacks, missing, was_cut_short, given, accepted }
     }
 }
 

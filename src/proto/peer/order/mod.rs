@@ -483,7 +483,12 @@ impl DeliveryOrder {
             Item::Message(arrival, audience) => {
                 return self.release_message(cx, from, (arrival, audience), lacks_writes);
             }
-            Item::Grant(grant) => return self.end_grant(cx, from.replica.store(), *grant),
+            Item::Grant(mut grant) => {
+                return match lacks_writes && grant.needs_last_poll(from.replica.store()) {
+                    true => self.poll.add(cx.now(), *grant),
+                    false => self.end_grant(cx, from.replica.store(), *grant),
+                };
+            }
             Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
             Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
         };

@@ -800,6 +800,7 @@ fn rounds_until_held(answers_try: bool) -> Option<u32> {
         ToVoter::Release { .. }
         | ToVoter::ReleaseAfter { .. }
         | ToVoter::ReleaseWith { .. }
+        | ToVoter::ReleaseUnconfirmed { .. }
         | ToVoter::List { .. } => None,
     };
     (1..=5).find(|_| {

@@ -227,6 +227,10 @@ impl ClaimVotes {
                     Some(release.into()),
                 );
             }
+            ToVoter::ReleaseUnconfirmed { name, mut release, unconfirmed } => {
+                release.needed.unconfirmed = unconfirmed;
+                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(*release));
+            }
             ToVoter::ReleaseWith { name, release } => {
                 self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(*release));
             }
@@ -301,13 +305,7 @@ impl ClaimVotes {
             (votes.last_holders.clone(), self.gap_before(cx, &votes.last_holders, founded))
         });
         let answer = |vote| match last {
-            Some((last, gap)) => ToClaimant::VoteWith {
-                name: Arc::clone(&name),
-                token,
-                sent,
-                last: Box::new(last),
-                gap,
-            },
+            Some(record) => ToClaimant::grant(Arc::clone(&name), (token, sent), record),
             None => ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote },
         };
         match decision {

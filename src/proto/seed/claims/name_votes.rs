@@ -169,7 +169,7 @@ impl NameVotes {
             (self.ended, self.last) = (self.ended.max(token), self.last.max(token));
         }
         if let Some(release) = release
-            && self.last_holders.released_token() < token
+            && self.last_holders.is_news(&release)
             && token <= self.last
         {
             self.last_holders.set_release(release);
