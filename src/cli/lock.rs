@@ -24,7 +24,7 @@ use crate::config::{CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKE
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
-use crate::proto::machine::claims::Work;
+use crate::proto::machine::claims::{MissingWrites, Work};
 use crate::proto::message::claims::LEASES;
 
 /// Time in which the children of a command that has ended may finish, such as a `gzip` of its output.
@@ -54,8 +54,8 @@ const UNKNOWN_PARAMETER: &str = "unknown query parameter";
 const WAITS_FOR_DATA: &str = "waits for data";
 const LACKS_DATA: &str = "this peer may lack writes";
 const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
-/// The two ways on after `--require-data` has refused a run.
-const WAYS_ON: &str = "try again once that member is back, or run lock once without --require-data to give those writes up";
+/// The way on after `--require-data` has refused a run, if waiting does not help.
+const GIVE_UP: &str = "run lock once without --require-data to give those writes up";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 ///
@@ -267,8 +267,11 @@ async fn take(
         if let Some((_, missing)) =
             text.strip_prefix(LACKS_DATA).and_then(|rest| rest.split_once(": "))
         {
-            let advice =
-                if args.require_data { WAYS_ON } else { "a longer --data-wait waits for it" };
+            let advice = match args.require_data {
+                true if missing.contains(MissingWrites::WRITERS_BACK) => GIVE_UP.to_owned(),
+                true => format!("try again once that member is back, or {GIVE_UP}"),
+                false => "a longer --data-wait waits for it".to_owned(),
+            };
             let text = format!(
                 "the command was not run, because {LACKS_WHAT} {:?}: {missing}; {advice}",
                 args.name

@@ -85,7 +85,7 @@ impl From<ClaimError> for ApiError {
 
 /// Adds the writes of the last holders that this peer lacks to an error.
 pub fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
-    let MissingWrites { count, writers, silent, are_lost } = missing;
+    let MissingWrites { count, writers, silent, are_lost, .. } = missing;
     let failure =
         failure.with("missing", json!({ "writes": count, "writers": writers, "silent": silent }));
     if *are_lost { failure.with("lost_writes", true) } else { failure }

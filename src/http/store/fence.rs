@@ -83,9 +83,13 @@ impl Fence {
 
 /// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.
 fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiError {
+    let go_on = match missing.are_writers_back {
+        true => "Go on",
+        false => "Start the writer again with its data, or go on",
+    };
     let reason = match missing.are_lost {
         true => format!(
-            "writes of the last holders of {name:?} are lost: {missing}. Start the writer again with its data, or go on \
+            "writes of the last holders of {name:?} are lost: {missing}. {go_on} \
              without them: `peer --attach ADDR give-up` inside `lock --fenced` gives them up, and so do one lock without \
              that option, and a holder's DELETE /lost-writes with its claim and token. After a restore, `peer --attach ADDR give-up --all` does that \
              for all locks"

@@ -116,8 +116,8 @@ advice! {
 
     // Locks.
     GIVE_UP_WRITES:
-        "start the writer again with its data, or give the writes up: take that lock once without --fenced, or after a restore run peer --attach ADDR give-up --all",
-        "start the writer again with its data, or give the writes up: call give_up_lost_writes() of the claim, or after a restore give_up_all_lost_writes() of a peer";
+        "give the writes up: take that lock once without --fenced, or after a restore run peer --attach ADDR give-up --all",
+        "give the writes up: call give_up_lost_writes() of the claim, or after a restore give_up_all_lost_writes() of a peer";
 
     // Keys and signatures.
     LINK_PLAIN:

@@ -75,6 +75,13 @@ pub struct MissingWrites {
     /// Whether all members have answered, and none has one of those writes. Waiting then helps only if a peer returns
     /// with its data. [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) goes on without them.
     pub are_lost: bool,
+    /// Whether they are lost although a member runs at each writer's address. Starting a writer does not help then.
+    pub(crate) are_writers_back: bool,
+}
+
+impl MissingWrites {
+    /// The last words of the text if the writers are back. `lock` reads them.
+    pub(crate) const WRITERS_BACK: &str = ", although the writer runs again";
 }
 
 impl fmt::Display for MissingWrites {
@@ -92,9 +99,10 @@ impl fmt::Display for MissingWrites {
         };
         let silent =
             (!self.silent.is_empty()).then(|| format!("no answer from {}", list(&self.silent)));
-        let lost = self
-            .are_lost
-            .then(|| format!("no member has {}", if self.count == 1 { "it" } else { "them all" }));
+        let back = if self.are_writers_back { Self::WRITERS_BACK } else { "" };
+        let lost = self.are_lost.then(|| {
+            format!("no member has {}{back}", if self.count == 1 { "it" } else { "them all" })
+        });
         let parts: Vec<String> = missing.into_iter().chain(silent).chain(lost).collect();
         f.write_str(&if parts.is_empty() {
             "the members are not known yet".to_owned()

@@ -31,7 +31,7 @@ impl PeerMachine {
         &self,
         name: &str,
     ) -> Option<crate::proto::machine::claims::MissingWrites> {
-        Some(self.order.missing_for(self.replica.store(), self.claims.fetching(name)?))
+        Some(self.order.missing_for(&self.cx, self.replica.store(), self.claims.fetching(name)?))
     }
 
     /// Changes the order, and makes the deliveries that are due then.

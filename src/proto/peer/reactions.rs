@@ -236,8 +236,11 @@ impl PeerMachine {
             }
             PeerEvent::NameAbandoned(token) => self.order.remove_grant(token),
             PeerEvent::ClaimBehind { request, token } => {
-                let result =
-                    Err(ClaimError::Behind(self.order.missing_for(self.replica.store(), token)));
+                let result = Err(ClaimError::Behind(self.order.missing_for(
+                    cx,
+                    self.replica.store(),
+                    token,
+                )));
                 cx.turn().reply(ClaimReply::Claimed { request, result });
             }
             PeerEvent::GrantIncomplete { lacks_writes } => {

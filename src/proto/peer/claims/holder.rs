@@ -254,7 +254,13 @@ impl HolderData {
     ) -> Result<(), StoreError> {
         self.was_refused = self.inherited.is_behind(store);
         if let Some(missing) = self.missing(store).filter(|missing| missing.are_lost) {
-            let (reason, advice) = (missing.to_string(), advice::GIVE_UP_WRITES.to_owned());
+            let restart = if missing.are_writers_back {
+                ""
+            } else {
+                "start the writer again with its data, or "
+            };
+            let (reason, advice) =
+                (missing.to_string(), [restart, advice::GIVE_UP_WRITES].concat());
             let keys = vec![("name", name.to_owned()), ("reason", reason), ("advice", advice)];
             cx.warn_once("writes of the last holder are lost", keys);
         }

@@ -90,13 +90,18 @@ impl DeliveryOrder {
     }
 
     /// The writes for which a grant still waits.
-    pub fn missing_for(&self, store: &StoreState, token: FencingToken) -> MissingWrites {
+    pub fn missing_for(
+        &self,
+        cx: &Context,
+        store: &StoreState,
+        token: FencingToken,
+    ) -> MissingWrites {
         let line = self.lines.get(&LineId::Grant(token));
         match line.and_then(|line| line.waiting.values().next()) {
-            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(store, Vec::new()),
+            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(cx, store, Vec::new()),
             _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
                 .map_or_else(MissingWrites::default, |(grant, silent)| {
-                    grant.missing(store, silent)
+                    grant.missing(cx, store, silent)
                 }),
         }
     }

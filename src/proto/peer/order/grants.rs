@@ -205,16 +205,23 @@ impl DataWaiter {
     }
 
     /// What is missing now.
-    pub(super) fn missing(&self, store: &StoreState, silent: Vec<Addr>) -> MissingWrites {
+    pub(super) fn missing(
+        &self,
+        cx: &Context,
+        store: &StoreState,
+        silent: Vec<Addr>,
+    ) -> MissingWrites {
         let lacks = split(store, &self.needed.past).1;
         let writers = lacks.iter().filter_map(|(replica, _)| Some(run_of(replica)?.0));
         let writers: SortedSet<Addr> =
             writers.filter(|at| *at != NO_WRITER).map(Addr::from).collect();
+        let are_lost = !store.covers(&self.nowhere);
         MissingWrites {
             count: store.count_missing(&lacks),
+            are_writers_back: are_lost && writers.iter().all(|at| is_back(cx, &lacks, *at)),
             writers: writers.into_iter().collect(),
             silent,
-            are_lost: !store.covers(&self.nowhere),
+            are_lost,
         }
     }
 
@@ -256,7 +263,7 @@ impl DataWaiter {
         if is_complete && let Some(at) = self.closes_gap {
             *caught_up = Some(CaughtUp { at, writes: store.cover().clone() });
         }
-        let missing = self.missing(store, silent);
+        let missing = self.missing(cx, store, silent);
         let had = accepted.past.clone();
         let was_cut_short = self.was_cut_short;
         let (given, accepted) = match (is_complete, self.waits()) {
@@ -278,6 +285,13 @@ fn split(store: &StoreState, writes: &VersionVector) -> (VersionVector, VersionV
         }
     }
     (had, lacks)
+}
+
+/// Whether a later run than those of the `lacking` writes is a member at this address.
+fn is_back(cx: &Context, lacking: &VersionVector, writer: Addr) -> bool {
+    let is_of_writer = |replica: &str| run_of(replica).is_some_and(|(at, _)| writer == at.into());
+    let mut runs = lacking.iter().filter(|(replica, _)| is_of_writer(replica));
+    cx.members.alive(&writer).is_some() && runs.all(|(replica, _)| ended_for(cx, replica).is_some())
 }
 
 /// Lets the heads of the store stand for many writes that it has.
