@@ -133,7 +133,7 @@ impl Held {
 
     /// The writes that the next holder needs.
     fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
-        let HolderData { inherited, is_ordered, was_refused, .. } = &self.data;
+        let HolderData { inherited, is_ordered, was_refused, was_served, .. } = &self.data;
         let has_used_order = *is_ordered && work != Work::NotBegun;
         let mut needed = if has_used_order && !was_refused {
             inherited.accepted.clone()
@@ -146,7 +146,7 @@ impl Held {
         };
         // The writes that may be on no second disk. Only a release that names them lets the next holder notice their loss.
         let mut at_risk = VersionVector::new();
-        if has_used_order {
+        if has_used_order || *was_served {
             needed.past.merge(&local.shown);
             if let Some(accepted) = &local.accepted
                 && local.accepted != self.accepted_before
@@ -182,11 +182,20 @@ pub(in crate::proto::peer) struct HolderData {
     asking: Option<Patience>,
     /// Whether its last request to the store was refused for lack of them. It has then not accepted their loss.
     was_refused: bool,
+    /// Whether the store has served it. The release then names this peer's writes, whatever else the holder has declared.
+    was_served: bool,
 }
 
 impl HolderData {
     pub(super) fn new(inheritance: Inheritance, inherited: Inherited, is_ordered: bool) -> Self {
-        Self { inheritance, inherited, is_ordered, asking: None, was_refused: false }
+        Self {
+            inheritance,
+            inherited,
+            is_ordered,
+            asking: None,
+            was_refused: false,
+            was_served: false,
+        }
     }
 
     /// Asks the members if the grant has not waited for them.
@@ -264,6 +273,7 @@ impl HolderData {
             let keys = vec![("name", name.to_owned()), ("reason", reason), ("advice", advice)];
             cx.warn_once("writes of the last holder are lost", keys);
         }
+        self.was_served |= !self.was_refused;
         if self.was_refused { Err(StoreError::Behind) } else { Ok(()) }
     }
 }
