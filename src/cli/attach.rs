@@ -8,7 +8,7 @@ use super::exit_reason::{ExitReason, parse};
 use super::{handlers, lock, one_command};
 use crate::client::Client;
 use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
-use crate::config::{CLAIM_FENCE, CLAIM_TOKEN, LockArgs, read_token};
+use crate::config::{CLAIM_FENCE, CLAIM_OUTER, CLAIM_TOKEN, LockArgs, read_token};
 use crate::console::{self, AnyCommand, Command, Failure, Style};
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
@@ -41,7 +41,9 @@ pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
     let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
     let client = match (std::env::var(CLAIM_FENCE), std::env::var(CLAIM_TOKEN)) {
-        (Ok(name), Ok(token)) if !name.is_empty() => client.fenced(&name, &token),
+        (Ok(name), Ok(token)) if !name.is_empty() => {
+            client.fenced(&name, &token, &std::env::var(CLAIM_OUTER).unwrap_or_default())
+        }
         _ => client,
     };
     let Some(file) = token_file else { return Ok(client) };

@@ -20,7 +20,9 @@ use super::supervisor::{
 use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
-use crate::config::{CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKEN, LockArgs};
+use crate::config::{
+    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_OUTER, CLAIM_TOKEN, LockArgs,
+};
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
@@ -121,6 +123,20 @@ async fn keep_refusal(client: &mut Client, name: &str, grant: &mut GrantStream) 
     }
 }
 
+/// The value of [`CLAIM_OUTER`] for the command: the fences under which this process runs. None if there are none.
+fn outer_fences() -> Option<String> {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let name = variable(CLAIM_FENCE);
+    if name.is_empty() {
+        return None;
+    }
+    let mut fences: Vec<(String, u64)> =
+        serde_json::from_str(&variable(CLAIM_OUTER)).unwrap_or_default();
+    // No grant has the token 0, so the store refuses if the token is missing.
+    fences.push((name, variable(CLAIM_TOKEN).parse().unwrap_or(0)));
+    serde_json::to_string(&fences).ok()
+}
+
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
@@ -161,9 +177,9 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             args.name
         )));
     }
-    // A lock inside a fenced one replaces its token, so it takes the fence over.
-    let is_fenced =
-        args.fenced || std::env::var_os(CLAIM_FENCE).is_some_and(|outer| !outer.is_empty());
+    // A lock inside a fenced one is fenced too.
+    let outer = outer_fences();
+    let is_fenced = args.fenced || outer.is_some();
     if grant.is_incomplete && !args.unordered {
         let (name, lacks) = (&args.name, "the peer may lack what the last holders of");
         let then = match is_fenced {
@@ -184,6 +200,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     let variables = [
         (CLAIM_TOKEN, token.to_string()),
         (CLAIM_FENCE, fence),
+        (CLAIM_OUTER, outer.unwrap_or_default()),
         (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
         (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
         (&input_check::variable(), String::new()),

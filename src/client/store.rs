@@ -182,8 +182,13 @@ impl Client {
 
     /// Lets each read and write of the store fail unless the grant with this token lasts.
     #[cfg(feature = "programs")]
-    pub(crate) fn fenced(self, name: &str, token: &str) -> Self {
-        Self { fence: Some(format!("claim={}&token={}", encoded(name), encoded(token))), ..self }
+    pub(crate) fn fenced(self, name: &str, token: &str, outer: &str) -> Self {
+        let outer =
+            if outer.is_empty() { String::new() } else { format!("&outer={}", encoded(outer)) };
+        Self {
+            fence: Some(format!("claim={}&token={}{outer}", encoded(name), encoded(token))),
+            ..self
+        }
     }
 
     /// The query parameters that name that claim.

@@ -12,6 +12,8 @@ use crate::proto::message::claims::LEASES;
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
 /// The variable with the name on which `peer --attach` lets its requests to the store depend. Empty without `--fenced`.
 pub(crate) const CLAIM_FENCE: &str = "RUMORMILL_CLAIM_FENCE";
+/// The variable with the fences of the locks around that one, as the parameter `outer`. Empty if there are none.
+pub(crate) const CLAIM_OUTER: &str = "RUMORMILL_CLAIM_OUTER";
 /// The variables that show how the last holder has ended, and whether writes of the last holders may be missing.
 pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
 pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";

@@ -345,7 +345,9 @@ impl World {
         let Some(step) = job.steps.front().cloned() else { return };
         let (token, key) = (clients.tokens + 1, Bytes::from(job.report.to_string()));
         let store = |request| match job.held.clone().filter(|_| job.is_fenced) {
-            Some(held) => ToPeerMachine::StoreAsHolder { held, token, request, seen: None },
+            Some(held) => {
+                ToPeerMachine::StoreAsHolder { held: vec![held], token, request, seen: None }
+            }
             None => PeerCommand::Store { token, request, seen: None }.into(),
         };
         let name = job.held.as_ref().map(|held| Arc::clone(&held.name)).unwrap_or_default();

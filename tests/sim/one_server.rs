@@ -237,7 +237,7 @@ impl Run {
         }
         self.world.command(
             peer,
-            ToPeerMachine::StoreAsHolder { held: held.clone(), token, request, seen: None },
+            ToPeerMachine::StoreAsHolder { held: vec![held.clone()], token, request, seen: None },
         );
         if self.strikes(0.02, "deaths with a request under way") {
             return self.rest(index);

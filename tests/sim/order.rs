@@ -202,7 +202,12 @@ pub fn as_holder(
 ) -> Result<usize, StoreError> {
     load.world.command(
         id,
-        ToPeerMachine::StoreAsHolder { held: held.clone(), token: u64::MAX, request, seen: None },
+        ToPeerMachine::StoreAsHolder {
+            held: vec![held.clone()],
+            token: u64::MAX,
+            request,
+            seen: None,
+        },
     );
     reply(load, id, |reply| match reply {
         ToHost::Stored { reply, .. } => Some(reply.clone().map(|done| done.versions.len())),

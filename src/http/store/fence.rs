@@ -16,16 +16,19 @@ use crate::proto::kv::request::StoreError;
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::message::claims::FencingToken;
 
-/// The grant of `?claim=` and `&token=`, if the request names one.
-pub struct Fence(Option<HeldName>);
+/// The grants that a request names: the one of `?claim=` and `&token=`, and those of `&outer=`.
+pub struct Fence(Vec<HeldName>);
 
 impl Fence {
     /// Removes its parameters from a query.
     pub fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
+        let outer = parameters.remove("outer");
         match (parameters.remove("claim"), token_of(parameters)?) {
-            (None, None) => Ok(Self(None)),
+            (None, None) if outer.is_none() => Ok(Self(Vec::new())),
             (Some(name), Some(token)) => {
-                Ok(Self(Some(HeldName { name: name.into(), token: FencingToken(token) })))
+                let mut grants = outer.as_deref().map_or(Ok(Vec::new()), outer_grants)?;
+                grants.push(HeldName { name: name.into(), token: FencingToken(token) });
+                Ok(Self(grants))
             }
             _ => Err(bad(
                 "claim and token go together: the name that is held, and the token of its grant",
@@ -33,12 +36,17 @@ impl Fence {
         }
     }
 
+    fn apply(&self, store: Store) -> Store {
+        self.0.iter().cloned().fold(store, Store::for_holder)
+    }
+
     /// `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or those of all names.
     pub async fn give_up(State(routes): State<Arc<StoreRoutes>>, uri: Uri) -> Served {
         let (mut parameters, store) = (parameters_of(&uri)?, routes.peer.store());
-        match (Self::take(&mut parameters)?, flag_of(&mut parameters, "all")?) {
-            (Self(Some(held)), false) => store.for_holder(held).give_up_lost_writes().await?,
-            (Self(None), true) => store.give_up_all_lost_writes().await?,
+        let fence = Self::take(&mut parameters)?;
+        match (fence.names_claim(), flag_of(&mut parameters, "all")?) {
+            (true, false) => fence.apply(store).give_up_lost_writes().await?,
+            (false, true) => store.give_up_all_lost_writes().await?,
             _ => {
                 return Err(bad(
                     "name either one grant with claim and token, or all locks with all=true",
@@ -49,7 +57,7 @@ impl Fence {
     }
 
     pub fn names_claim(&self) -> bool {
-        self.0.is_some()
+        !self.0.is_empty()
     }
 
     /// Makes a request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does. The outer error is the
@@ -59,26 +67,39 @@ impl Fence {
         store: Store,
         request: impl FnOnce(Store) -> F,
     ) -> Result<F::Output, ApiError> {
-        let Some(held) = &self.0 else { return Ok(request(store).await) };
-        let store = store.for_holder(held.clone());
+        if !self.names_claim() {
+            return Ok(request(store).await);
+        }
+        let store = self.apply(store);
         let result = request(store.clone()).await;
         if matches!(result, Err(StoreError::Behind))
-            && let Some(missing) = store.missing_for_holder().await
+            && let Some((held, missing)) = store.missing_for_holder().await
         {
-            return Err(refusal(held, &missing));
+            return Err(refusal(&held, &missing));
         }
         Ok(result)
     }
 
     /// Refuses a request that cannot depend on a claim, if it names one.
     pub fn refuse(&self, request: &str) -> Result<(), ApiError> {
-        match self.0 {
-            Some(_) => {
-                Err(bad(format!("{request} cannot depend on a claim; leave out claim and token")))
-            }
-            None => Ok(()),
+        if self.names_claim() {
+            return Err(bad(format!(
+                "{request} cannot depend on a claim; leave out claim and token"
+            )));
         }
+        Ok(())
     }
+}
+
+/// Reads the value of `outer`. It is JSON, because a name may have any character.
+fn outer_grants(text: &str) -> Result<Vec<HeldName>, ApiError> {
+    let grants: Vec<(Arc<str>, u64)> = serde_json::from_str(text).map_err(|_| {
+        bad(r#"outer is a JSON list of names with their tokens, such as [["job",17]]"#)
+    })?;
+    Ok(grants
+        .into_iter()
+        .map(|(name, token)| HeldName { name, token: FencingToken(token) })
+        .collect())
 }
 
 /// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.

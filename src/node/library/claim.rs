@@ -178,7 +178,7 @@ impl Claim {
     /// [are lost](MissingWrites::are_lost), the store keeps refusing until a holder
     /// [gives them up](Self::give_up_lost_writes).
     pub async fn missing_writes(&self) -> Option<MissingWrites> {
-        self.store().missing_for_holder().await
+        self.store().missing_for_holder().await.map(|(_, missing)| missing)
     }
 
     /// Goes on without the writes of the last holders that no member has. This holder and the later ones need only what

@@ -20,6 +20,7 @@ use crate::proto::kv::write::{Edit, Edited, Version};
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::MAX_WAIT;
+use crate::proto::peer::PeerMachine;
 
 /// Maximum number of changes of the store that are kept for followers that resume.
 const MAX_CHANGES: usize = 16_384;
@@ -60,8 +61,8 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 pub struct Store {
     pub(in crate::node) peer: PeerHandle,
     copies: Copies,
-    /// The grant for which the requests are made, if any.
-    holder: Option<HeldName>,
+    /// The grants on which each request depends.
+    grants: Vec<HeldName>,
     /// Whether a write that was applied and not confirmed fails with [`StoreError::Unconfirmed`].
     reports_unconfirmed: bool,
 }
@@ -111,7 +112,7 @@ pub struct Found {
 impl PeerHandle {
     /// The key-value store at this peer.
     pub fn store(&self) -> Store {
-        Store { peer: self.clone(), copies: None, holder: None, reports_unconfirmed: false }
+        Store { peer: self.clone(), copies: None, grants: Vec::new(), reports_unconfirmed: false }
     }
 }
 
@@ -148,22 +149,27 @@ impl Store {
         Self { reports_unconfirmed: true, ..self }
     }
 
-    pub(crate) fn for_holder(self, held: HeldName) -> Self {
-        Self { holder: Some(held), ..self }
+    /// The same store, whose requests also depend on this grant.
+    pub(crate) fn for_holder(mut self, held: HeldName) -> Self {
+        self.grants.push(held);
+        self
     }
 
-    /// The writes of the last holders for lack of which this store refuses its holder.
-    pub(crate) async fn missing_for_holder(&self) -> Option<MissingWrites> {
-        let held = self.holder.clone()?;
-        self.peer.look(move |peer| peer.missing_for_holder(&held)).await.ok()?
+    /// The first grant for which this store refuses, with the writes of its last holders that are missing.
+    pub(crate) async fn missing_for_holder(&self) -> Option<(HeldName, MissingWrites)> {
+        let mut grants = self.grants.clone().into_iter();
+        let first = move |peer: &PeerMachine| {
+            grants.find_map(|held| peer.missing_for_holder(&held).map(|missing| (held, missing)))
+        };
+        self.peer.look(first).await.ok()?
     }
 
     /// Lets the holder of this store go on without the writes that no member has.
     pub(crate) async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
-        let held = self.holder.clone().ok_or(StoreError::ClaimLost)?;
-        self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token })
-            .await
-            .map(drop)
+        for held in self.grants.clone() {
+            self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token }).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn give_up_all_lost_writes(&self) -> Result<(), StoreError> {
@@ -203,8 +209,15 @@ impl Store {
 
     /// Fails if the next holder may have begun before the copies of this holder's write were made.
     async fn check_copied_in_time(&self) -> Result<(), StoreError> {
-        let Some(held) = self.holder.clone() else { return Ok(()) };
-        match self.peer.look(move |peer| peer.are_copies_in_time(&held)).await {
+        let grants = self.grants.clone();
+        if grants.is_empty() {
+            return Ok(());
+        }
+        match self
+            .peer
+            .look(move |peer| grants.iter().all(|held| peer.are_copies_in_time(held)))
+            .await
+        {
             Ok(true) => Ok(()),
             Ok(false) | Err(Stopped) => Err(StoreError::CopiedLate),
         }
@@ -241,19 +254,19 @@ impl Store {
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
         let is_write = request.writes();
-        if self.holder.is_some() && seen.is_some() {
+        if !self.grants.is_empty() && seen.is_some() {
             // The request of a holder cannot wait in the machine, because the claim may end meanwhile.
             let nothing = Listing { limit: Some(0), ..Listing::default() };
-            self.send(None, Request::List(nothing), seen.clone()).await?;
+            self.send(Vec::new(), Request::List(nothing), seen.clone()).await?;
         }
-        let reply = self.send(self.holder.clone(), request, seen).await;
+        let reply = self.send(self.grants.clone(), request, seen).await;
         if is_write { self.copied(reply).await } else { reply }
     }
 
-    async fn send(&self, holder: Option<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
-        self.exchange(request.writes(), |token| match holder {
-            Some(held) => ToPeerMachine::StoreAsHolder { held, token, request, seen },
-            None => PeerCommand::Store { token, request, seen }.into(),
+    async fn send(&self, held: Vec<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
+        self.exchange(request.writes(), |token| match held.is_empty() {
+            true => PeerCommand::Store { token, request, seen }.into(),
+            false => ToPeerMachine::StoreAsHolder { held, token, request, seen },
         })
         .await
     }

@@ -61,9 +61,9 @@ pub enum ToPeerMachine {
         values: Vec<KeyValue>,
         adds: bool,
     },
-    /// As [`PeerCommand::Store`], but only while this name is held, and the writes of its last holders are here.
+    /// As [`PeerCommand::Store`], but only while all these names are held, and the writes of their last holders are here.
     StoreAsHolder {
-        held: HeldName,
+        held: Vec<HeldName>,
         token: u64,
         request: Request,
         seen: Option<Seen>,

@@ -10,10 +10,10 @@ use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::{Done, Request, StoreError};
 use crate::proto::machine::claims::{HeldName, MissingWrites};
 
-/// A request to the store that names a grant.
+/// A request to the store that names a grant, or several if one lock was taken inside another.
 #[derive(Debug)]
 pub(super) struct HolderRequest {
-    pub held: HeldName,
+    pub held: Vec<HeldName>,
     pub token: u64,
     pub request: Request,
     pub seen: Option<Seen>,
@@ -36,11 +36,12 @@ impl PeerMachine {
     }
 
     pub(super) fn store_as_holder(&mut self, request: HolderRequest) {
-        let (cx, held) = (&mut self.cx, &request.held);
-        if let Some(data) = self.claims.holder_mut(cx.now(), held) {
-            data.ask_before_refusal(cx, held, self.replica.store());
+        for held in &request.held {
+            if let Some(data) = self.claims.holder_mut(self.cx.now(), held) {
+                data.ask_before_refusal(&mut self.cx, held, self.replica.store());
+            }
         }
-        if self.awaits_poll(held) {
+        if self.awaits_poll(&request.held) {
             self.holder_requests.push(request);
         } else {
             self.serve_holder(request);
@@ -65,15 +66,17 @@ impl PeerMachine {
         }
     }
 
-    fn awaits_poll(&self, held: &HeldName) -> bool {
-        self.claims.holder(self.cx.now(), held).is_some_and(HolderData::is_polling)
+    fn awaits_poll(&self, held: &[HeldName]) -> bool {
+        held.iter()
+            .filter_map(|held| self.claims.holder(self.cx.now(), held))
+            .any(HolderData::is_polling)
     }
 
     fn serve_holder(&mut self, HolderRequest { held, token, request, seen }: HolderRequest) {
-        let result = match self.claims.holder_mut(self.cx.now(), &held) {
-            Some(data) => data.check(&mut self.cx, &held.name, self.replica.store()),
-            None => Err(StoreError::ClaimLost),
-        };
+        let result = held.iter().try_for_each(|held| {
+            let data = self.claims.holder_mut(self.cx.now(), held).ok_or(StoreError::ClaimLost)?;
+            data.check(&mut self.cx, &held.name, self.replica.store())
+        });
         // A request that waited in the replica might be served after the loss of the name.
         match result.and_then(|()| self.replica.check_ready(&request, seen.as_ref())) {
             Ok(()) => self.store_request(token, request, seen),

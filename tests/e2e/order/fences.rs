@@ -60,6 +60,27 @@ fn the_commands_under_a_fenced_lock_fail_once_it_is_lost() {
     assert_eq!(get(peer, "count"), 1);
 }
 
+#[test]
+fn a_command_inside_two_locks_fails_once_the_outer_one_is_lost() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let outer = claim(peer, "");
+    // These are the variables of `lock job --fenced`. That would also end its command at the loss.
+    let under_job = |script: &str| {
+        let mut inner = cluster.attach(peer, &["lock", "in, ner", "--", "sh", "-ec", script]);
+        inner.env("RUMORMILL_CLAIM_FENCE", "job");
+        crate::harness::output(inner.env("RUMORMILL_CLAIM_TOKEN", outer["token"].to_string()))
+    };
+    assert!(under_job("$ATTACH put count 1").status.success());
+    release(peer, &outer);
+    for script in ["$ATTACH put count 2", "$ATTACH lock third -- $ATTACH put count 3"] {
+        let late = under_job(script);
+        let error = String::from_utf8_lossy(&late.stderr);
+        assert!(late.status.code() == Some(1) && error.contains("the grant is over"), "{error}");
+    }
+    assert_eq!(get(peer, "count"), 1);
+}
+
 /// Sends a request with a client's metadata in the header, and keeps that of the answer.
 fn in_session(peer: SocketAddr, line: &str, body: &str, seen: &mut String) -> (u16, Value) {
     let header = format!("Causal-Metadata: {seen}");
