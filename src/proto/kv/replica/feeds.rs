@@ -251,9 +251,10 @@ impl Replication {
         }
     }
 
-    /// The links that need an offer, each with the time before which it gets none.
+    /// The links that need an offer, each with the time before which it gets none. There are none while the disk is
+    /// stalled: the writes would wait for it, and the neighbour would decline other sources meanwhile.
     pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        self.feeds.creditors.iter().filter_map(|conn| {
+        self.feeds.creditors.iter().filter(|_| !self.is_disk_stalled()).filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
             let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
             Some((Traffic::Writes, *conn, feed.next_offer))

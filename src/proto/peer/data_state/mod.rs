@@ -466,7 +466,7 @@ impl DataState {
     fn check_progress(&mut self, cx: &mut Context) {
         let now = cx.now();
         let overdue: Vec<(Time, Time)> =
-            self.reports.lacking().filter_map(|(_, report)| report.overdue).collect();
+            self.reports.witnesses(cx).iter().filter_map(|report| report.overdue).collect();
         let mut stalled = Vec::new();
         for (first, last) in overdue {
             if !self.waits_until(now, first + GRACE) && self.waits_until(now, last + PATIENCE) {
@@ -583,7 +583,7 @@ impl DataState {
             }
         }
         let lacking: Vec<Time> =
-            self.reports.lacking().map(|(_, report)| report.progress).collect();
+            self.reports.witnesses(cx).iter().map(|report| report.progress).collect();
         match lacking[..] {
             [] => true,
             [progress] if has_proof || starting.was_synced => {
