@@ -42,7 +42,7 @@ pub(super) enum DeferredAction {
 
 impl DeferredAction {
     /// Gives up the action because of a stalled disk. Returns false if it has to be kept.
-    fn refuse(&self, turn: &mut PeerTurn<'_>) -> bool {
+    fn refuse(&self, turn: &mut PeerTurn<'_>, sent: &mut Payloads) -> bool {
         match self {
             Self::Answer(token, reply) => {
                 turn.stored(*token, Err(StoreError::DiskStalled.instead_of(reply)));
@@ -54,7 +54,9 @@ impl DeferredAction {
                 );
             }
             // Each round of anti-entropy would add another one.
-            Self::Send(_, StoreSync::Context { .. }) => {}
+            Self::Send(_, StoreSync::Context { .. } | StoreSync::Writes(_)) => {}
+            // Until then the neighbour declines other sources.
+            Self::EndOffer(conn) => sent.send_end(turn, *conn),
             _ => return false,
         }
         true
@@ -123,7 +125,7 @@ impl DurableQueue {
     /// Notes whether the disk has stopped answering. Meanwhile no caller waits for it.
     pub fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.is_stalled = is_stalled;
-        self.deferred.retain(|(_, action)| !(is_stalled && action.refuse(turn)));
+        self.deferred.retain(|(_, action)| !(is_stalled && action.refuse(turn, &mut self.sent)));
     }
 
     /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
@@ -199,7 +201,7 @@ impl DurableQueue {
     pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction) {
         if self.durable == self.batches_used {
             self.perform(turn, later);
-        } else if !(self.is_stalled && later.refuse(turn)) {
+        } else if !(self.is_stalled && later.refuse(turn, &mut self.sent)) {
             self.deferred.push_back((self.batches_used, later));
         }
     }

@@ -254,6 +254,12 @@ impl Replication {
         context
     }
 
+    /// The writes that a neighbour can get. An own write that waits for the disk may still be confirmed. That ends once
+    /// the disk has stalled, because its client has got an error then.
+    fn deliverable(&self) -> VersionVector {
+        if self.is_disk_stalled() { self.confirmed_context() } else { self.store.context().clone() }
+    }
+
     /// Sets the form of metadata that all members read.
     pub(crate) fn set_form(&mut self, form: Form) {
         self.store.form = form;
@@ -278,6 +284,9 @@ impl Replication {
 
     pub(crate) fn set_disk_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.durability.set_stalled(turn, is_stalled);
+        if is_stalled {
+            self.feeds.drop_queues();
+        }
         self.invite_offers(turn.now);
     }
 
@@ -568,9 +577,6 @@ impl Replication {
 
     /// Tells a peer which writes this replica has, and closes the connection. The answer does not wait for the disk: a
     /// silent member would make each grant after a lost holder incomplete.
-    ///
-    /// An own write that waits for the disk may still be confirmed, so the next holder may need it. That ends once the
-    /// disk has stalled, because its client has got an error then.
     fn report_writes(&self, turn: &mut PeerTurn<'_>, conn: Conn, context: VersionVector) {
         let writes = if self.is_disk_stalled() { self.confirmed_context() } else { context };
         turn.send(conn, Inspection::Writes(writes));
@@ -894,6 +900,9 @@ impl Replication {
 
     /// Sends the first writes beyond `theirs`, up to about `most` bytes, and returns whether more are
     /// missing. If the log lacks some, offers a snapshot and returns None.
+    ///
+    /// With a stalled disk, the confirmed writes leave at once, because no other replica may have them. A snapshot would
+    /// have the unconfirmed ones too, so none is offered.
     fn send_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -902,12 +911,15 @@ impl Replication {
         had: Option<&VersionVector>,
         most: usize,
     ) -> Option<bool> {
+        let confirmed = self.is_disk_stalled().then(|| self.confirmed_context());
         let Some(mut writes) = self.store.since(theirs) else {
-            self.send_size(turn, conn);
-            turn.send(conn, StoreSync::SnapshotOffer);
+            if confirmed.is_none() {
+                self.send_size(turn, conn);
+                turn.send(conn, StoreSync::SnapshotOffer);
+            }
             return None;
         };
-        if let Some(had) = had {
+        for had in had.into_iter().chain(&confirmed) {
             writes.retain(|write| self.store.is_known_with(had, &write.dot));
         }
         let lacking = writes.len();
@@ -918,7 +930,10 @@ impl Replication {
         let bytes = writes.iter().map(|write| write.size()).sum();
         self.neighbours.record_repair(turn.now, conn, bytes);
         for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
-            self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame));
+            match confirmed {
+                Some(_) => self.durability.send(turn, vec![conn], StoreSync::Writes(frame)),
+                None => self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame)),
+            }
         }
         Some(has_more)
     }

@@ -144,6 +144,13 @@ impl Feeds {
         is_known
     }
 
+    /// Drops the writes that wait for streams. Their neighbours get offers instead.
+    pub fn drop_queues(&mut self) {
+        for (conn, feed) in self.links.iter_mut() {
+            self.creditors.extend(feed.drop_queue().then_some(*conn));
+        }
+    }
+
     /// Whether pushed writes have arrived a moment ago.
     pub fn is_pushed(&self, now: Time) -> bool {
         now.since(self.last_push) < ANNOUNCE_DELAY
@@ -251,10 +258,9 @@ impl Replication {
         }
     }
 
-    /// The links that need an offer, each with the time before which it gets none. There are none while the disk is
-    /// stalled: the writes would wait for it, and the neighbour would decline other sources meanwhile.
+    /// The links that need an offer, each with the time before which it gets none.
     pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        self.feeds.creditors.iter().filter(|_| !self.is_disk_stalled()).filter_map(|conn| {
+        self.feeds.creditors.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
             let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
             Some((Traffic::Writes, *conn, feed.next_offer))
@@ -272,7 +278,7 @@ impl Replication {
         self.feeds.creditors.remove(&conn);
         self.feeds.links.entry(conn).or_default().offered = Some(FRAME + pipe);
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME);
-        turn.send(conn, Exchange::Offer(self.store.context().clone()));
+        turn.send(conn, Exchange::Offer(self.deliverable()));
     }
 
     /// Handles a step of an offer. Returns a breach if its context is invalid.
@@ -387,7 +393,7 @@ impl Replication {
             // A neighbour that keeps nothing gets one frame, however much its link could carry.
             let has_more = if is_fruitless {
                 self.send_lacking(turn, conn, theirs, None, FRAME)
-            } else if self.queue_lacking(turn.now, conn, theirs) {
+            } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {
                 Some(false)
             } else {
                 self.send_lacking(turn, conn, theirs, None, bytes)
