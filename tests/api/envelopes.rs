@@ -134,6 +134,7 @@ kinds! {
     "ToVoter::ReleaseUnconfirmed" Envelope::ToVoter { message: ToVoter::ReleaseUnconfirmed { .. }, .. },
     "ToClaimant::VoteUnconfirmed" Envelope::ToClaimant(ToClaimant::VoteUnconfirmed { .. }),
     "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
+    "Custody::Unconfirmed" Envelope::Custody(Custody::Unconfirmed(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
 
@@ -321,7 +322,9 @@ fn with_unconfirmed() -> Vec<(Envelope, Envelope)> {
 
 fn of_version_15() -> Vec<Envelope> {
     let with_earlier_form = with_unconfirmed().into_iter().map(|(message, _)| message);
-    with_earlier_form.chain([Custody::Blocked(true).into()]).collect()
+    let first = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
+    let new = [Custody::Blocked(true), Custody::Unconfirmed(first)];
+    with_earlier_form.chain(new.map(Envelope::from)).collect()
 }
 
 fn of_version_12() -> Vec<Envelope> {

@@ -25,6 +25,9 @@ pub enum Custody {
     /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender passes no writes on
     /// meanwhile. A link begins with false. Since protocol version 15.
     Blocked(bool),
+    /// Comes before `Inspection::Writes`: the sender's own writes wait for its disk from this one on. Since protocol
+    /// version 15.
+    Unconfirmed(Dot),
 }
 
 /// How far other members can rely on a peer.

@@ -51,6 +51,11 @@ impl NeededWrites {
         write_off.is_some_and(|write_off| !self.past.contains(write_off))
     }
 
+    /// Leaves in `unconfirmed` only the writes of `past`.
+    pub(crate) fn forget_needless_notes(&mut self) {
+        self.unconfirmed.retain(|replica, first| first <= self.past.get(replica));
+    }
+
     pub(crate) fn add_lost_holder(&mut self, holder: Addr) {
         if self.lost_holders.len() >= MAX_LOST_HOLDERS {
             (self.lost_holders, self.all) = (Vec::new(), true);

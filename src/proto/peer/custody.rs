@@ -131,6 +131,7 @@ impl PeerMachine {
                 self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
                 self.fill_links();
             }
+            Custody::Unconfirmed(_) => return Err(Breach),
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {
                 if self.cx.config.store.replicates {

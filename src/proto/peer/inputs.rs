@@ -352,6 +352,12 @@ impl PeerMachine {
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
                 self.state_received(to, &state)
             }
+            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Unconfirmed(first)))
+                if first.is_sane() =>
+            {
+                self.order.unconfirmed_reported(to, first);
+                Ok(())
+            }
             (
                 Session::QuestionReceived { .. },
                 Envelope::ListLookup(ListLookup::Request { known }),
@@ -373,6 +379,9 @@ impl PeerMachine {
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 if message == Inspection::AskWrites {
                     self.send_state(vec![conn]);
+                    if let Some(first) = self.replica.first_unconfirmed() {
+                        self.cx.turn().send(conn, Custody::Unconfirmed(first));
+                    }
                 }
                 inspect::question_received(
                     &mut self.cx,

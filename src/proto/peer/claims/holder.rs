@@ -168,7 +168,10 @@ impl Held {
         for (replica, count) in lacking.take(MAX_PAST - at_risk.len()) {
             at_risk.raise(replica, count);
         }
-        NeededWrites::of_all_members(at_risk)
+        let mut cut = NeededWrites::of_all_members(at_risk);
+        cut.unconfirmed = needed.unconfirmed;
+        cut.forget_needless_notes();
+        cut
     }
 }
 

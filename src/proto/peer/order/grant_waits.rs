@@ -9,7 +9,7 @@ use super::{
 };
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::claims::MissingWrites;
 use crate::proto::message::claims::FencingToken;
@@ -113,6 +113,11 @@ impl DeliveryOrder {
             Kind::Grant,
             Some(if lacks_writes { LACKS_WRITES } else { silence }),
         );
+    }
+
+    /// Notes the first write that waits for the disk of a member that was asked. Its answer follows.
+    pub fn unconfirmed_reported(&mut self, peer: Addr, first: Dot) {
+        self.poll.unconfirmed_reported(peer, first);
     }
 
     /// Handles the answer of a member that was asked for its writes. None if there is none.

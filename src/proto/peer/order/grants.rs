@@ -174,6 +174,10 @@ impl DataWaiter {
             |replica: &str, count| is_seal_name(replica) && store.count(replica) < count;
         let is_certain = findings.silent.is_empty()
             && !findings.writes.iter().any(|(replica, count)| may_hide_some(replica, count));
+        // A write that a member has is confirmed by now, unless its writer says otherwise.
+        let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
+        unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
+        unconfirmed.set_all(findings.unconfirmed.values().cloned().collect());
         if is_certain {
             self.drop_unconfirmed(cx, store, &findings.writes);
         }
@@ -185,6 +189,7 @@ impl DataWaiter {
             let count = if is_needed { count } else { count.min(needed.given_up.get(replica)) };
             needed.past.raise(replica, count);
         }
+        needed.forget_needless_notes();
         self.silent.clone_from(&findings.silent);
         if is_certain {
             self.nowhere.clone_from(&needed.past);

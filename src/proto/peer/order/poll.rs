@@ -8,7 +8,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
@@ -25,6 +25,8 @@ const MAX_OPEN: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
     pub writes: VersionVector,
+    /// For some members, the first own write that waits for the disk.
+    pub unconfirmed: SortedMap<Addr, Dot>,
     /// The members that may run, and have not answered. This peer stands for those that it does not know yet.
     pub silent: Vec<Addr>,
 }
@@ -78,6 +80,12 @@ impl<W> Poll<W> {
         self.later.retain(&is_kept);
         if self.later.is_empty() {
             self.list_awaited = None;
+        }
+    }
+
+    pub fn unconfirmed_reported(&mut self, peer: Addr, first: Dot) {
+        if self.open.contains_key(&peer) {
+            self.findings.unconfirmed.insert(peer, first);
         }
     }
 
