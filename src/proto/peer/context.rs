@@ -16,7 +16,7 @@ use super::event::PeerEvent;
 use super::membership::lineage::Lineage;
 use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
-use super::overlay::neighbours::{Neighbour, Neighbours};
+use super::overlay::neighbours::Neighbours;
 use super::own_delay::OwnDelay;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
@@ -328,11 +328,6 @@ impl Context {
         let all = self.neighbours.iter();
         let oldest = all.map(|(peer, n)| (seniority(&self.members, peer), n.conn)).min()?;
         (oldest.0 < seniority(&self.members, &self.me())).then_some((oldest.0.1, oldest.1))
-    }
-
-    /// Whether the disk of this neighbour takes no writes, while the own one does.
-    pub fn is_blocked_there(&self, neighbour: &Neighbour) -> bool {
-        neighbour.is_blocked && !self.is_blocked
     }
 
     /// Number of older neighbours that hang.

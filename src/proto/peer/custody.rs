@@ -73,6 +73,14 @@ impl PeerMachine {
         self.cx.turn().send_many(conns, Custody::State(state));
     }
 
+    /// Sends the state over a new link, or before the answer to a question.
+    pub(super) fn send_first_state(&mut self, conn: Conn) {
+        self.send_state(vec![conn]);
+        if self.cx.is_blocked {
+            self.cx.turn().send(conn, Custody::Blocked(true));
+        }
+    }
+
     /// Ends a turn for the parts that follow the store.
     pub(super) fn tick_custody(&mut self) {
         self.copies.confirm(&mut self.cx, &mut self.replica);
@@ -128,6 +136,7 @@ impl PeerMachine {
                 return self.with_hand_over(answered).unwrap_or(Ok(()));
             }
             Custody::Blocked(is_blocked) => {
+                self.data.set_blocked(link.addr, is_blocked);
                 self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
                 self.fill_links();
             }

@@ -352,6 +352,10 @@ impl PeerMachine {
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
                 self.state_received(to, &state)
             }
+            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Blocked(is_blocked))) => {
+                self.data.set_blocked(to, is_blocked);
+                Ok(())
+            }
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Unconfirmed(first)))
                 if first.is_sane() =>
             {
@@ -378,7 +382,7 @@ impl PeerMachine {
             (_, Envelope::Ordered(message)) => self.ordered_received(conn, session, *message),
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 if message == Inspection::AskWrites {
-                    self.send_state(vec![conn]);
+                    self.send_first_state(conn);
                     if let Some(first) = self.replica.first_unconfirmed() {
                         self.cx.turn().send(conn, Custody::Unconfirmed(first));
                     }

@@ -20,7 +20,6 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::message::custody::Custody;
 use crate::proto::message::needs::Need;
 use crate::proto::message::signal::Signal;
 
@@ -256,11 +255,8 @@ impl PeerMachine {
         self.needs.link_up(&mut self.cx, conn);
         self.meet_needs();
         self.replica.send_anchors(&mut self.cx.turn(), conn);
-        self.send_state(vec![conn]);
+        self.send_first_state(conn);
         let cx = &mut self.cx;
-        if cx.is_blocked {
-            cx.turn().send(conn, Custody::Blocked(true));
-        }
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
         let version = cx.connections.version(conn);

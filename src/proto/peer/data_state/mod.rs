@@ -112,6 +112,8 @@ struct Starting {
     questions: SortedMap<Addr, Question>,
     /// The members that have last reported that they are not synced either.
     unsynced: SortedSet<Addr>,
+    /// The members that have last reported that their disks take no writes.
+    blocked: SortedSet<Addr>,
     /// When the wait for an older neighbour began.
     waits_since: Option<Time>,
     /// The writes of runs that ended before these had arrived.
@@ -259,6 +261,7 @@ impl DataState {
             contacts: Contacts::new(cx, is_new),
             questions: SortedMap::new(),
             unsynced: SortedSet::new(),
+            blocked: SortedSet::new(),
             waits_since: None,
             abandoned: VersionVector::new(),
         }));
@@ -322,6 +325,15 @@ impl DataState {
             ReplicaState::Synced(writes) => self.add(cx, store, peer, ReportKind::Synced, writes),
             ReplicaState::Absent => self.add(cx, store, peer, ReportKind::Answered, &nothing),
             ReplicaState::Fetching => self.add(cx, store, peer, ReportKind::Unanswered, &nothing),
+        }
+    }
+
+    /// Notes whether the disk of a member takes no writes.
+    pub fn set_blocked(&mut self, peer: Addr, is_blocked: bool) {
+        match &mut self.starting {
+            Some(starting) if is_blocked => _ = starting.blocked.insert(peer),
+            Some(starting) => _ = starting.blocked.remove(&peer),
+            None => {}
         }
     }
 
@@ -466,7 +478,7 @@ impl DataState {
     fn check_progress(&mut self, cx: &mut Context) {
         let now = cx.now();
         let overdue: Vec<(Time, Time)> =
-            self.reports.witnesses(cx).iter().filter_map(|report| report.overdue).collect();
+            self.reports.lacking().filter_map(|(_, report)| report.overdue).collect();
         let mut stalled = Vec::new();
         for (first, last) in overdue {
             if !self.waits_until(now, first + GRACE) && self.waits_until(now, last + PATIENCE) {
@@ -582,8 +594,16 @@ impl DataState {
                 return false;
             }
         }
-        let lacking: Vec<Time> =
-            self.reports.witnesses(cx).iter().map(|report| report.progress).collect();
+        // A member whose disk takes no writes shows no fault of this peer. One of them counts if there is no other report.
+        let progress = |of_blocked| {
+            let is_blocked = |peer| starting.blocked.contains(peer) && !cx.is_blocked;
+            let reports = self.reports.lacking().filter(|(peer, _)| is_blocked(peer) == of_blocked);
+            reports.map(|(_, report)| report.progress).collect::<Vec<_>>()
+        };
+        let mut lacking = progress(false);
+        if lacking.is_empty() {
+            lacking.extend(progress(true).into_iter().max());
+        }
         match lacking[..] {
             [] => true,
             [progress] if has_proof || starting.was_synced => {

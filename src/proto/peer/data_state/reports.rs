@@ -63,20 +63,6 @@ impl Reports {
         self.iter().filter(|(_, report)| report.missing > 0)
     }
 
-    /// The reports with missing writes that count when the fault is located. A neighbour whose disk takes no writes
-    /// shows no fault of this peer, so at most one of those counts, and only if there is no other.
-    pub fn witnesses(&self, cx: &Context) -> Vec<&Report> {
-        let is_blocked =
-            |peer| cx.neighbours.get(peer).is_some_and(|link| cx.is_blocked_there(link));
-        let sound = self.lacking().filter(|(peer, _)| !is_blocked(peer));
-        let mut reports: Vec<&Report> = sound.map(|(_, report)| report).collect();
-        if reports.is_empty() {
-            let all = self.lacking().map(|(_, report)| report);
-            reports.extend(all.max_by_key(|report| report.progress));
-        }
-        reports
-    }
-
     pub fn remove(&mut self, peer: &Addr) {
         self.present.remove(peer);
     }

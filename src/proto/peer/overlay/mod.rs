@@ -501,7 +501,7 @@ impl Overlay {
         let mut count = 0;
         for (peer, neighbour) in cx.neighbours.iter() {
             if seniority(&cx.members, peer) < mine {
-                let is_blocked = cx.is_blocked_there(neighbour) && count < MAX_BLOCKED;
+                let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
                 if !neighbour.is_hanging && !is_blocked {
                     return None;
                 }
