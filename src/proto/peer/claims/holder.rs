@@ -32,6 +32,7 @@ pub(super) struct LocalWrites {
     pub accepted: Option<Dot>,
     /// The first one that does wait for it.
     pub unconfirmed: Option<Dot>,
+    pub is_disk_stalled: bool,
     /// The latest write that has given up the lost writes of all names.
     pub write_off: Option<Dot>,
 }
@@ -127,6 +128,8 @@ impl Held {
         if let Some(first) = local.unconfirmed.as_ref().filter(|first| needed.past.contains(first))
         {
             needed.unconfirmed.set_all(vec![first.clone()]);
+            // The next holder then asks the members at once, instead of waiting for a write that nobody will send.
+            needed.all |= local.is_disk_stalled;
         }
         Release { token: self.votes.token, needed, is_finished }
     }

@@ -143,6 +143,7 @@ impl PeerClaims {
             local.accepted = replica.last_accepted().cloned();
         }
         local.unconfirmed = replica.first_unconfirmed();
+        local.is_disk_stalled = replica.is_disk_stalled();
     }
 
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
