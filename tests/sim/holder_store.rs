@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::{Request, StoreError};
-use rumormill::proto::machine::claims::{ClaimReply, HeldName, LastHolder};
+use rumormill::proto::machine::claims::{
+    ClaimCommand, ClaimReply, DataWait, HeldName, LastHolder, Work,
+};
 use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 
+use super::bandwidth::Rates;
 use super::node::{Input, NodeId};
-use super::order::{as_holder, network, read, release, reply, take, write_apart};
+use super::order::{as_holder, claim, network, read, release, reply, take, write_apart};
 use super::workload::{Workload, value};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -84,7 +87,7 @@ fn one_hung_disk_neither_delays_nor_marks_the_grants_of_others() {
 }
 
 #[test]
-fn a_holders_write_on_a_stalled_disk_marks_one_grant() {
+fn a_holders_write_on_a_stalled_disk_delays_one_grant_and_marks_none() {
     let mut load = network(0, 3, None);
     let [hung, one, other] = load.peers[..] else { unreachable!() };
     let (held, ..) = take(&mut load, hung, "job");
@@ -92,12 +95,87 @@ fn a_holders_write_on_a_stalled_disk_marks_one_grant() {
     begin_write(&mut load, hung);
     release(&mut load, hung, held);
     load.world.give(hung, Input::DiskStalled(true));
-    let marks = [one, other, one].map(|id| {
-        let (held, _, is_incomplete) = take(&mut load, id, "job");
+    let delays = [one, other, one].map(|id| {
+        let began = load.world.now;
+        let (held, last_holder, is_incomplete) = take(&mut load, id, "job");
+        assert_eq!((last_holder, is_incomplete), (LastHolder::Released, false));
         release(&mut load, id, held);
-        is_incomplete
+        load.world.now.since(began).as_secs()
     });
-    assert_eq!(marks, [true, false, false]);
+    assert_eq!(delays, [5, 0, 0]);
+}
+
+/// Releases `job` at the first peer while a write there needs a second more for the disk.
+fn release_with_a_write_under_way() -> (Workload, [NodeId; 3]) {
+    let mut load = network(0, 3, None);
+    let [writer, second, third] = load.peers[..] else { unreachable!() };
+    let (held, ..) = take(&mut load, writer, "job");
+    delay_disk(&mut load, writer, SECOND);
+    begin_write(&mut load, writer);
+    release(&mut load, writer, held);
+    load.run_for(SECOND / 10);
+    (load, [writer, second, third])
+}
+
+#[test]
+fn a_write_that_never_reached_the_disk_needs_no_person() {
+    for returns in [true, false] {
+        let (mut load, [writer, second, third]) = release_with_a_write_under_way();
+        // The seeds restart too, as after a power cut.
+        let backup = load.world.copy_replica_disk(writer);
+        (0..3).chain([writer]).for_each(|id| load.world.crash(id));
+        load.world.restore_replica_disk(writer, backup);
+        (0..3).chain(returns.then_some(writer)).for_each(|id| load.world.start(id));
+        load.run_for(5 * SECOND);
+        let (held, last_holder, is_incomplete) = take(&mut load, second, "job");
+        assert_eq!((last_holder, is_incomplete), (LastHolder::Lost, false));
+        assert_eq!(as_holder(&mut load, second, &held, write()), Ok(0));
+        release(&mut load, second, held);
+        assert!(!is_stuck(&mut load, third, "job"));
+    }
+}
+
+#[test]
+fn a_write_that_was_confirmed_after_the_release_is_still_missed() {
+    let (mut load, [writer, second, _]) = release_with_a_write_under_way();
+    load.world.cut_between(1 << writer, u64::MAX << second);
+    load.run_for(SECOND);
+    lose_machine(&mut load, writer);
+    assert!(is_stuck(&mut load, second, "job"));
+}
+
+#[test]
+fn an_unconfirmed_write_hides_no_loss_of_a_confirmed_one() {
+    let mut load = network(0, 3, None);
+    let [writer, second, _] = load.peers[..] else { unreachable!() };
+    load.world.cut_between(1 << writer, u64::MAX << second);
+    let (held, ..) = take(&mut load, writer, "job");
+    as_holder(&mut load, writer, &held, write()).unwrap();
+    delay_disk(&mut load, writer, HOUR);
+    begin_write(&mut load, writer);
+    release(&mut load, writer, held);
+    load.run_for(SECOND);
+    lose_machine(&mut load, writer);
+    assert!(is_stuck(&mut load, second, "job"));
+}
+
+#[test]
+fn the_next_holder_waits_for_a_fenced_write_whatever_its_writer_has_declared() {
+    for data in [None, Some(DataWait::default())] {
+        let mut load = network(0, 2, None);
+        load.world.checks = None;
+        let [writer, next] = load.peers[..] else { unreachable!() };
+        load.world.set_rates(writer, Rates::mbit(1.0));
+        let (held, ..) = claim(&mut load, writer, "job", SECOND, data).unwrap();
+        as_holder(&mut load, writer, &held, Request::put("k", value(100_000))).unwrap();
+        if data.is_some() {
+            let finish = ClaimCommand::Finish { held: held.clone(), work: Work::NotBegun };
+            load.world.command(writer, finish);
+        }
+        release(&mut load, writer, held);
+        let (held, ..) = take(&mut load, next, "job");
+        assert_eq!(as_holder(&mut load, next, &held, read()), Ok(1));
+    }
 }
 
 #[test]

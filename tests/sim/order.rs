@@ -163,9 +163,9 @@ pub fn reply<T>(load: &mut Workload, id: NodeId, pick: impl Fn(&ToHost) -> Optio
 }
 
 /// A grant with its last holder and its mark.
-type Grant = (HeldName, LastHolder, bool);
+pub type Grant = (HeldName, LastHolder, bool);
 
-fn claim(
+pub fn claim(
     load: &mut Workload,
     id: NodeId,
     name: &str,
