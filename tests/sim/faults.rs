@@ -97,6 +97,15 @@ impl FaultInjector {
         }
     }
 
+    /// Ends the faults that are due, and injects another one with this probability. It takes the place of
+    /// [`inject_until`](Self::inject_until) if the caller has steps of its own.
+    pub fn step(&mut self, world: &mut World, probability: f64) {
+        self.relent(world);
+        if self.rng.random_bool(probability) {
+            self.strike(world);
+        }
+    }
+
     /// Ends all faults. The network must heal afterwards.
     pub fn end(&mut self, world: &mut World) {
         self.undo.retain(|(_, undo)| matches!(undo, Undo::Start(_)));

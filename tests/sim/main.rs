@@ -15,6 +15,7 @@
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds.
 //! - [`stores`] knows what each replica of the store must show. [`volume`] gives its disk a size, which is too small in [`small_volumes`].
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
+//! - [`liveness`] heals only a part of a [`deployment`], whose [`services`] have to go on. [`outages`] has its single cases.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG. [`dns`] resolves their names.
@@ -56,6 +57,8 @@ mod crowds;
 mod data_state;
 #[cfg(test)]
 mod degree;
+#[cfg(test)]
+mod deployment;
 mod disk;
 pub(crate) mod distance;
 mod dns;
@@ -81,6 +84,8 @@ mod leaving;
 #[cfg(test)]
 mod ledger;
 #[cfg(test)]
+mod liveness;
+#[cfg(test)]
 mod locks;
 #[cfg(test)]
 mod maelstrom;
@@ -97,6 +102,8 @@ mod open;
 mod operator;
 #[cfg(test)]
 mod order;
+#[cfg(test)]
+mod outages;
 pub(crate) mod overlay;
 #[cfg(test)]
 mod partial;
@@ -111,6 +118,8 @@ mod recovery;
 mod regions;
 #[cfg(test)]
 mod restarts;
+#[cfg(test)]
+mod services;
 #[cfg(test)]
 mod settle;
 #[cfg(test)]

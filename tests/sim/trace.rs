@@ -76,6 +76,16 @@ impl Trace {
             writeln!(lines, "{:>4}.{:06} {who} {words}", micros / 1_000_000, micros % 1_000_000);
     }
 
+    /// Writes the text into a file, if it was recorded.
+    #[cfg(test)]
+    pub fn write_file(&self, name: &str) {
+        if let Some(words) = &self.words {
+            let path = format!("{}/sim-{name}.log", env!("CARGO_TARGET_TMPDIR"));
+            std::fs::write(&path, words).unwrap();
+            println!("whole trace: {path}");
+        }
+    }
+
     /// The text of the trace, or an empty string if no text was recorded.
     pub fn words(&self) -> &str {
         self.words.as_deref().unwrap_or_default()

@@ -135,11 +135,7 @@ impl Workload {
 
     /// Writes the trace into a file, if one number is replayed.
     pub fn write_trace(&self, name: &str) {
-        if !self.world.trace.words().is_empty() {
-            let path = format!("{}/sim-{name}.log", env!("CARGO_TARGET_TMPDIR"));
-            std::fs::write(&path, self.world.trace.words()).unwrap();
-            println!("whole trace: {path}");
-        }
+        self.world.trace.write_file(name);
     }
 
     /// Adds and starts a peer.
