@@ -2,25 +2,28 @@
 //!
 //! `tests/fixtures/ledger.txt` has the counts. A row is the work of all nodes for one event: the counts of a network with
 //! such events, less those of its idle twin. All networks have three seeds and a key. A row of a start is the work for
-//! each peer when all start at once, until 15 s after the last one is ready.
+//! each peer when all start at once, until 15 s after the last one is ready. The second table has the seconds that each
+//! trouble of `outages` costs.
 
 use std::fmt::Write;
 use std::fs;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::chaos::for_all;
 use super::mass_start::{Fleet, Machine, Start};
 use super::order::{release, take};
+use super::outages::recovery_times;
 use super::watch::Watch;
 use super::workload::{Job, Workload, value};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/ledger.txt");
 const COLUMNS: [&str; 7] =
     ["connections", "frames", "bytes", "turns", "disk-writes", "log-lines", "bytes-of-a-key"];
-/// The part by which a count may differ from the file.
-const TOLERANCE: f64 = 0.03;
-/// The same for small counts, which the idle traffic blurs.
-const LEAST_TOLERANCE: f64 = 0.2;
+/// The part by which a count may differ from the file, and the amount for small counts, which the idle traffic blurs.
+const COUNT_TOLERANCE: (f64, f64) = (0.03, 0.2);
+/// The same for seconds. Those depend on the moment at which a trouble meets the timers.
+const TIME_TOLERANCE: (f64, f64) = (0.25, 1.0);
 /// A number whose network has a key, and only nodes of this release.
 const NUMBER: u64 = 7;
 /// Time in which a new network finds its paths.
@@ -127,31 +130,53 @@ fn table() -> String {
     text
 }
 
-/// The counts of `measured` that are too far from those of `recorded`.
-fn differences(recorded: &str, measured: &str) -> Vec<String> {
-    assert_eq!(recorded.lines().count(), measured.lines().count());
-    let mut found = Vec::new();
-    for (old, new) in recorded.lines().zip(measured.lines()).skip(1) {
-        let [old, new] = [old, new].map(|row| row.split_whitespace().collect::<Vec<_>>());
-        for ((column, was), is) in COLUMNS.iter().zip(&old[2..]).zip(&new[2..]) {
+/// The figures of `measured` that are too far from those of `recorded`. Each row begins with `labels` words.
+fn differences(recorded: &str, measured: &str, labels: usize, (part, least): (f64, f64)) -> String {
+    let [recorded, measured] = [recorded, measured].map(|table| {
+        table.lines().map(|row| row.split_whitespace().collect()).collect::<Vec<Vec<_>>>()
+    });
+    assert_eq!(recorded.len(), measured.len());
+    let mut found = String::new();
+    for (old, new) in recorded.iter().zip(&measured).skip(1) {
+        for ((column, was), is) in measured[0].iter().zip(old).zip(new).skip(labels) {
             let [before, now] = [was, is].map(|count| count.parse::<f64>().unwrap());
-            if (now - before).abs() > (TOLERANCE * before).max(LEAST_TOLERANCE) {
-                found.push(format!("{} among {}: {is} {column} instead of {was}", new[0], new[1]));
+            if (now - before).abs() > (part * before).max(least) {
+                let row = new[..labels].join(" among ");
+                let _ = writeln!(found, "{row}: {is} {column} instead of {was}");
             }
         }
     }
     found
 }
 
-#[test]
-fn no_cost_has_moved() {
-    let measured = table();
+/// Compares a table with the one at this place in the file, or writes it there.
+fn check(place: usize, measured: &str, labels: usize, tolerance: (f64, f64)) {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let guard = WRITING.lock();
+    let text = fs::read_to_string(FILE).unwrap();
+    let mut tables: Vec<&str> = text.trim_end().split("\n\n").collect();
     if std::env::var_os("RUMORMILL_WRITE_LEDGER").is_some() {
-        return fs::write(FILE, measured).unwrap();
+        tables[place] = measured.trim_end();
+        return fs::write(FILE, tables.join("\n\n") + "\n").unwrap();
     }
-    let moved = differences(&fs::read_to_string(FILE).unwrap(), &measured).join("\n");
+    drop(guard);
+    let moved = differences(tables[place], measured, labels, tolerance);
     assert!(
         moved.is_empty(),
-        "{moved}\nRUMORMILL_WRITE_LEDGER=1 writes the table. Give the reason in its commit."
+        "{moved}RUMORMILL_WRITE_LEDGER=1 writes the table. Give the reason in its commit."
     );
+}
+
+#[test]
+fn no_cost_has_moved() {
+    check(0, &table(), 2, COUNT_TOLERANCE);
+}
+
+#[test]
+fn no_cost_has_moved_among_the_times_to_recover() {
+    let mut text = format!("{:<27}{:>8}\n", "trouble", "seconds");
+    for (name, seconds) in recovery_times() {
+        let _ = writeln!(text, "{name:<27}{seconds:>8.1}");
+    }
+    check(1, &text, 1, TIME_TOLERANCE);
 }
