@@ -111,16 +111,19 @@ pub async fn read(
 }
 
 /// Parses the `if-match` and `if-none-match` fields of one write in a batch. They have the same
-/// syntax as the HTTP headers.
+/// syntax as the HTTP headers. Only null counts as left out: an empty text may be a script's unset variable, and the
+/// write would lose its guard.
 fn condition_in(write: &Value) -> Result<Condition, String> {
+    const ADVICE: &str = "for a write without a condition, leave the field out or send null";
     let mut headers = HeaderMap::new();
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-        if let Some(tags) = json::optional(write, name.as_str()) {
+        if let Some(tags) = write.get(name.as_str()).filter(|tags| !tags.is_null()) {
             let tags = tags.as_str().and_then(|tags| HeaderValue::from_str(tags).ok());
-            headers.insert(&name, tags.ok_or_else(|| format!("has no text as {name}"))?);
+            headers.insert(&name, tags.ok_or_else(|| format!("has no text as {name}; {ADVICE}"))?);
         }
     }
-    condition_of(&headers).map_err(|_| "has a condition that is neither * nor an ETag".to_owned())
+    condition_of(&headers)
+        .map_err(|_| format!("has a condition that is neither * nor an ETag; {ADVICE}"))
 }
 
 /// Parses one write of a batch: its other fields, and the text of its value.

@@ -242,8 +242,8 @@ fn an_empty_or_null_optional_field_counts_as_left_out() {
             (&json!(2), None, None)
         );
         let writes = json!([
-            {"key": "k", "value": null, "delete": true, "ttl": unset, "if-match": unset, "if-none-match": unset},
-            {"key": "other", "value": [], "delete": unset, "ttl": unset, "if-match": unset},
+            {"key": "k", "value": null, "delete": true, "ttl": unset, "if-match": null, "if-none-match": null},
+            {"key": "other", "value": [], "delete": unset, "ttl": unset},
         ]);
         let done = accepted("POST", "/kvs", json!({"writes": writes, "causal-metadata": unset}));
         assert_eq!(done["results"], json!(["deleted", "created"]));

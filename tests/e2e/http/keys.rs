@@ -577,6 +577,30 @@ fn each_of_several_writes_can_have_a_condition() {
 }
 
 #[test]
+fn an_empty_condition_or_fence_writes_nothing() {
+    let network = Nodes::with_peers(1);
+    let peer = &network.peers[0];
+    assert_eq!(ask(peer, "PUT", "/kvs/k", &json!({"value": 1})).0, 201);
+    for name in ["if-match", "if-none-match"] {
+        for empty in [json!(""), json!(" "), json!([])] {
+            for write in [
+                json!({"key": "k", "value": 2, name: empty}),
+                json!({"key": "k", "delete": true, name: empty}),
+            ] {
+                let (status, body) = ask(peer, "POST", "/kvs", &json!({"writes": [write]}));
+                assert!(status == 400 && body.to_string().contains("send null"), "{write}: {body}");
+            }
+        }
+        assert_eq!(ask_if(peer, "PUT", &format!("{name}: "), &json!({"value": 2})).0, 400);
+    }
+    for fence in ["claim=&token=", "claim=job&token=", "claim=&token=1"] {
+        let (status, body) = ask(peer, "PUT", &format!("/kvs/k?{fence}"), &json!({"value": 2}));
+        assert!([400, 412].contains(&status), "{fence}: {body}");
+    }
+    assert_eq!(get(peer, "/kvs/k").1["value"], 1);
+}
+
+#[test]
 fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     let mut network = Nodes::with_peers(0);
     network.start_peer(&["--max-store-bytes", "100000"]);
