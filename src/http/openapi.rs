@@ -25,6 +25,9 @@ pub fn description(role: Role) -> Value {
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     widen_integers(&mut document);
     let tag = if role == Role::Seed { "seed" } else { "peer" };
+    if let Some(tags) = document["tags"].as_array_mut() {
+        tags.retain(|of| of["name"] == tag);
+    }
     // Shared responses that are named after a status code apply to every operation.
     let common = document["components"]["responses"].as_object().into_iter().flatten();
     let common: Vec<String> =
@@ -34,7 +37,10 @@ pub fn description(role: Role) -> Value {
         operations.retain(|_, operation| {
             operation["tags"].as_array().is_some_and(|tags| tags.iter().any(|of| of == tag))
         });
-        for answers in operations.values_mut().filter_map(|of| of["responses"].as_object_mut()) {
+        for operation in operations.values_mut() {
+            // Generators make a class for each tag. With two, the types of an operation are declared twice.
+            operation["tags"] = json!([tag]);
+            let Some(answers) = operation["responses"].as_object_mut() else { continue };
             for status in &common {
                 let answer = json!({ "$ref": format!("#/components/responses/{status}") });
                 answers.entry(status.clone()).or_insert(answer);

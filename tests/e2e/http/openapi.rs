@@ -247,3 +247,22 @@ fn no_object_of_the_description_has_fields_beside_alternatives() {
     }
     DOCUMENTS.iter().for_each(check);
 }
+
+/// A generated TypeScript client declares the types of an operation once for each tag, and then does not compile.
+#[test]
+fn each_operation_has_one_tag() {
+    for (document, tag) in DOCUMENTS.iter().zip(["seed", "peer"]) {
+        for (path, operations) in document["paths"].as_object().unwrap() {
+            for operation in operations.as_object().unwrap().values() {
+                assert_eq!(operation["tags"], json!([tag]), "{path}");
+            }
+        }
+    }
+}
+
+/// Generated clients rename or convert the fields that a schema declares, and metadata has to come back unchanged.
+#[test]
+fn metadata_is_described_as_opaque() {
+    let schema = &description(Role::Peer)["components"]["schemas"]["Metadata"];
+    assert_eq!((schema.get("properties"), &schema["additionalProperties"]), (None, &json!(true)));
+}
