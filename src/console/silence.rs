@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Failure;
 use crate::client::{Client, ClientError};
+use crate::task::Tasks;
 
 /// Pause before each probe. Most commands have ended before the first one.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -19,24 +20,27 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 const MISSED_PROBES: u32 = 2;
 
 /// Runs `work`, unless the peer of `client` answers no probe meanwhile.
+///
+/// The probes have a task of their own, because `work` blocks its task while it prints to a slow reader.
 pub async fn unless_silent<T>(
-    mut client: Client,
+    client: Client,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
+    let (address, mut probes) = (client.address(), Tasks::new());
+    probes.spawn(until_silent(client));
     tokio::select! {
         biased;
         done = work => done,
-        () = until_silent(&mut client) => {
+        Some(Ok(())) = probes.join_next() => {
             let text = format!(
-                "{} has stopped answering; check that it runs and can be reached; a write or message may have been done all the same",
-                client.address()
+                "{address} has stopped answering; check that it runs and can be reached; a write or message may have been done all the same"
             );
             Err(Failure { text, is_mistake: false })
         }
     }
 }
 
-async fn until_silent(client: &mut Client) {
+async fn until_silent(mut client: Client) {
     let mut missed = 0;
     while missed < MISSED_PROBES {
         sleep(PAUSE).await;
@@ -49,5 +53,40 @@ async fn until_silent(client: &mut Client) {
             }
         };
         missed = if timeout(PROBE_TIMEOUT, answered).await.is_ok() { 0 } else { missed + 1 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::runtime::Handle;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::task;
+
+    /// A probe that a print has held up would time out at a healthy peer.
+    #[tokio::test(start_paused = true)]
+    async fn probes_go_on_while_a_command_prints_to_a_slow_reader() {
+        let (probed, probes) = mpsc::channel();
+        let client = Client::within(move || {
+            let ((near, mut far), probed) = (duplex(1_024), probed.clone());
+            task::spawn(async move {
+                while far.read(&mut [0; 1_024]).await? > 0 && probed.send(()).is_ok() {
+                    far.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await?;
+                }
+                std::io::Result::Ok(())
+            });
+            near
+        });
+        // This blocks the command's thread, as a print into a full pipe does.
+        let print = async move {
+            Ok((0..2 * MISSED_PROBES).all(|_| probes.recv_timeout(Duration::from_secs(30)).is_ok()))
+        };
+        let (runtime, (ended, end)) = (Handle::current(), oneshot::channel());
+        std::thread::spawn(move || ended.send(runtime.block_on(unless_silent(client, print))));
+        assert_eq!(end.await.unwrap(), Ok(true));
     }
 }
