@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-#[cfg(feature = "programs")]
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -15,8 +14,9 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 #[cfg(feature = "programs")]
 use tokio::io::DuplexStream;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::net::stream::prepare_to_last;
@@ -24,9 +24,11 @@ use crate::task;
 
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for the response headers and for each chunk of the body. It exceeds the time that a
-/// replica waits for missing writes (`--causal-wait`).
+/// Timeout for each piece of a request, for the response headers, and for each chunk of the body. It exceeds the time
+/// that a replica waits for missing writes (`--causal-wait`).
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The reason of a request whose time is over.
+pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// Time after which an idle connection is not used again. The server closes idle ones after a
 /// minute, perhaps just when the next request is on its way.
 const IDLE: Duration = Duration::from_secs(30);
@@ -78,9 +80,46 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
+/// A stream that reports each write, so that a slow upload can be told from a silent server.
+struct ReportingStream {
+    stream: Box<dyn ByteStream>,
+    written: Arc<Notify>,
+}
+
+impl AsyncRead for ReportingStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for ReportingStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
+        self.written.notify_one();
+        Poll::Ready(result)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
 /// A connection.
 pub(super) struct HttpConnection {
     sender: SendRequest<String>,
+    written: Arc<Notify>,
     used: Instant,
 }
 
@@ -103,11 +142,13 @@ impl HttpConnection {
     }
 
     pub async fn over(stream: Box<dyn ByteStream>) -> Result<Self, ExchangeError> {
+        let written = Arc::new(Notify::new());
+        let stream = ReportingStream { stream, written: Arc::clone(&written) };
         let (sender, connection) =
             handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
         // The task ends when `sender` is dropped. Connection errors surface as failed requests.
         task::spawn(async { _ = connection.await });
-        Ok(Self { sender, used: Instant::now() })
+        Ok(Self { sender, written, used: Instant::now() })
     }
 
     /// Whether it can be used for another request.
@@ -115,15 +156,21 @@ impl HttpConnection {
         !self.sender.is_closed() && self.used.elapsed() < IDLE
     }
 
-    /// Sends a request, and waits for the response headers.
+    /// Sends a request, and waits for the response headers. `limit` begins anew whenever a piece of the request is sent.
     pub async fn send(
         &mut self,
         request: Request<String>,
-        delay: Duration,
+        limit: Duration,
     ) -> Result<Response<Incoming>, ExchangeError> {
-        let answer = timeout(ANSWER_TIMEOUT + delay, self.send_without_timeout(request)).await;
+        let written = Arc::clone(&self.written);
+        let silence = async { while timeout(limit, written.notified()).await.is_ok() {} };
+        let answer = tokio::select! {
+            biased;
+            answer = self.send_without_timeout(request) => answer,
+            () = silence => Err(ExchangeError::Unanswered(TIMED_OUT.to_owned())),
+        };
         self.used = Instant::now();
-        answer.unwrap_or_else(|_| Err(ExchangeError::Unanswered("no answer in time".to_owned())))
+        answer
     }
 
     /// As `send`, without a time limit.
@@ -164,6 +211,35 @@ pub(super) async fn whole(mut body: Incoming) -> Result<Vec<u8>, String> {
             Ok(Ok(None)) => return Ok(all),
             Ok(Err(error)) => return Err(error),
             Err(_) => return Err("the answer does not go on".to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_times_out_only_if_its_upload_stops() {
+        const PIECE: usize = 1_024;
+        for (pieces_read, is_answered) in [(10, true), (5, false)] {
+            let (near, mut far) = duplex(PIECE);
+            let mut connection = HttpConnection::over(Box::new(near)).await.unwrap();
+            let serve = async {
+                for _ in 0..pieces_read {
+                    sleep(ANSWER_TIMEOUT / 2).await;
+                    far.read_exact(&mut [0; PIECE]).await.unwrap();
+                }
+                if is_answered {
+                    far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                }
+            };
+            let request = Request::post("/").body("x".repeat(10 * PIECE)).unwrap();
+            let (answer, ()) = tokio::join!(connection.send(request, ANSWER_TIMEOUT), serve);
+            assert_eq!(answer.is_ok(), is_answered, "{answer:?}");
         }
     }
 }

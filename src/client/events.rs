@@ -176,7 +176,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::client::connection::{HttpConnection, Server};
+    use crate::client::connection::{ANSWER_TIMEOUT, HttpConnection, Server};
 
     /// Simulates a caller whose own timeout is shorter than the client's.
     #[tokio::test]
@@ -192,7 +192,7 @@ mod tests {
         let ask = async {
             let mut connection = HttpConnection::open(&server).await.unwrap();
             let answer =
-                connection.send(Request::new(String::new()), Duration::ZERO).await.unwrap();
+                connection.send(Request::new(String::new()), ANSWER_TIMEOUT).await.unwrap();
             (connection, Events::new(answer.into_body()))
         };
         let (mut stream, (_connection, mut events)) = tokio::join!(answer, ask);

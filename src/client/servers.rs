@@ -11,7 +11,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::sleep;
 
-use super::connection::{ANSWER_TIMEOUT, ExchangeError, HttpConnection, Server};
+use super::connection::{ANSWER_TIMEOUT, ExchangeError, HttpConnection, Server, TIMED_OUT};
 use super::error::ClientError;
 
 /// How long a client retries a request by default.
@@ -43,7 +43,7 @@ pub(super) struct Servers {
     /// How long a request is retried.
     pub retry_time: Duration,
     /// Time for which the server may work on a request before it answers.
-    pub delay: Duration,
+    pub answer_time: Duration,
 }
 
 impl Clone for Servers {
@@ -57,7 +57,7 @@ impl Clone for Servers {
             unanswered: None,
             token,
             retry_time,
-            delay: self.delay,
+            answer_time: self.answer_time,
         }
     }
 }
@@ -78,7 +78,7 @@ impl Servers {
             unanswered,
             token,
             retry_time: DEFAULT_RETRY_TIME,
-            delay: Duration::ZERO,
+            answer_time: ANSWER_TIMEOUT,
         }
     }
 
@@ -147,7 +147,7 @@ impl Servers {
         };
         let error = |trouble| error_of(&server, asked.method, trouble);
         if let Some(mut kept) = self.connection.take().filter(HttpConnection::is_fresh) {
-            match kept.send(self.request(&server, asked)?, self.delay).await {
+            match kept.send(self.request(&server, asked)?, self.answer_time).await {
                 // The server had closed the idle connection.
                 Err(ExchangeError::Unsent(_)) => {}
                 answer => {
@@ -157,7 +157,8 @@ impl Servers {
             }
         }
         let mut fresh = HttpConnection::open(&server).await.map_err(error)?;
-        let answer = fresh.send(self.request(&server, asked)?, self.delay).await.map_err(error)?;
+        let answer =
+            fresh.send(self.request(&server, asked)?, self.answer_time).await.map_err(error)?;
         self.connection = Some(fresh);
         Ok(answer)
     }
@@ -204,7 +205,7 @@ pub(super) fn error_of(server: &Server, method: &Method, trouble: ExchangeError)
         ExchangeError::Unsent(error) => error.to_string(),
         ExchangeError::Unreachable(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-            io::ErrorKind::TimedOut => "no answer in time".to_owned(),
+            io::ErrorKind::TimedOut => TIMED_OUT.to_owned(),
             _ => error.to_string(),
         },
     };

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 #[cfg(feature = "programs")]
 use tokio::io::DuplexStream;
 
-use super::connection::{Server, whole};
+use super::connection::{ANSWER_TIMEOUT, Server, whole};
 use super::error::ClientError;
 use super::events::Events;
 use super::servers::{ApiRequest, Servers};
@@ -398,11 +398,11 @@ impl Client {
         self.servers.address()
     }
 
-    /// A client for requests that the server may take this long to answer.
+    /// A client for requests whose answer has to begin within this time.
     #[cfg(feature = "programs")]
-    pub(crate) fn waiting_for(&self, delay: Duration) -> Self {
+    pub(crate) fn waiting_for(&self, answer_time: Duration) -> Self {
         let mut client = self.clone();
-        client.servers.delay = delay;
+        client.servers.answer_time = answer_time;
         client
     }
 
@@ -506,10 +506,10 @@ impl Client {
             _ => Default::default(),
         };
         let path = &format!("{path}{query}");
-        self.servers.delay = delay;
+        self.servers.answer_time = ANSWER_TIMEOUT + delay;
         let answer =
             self.send_in_session(ApiRequest { method: &method, path, body: &body, header }).await;
-        self.servers.delay = Duration::ZERO;
+        self.servers.answer_time = ANSWER_TIMEOUT;
         answer
     }
 

@@ -6,14 +6,14 @@ use serde_json::{Map, Value, json};
 
 use super::answer::{Failure, Output, all, members, plain, published, table};
 use super::command::word;
-use crate::client::{Client, ClientError, encoded};
+use crate::client::{Client, ClientError, TIMED_OUT, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
 use crate::json::printable;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::TopicError;
 
 const NO_TEXT: &str = "a TEXT is missing: publish --topic NAME TEXT";
-/// Time beyond the timeout of a query in which the peer has to answer.
+/// Time beyond the timeout of a query in which the peer has to begin its answer.
 const LATE_ANSWER: Duration = Duration::from_secs(2);
 
 /// Parses a line at a prompt. None if it is another kind of command.
@@ -142,11 +142,14 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
                 *order,
             );
             let body = json!({ "payload": text.join(" ") });
-            let mut client = client.waiting_for(*timeout);
-            let answer =
-                tokio::time::timeout(*timeout + LATE_ANSWER, client.ask("POST", &path, &body));
+            let answer = client.waiting_for(*timeout + LATE_ANSWER).ask("POST", &path, &body).await;
             let silent = "the peer has not answered in time; is it stopped or overloaded?";
-            return answer.await.unwrap_or_else(|_| Err(ClientError::Nonsense(silent.to_owned())));
+            return answer.map_err(|error| match error {
+                ClientError::Unanswered { reason, .. } if reason == TIMED_OUT => {
+                    ClientError::Nonsense(silent.to_owned())
+                }
+                error => error,
+            });
         }
         FleetCommand::Tag { change: None } => ("GET", "/tags".to_owned(), Value::Null),
         FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl, order }) } => {
@@ -249,6 +252,33 @@ mod tests {
         assert_eq!(parse(r#"tag set a="b c" d=e"#), parse(r#"tag set "a=b c" d=e"#));
         let error = parse("tag set role").unwrap().unwrap_err();
         assert!(error.contains("NAME=VALUE") && !error.contains('\n'), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_query_fails_if_its_answer_is_late_but_not_if_it_is_slow() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+        use tokio::time::sleep;
+
+        let ask = async |pause_before_head: Duration| {
+            let mut client = Client::within(move || {
+                let (near, mut far) = duplex(1_024);
+                crate::task::spawn(async move {
+                    assert!(far.read(&mut [0; 1_024]).await? > 0);
+                    sleep(pause_before_head).await;
+                    far.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n").await?;
+                    for byte in b"true" {
+                        sleep(LATE_ANSWER).await;
+                        far.write_u8(*byte).await?;
+                    }
+                    std::io::Result::Ok(())
+                });
+                near
+            });
+            request(&mut client, &parse("query q --timeout 1s").unwrap().unwrap()).await
+        };
+        assert_eq!(ask(Duration::ZERO).await.unwrap(), true);
+        let late = ask(2 * LATE_ANSWER).await.unwrap_err().to_string();
+        assert!(late.starts_with("the peer has not answered in time"), "{late}");
     }
 
     #[test]
