@@ -40,11 +40,11 @@ pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
 /// The client for `peer --attach`.
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
     let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
-    let client = match (std::env::var(CLAIM_FENCE), std::env::var(CLAIM_TOKEN)) {
-        (Ok(name), Ok(token)) if !name.is_empty() => {
-            client.fenced(&name, &token, &std::env::var(CLAIM_OUTER).unwrap_or_default())
-        }
-        _ => client,
+    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+    // A fence without its token stays a fence, so the peer refuses each request to the store.
+    let client = match variable(CLAIM_FENCE) {
+        name if name.is_empty() => client,
+        name => client.fenced(&name, &variable(CLAIM_TOKEN), &variable(CLAIM_OUTER)),
     };
     let Some(file) = token_file else { return Ok(client) };
     let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;

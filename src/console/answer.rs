@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::command::{Command, HELP};
-use crate::client::{Client, ClientError, Written, encoded, path_of};
+use crate::client::{Client, ClientError, TIMED_OUT, Written, encoded, path_of};
+use crate::config::{CLAIM_FENCE, CLAIM_TOKEN};
 use crate::json::{MEMBER_FIELDS, printable};
 
 /// Pause before a lost stream is followed again.
@@ -51,11 +52,18 @@ impl Failure {
 impl From<&ClientError> for Failure {
     fn from(error: &ClientError) -> Self {
         let text = match error {
+            // A frozen or overloaded process accepts the connection, so its address may be right.
+            ClientError::Unreachable { reason, .. } if reason == TIMED_OUT => {
+                format!("{error}; the process may be frozen, overloaded or out of reach")
+            }
             ClientError::Unreachable { address, .. } => {
                 format!("{error}; does a peer or seed run there with --http {address}?")
             }
             ClientError::Refused { status: 401, .. } => {
                 format!("{error}; name the file with its token: --http-token-file FILE")
+            }
+            ClientError::Refused { status: 400, reason } if reason.starts_with("token is the") => {
+                format!("{error}; pass {CLAIM_TOKEN} on together with {CLAIM_FENCE}")
             }
             _ => error.to_string(),
         };

@@ -135,6 +135,7 @@ fn each_command_ends_with_a_message_if_its_peer_stops_answering() {
     for command in [watch, events, import, wait].into_iter().chain(later) {
         let (code, error, _) = command.unheard().end();
         assert!(code == Some(1) && error.contains(&peer.addr.to_string()), "{code:?}: {error}");
+        assert!(!error.contains("--http"), "the address is not at fault: {error}");
     }
     assert!(prompt.read_until("error: ").contains("has stopped answering"));
 }

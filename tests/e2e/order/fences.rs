@@ -81,6 +81,16 @@ fn a_command_inside_two_locks_fails_once_the_outer_one_is_lost() {
     assert_eq!(get(peer, "count"), 1);
 }
 
+#[test]
+fn a_fenced_command_that_has_lost_its_token_writes_nothing() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let script = "$ATTACH put count 1; unset RUMORMILL_CLAIM_TOKEN; $ATTACH put count 2 2>&1";
+    let said = cluster.lock(peer, &["--fenced"], script).1;
+    assert!(said.contains("pass RUMORMILL_CLAIM_TOKEN on"), "{said}");
+    assert_eq!(get(peer, "count"), 1);
+}
+
 /// Sends a request with a client's metadata in the header, and keeps that of the answer.
 fn in_session(peer: SocketAddr, line: &str, body: &str, seen: &mut String) -> (u16, Value) {
     let header = format!("Causal-Metadata: {seen}");
