@@ -26,7 +26,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let peer = Peer::start_durable(listener, config, OpenReplica::open(Path::new("data/embed"))?)?;
     peer.ready().await?;
 
-    // The key-value store has the same content at every peer.
+    // The key-value store has the same content at every peer. This count has one writer, and is lost with its disk.
+    // Several members would lose each other's steps: `job.rs` counts with a lock and two copies.
     let store = peer.store();
     let runs = match store.find("runs", None).await? {
         Some(found) => found.versions[0].value.json().as_u64().unwrap_or_default(),

@@ -45,6 +45,13 @@ async fn work(claim: &Claim, report: impl Fn(u64)) {
             // For example, the writes of the last holder have not arrived yet, or no other member runs.
             Err(error) => eprintln!("this round is left out: {error}"),
         }
+        // Waiting does not help if a machine has taken a write along for good. That write is not the number of a round
+        // that has begun, because those have two copies.
+        if let Some(missing) = claim.missing_writes().await.filter(|missing| missing.are_lost) {
+            eprintln!("going on without lost writes: {missing}");
+            // This fails only if the lock is lost, which ends the work.
+            let _ = claim.give_up_lost_writes().await;
+        }
         sleep(INTERVAL).await;
     }
 }
@@ -84,6 +91,11 @@ mod tests {
     async fn start(number: u64) -> Result<(TestNetwork, Rounds)> {
         let network = TestNetwork::strict(number).with_seeds(3);
         network.start_seeds().await?;
+        let rounds = start_members(&network).await?;
+        Ok((network, rounds))
+    }
+
+    async fn start_members(network: &TestNetwork) -> Result<Rounds> {
         let (reports, rounds) = mpsc::unbounded_channel();
         for index in 0..3 {
             let peer = network.peer(index).peer().await?;
@@ -91,7 +103,7 @@ mod tests {
             let (reports, address) = (reports.clone(), peer.address());
             tokio::spawn(run(peer.handle(), move |round| _ = reports.send((address, round))));
         }
-        Ok((network, rounds))
+        Ok(rounds)
     }
 
     #[tokio::test(start_paused = true)]
@@ -104,6 +116,24 @@ mod tests {
         network.crash(leader);
         let (successor, round) = rounds.recv().await.ok_or("no round")?;
         assert!(successor != leader && round == 3, "{successor} has run round {round}");
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rounds_go_on_after_a_write_was_lost_with_its_machine() -> Result<()> {
+        let network = TestNetwork::strict(1).with_seeds(3);
+        network.start_seeds().await?;
+        let lost = network.peer(3).peer().await?;
+        let claim = lost.claim(LOCK).await?;
+        claim.store().put_as("note", "only here").await?;
+        drop(claim);
+        // The seeds have the release once the lock can be taken again.
+        drop(lost.claim(LOCK).await?);
+        network.crash_and_erase(lost.address());
+
+        let mut rounds = start_members(&network).await?;
+        let first = tokio::time::timeout(Duration::from_secs(600), rounds.recv()).await?;
+        assert_eq!(first.map(|(_, round)| round), Some(1));
         Ok(())
     }
 
