@@ -161,6 +161,7 @@ impl Claim {
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
     /// let claim = peer.claim("counter").await?;
+    /// // With one copy, a step is lost if this machine is cut off or loses its disk. `Store::copies` prevents that.
     /// let store = claim.store();
     /// let count = store.find("counter", None).await?.map_or(0, |found| found.versions[0].value.json().as_u64().unwrap_or(0));
     /// store.put("counter", rumormill::Value::new(&(count + 1).into())?, None).await?;
