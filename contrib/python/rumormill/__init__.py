@@ -6,7 +6,7 @@ docs/python.md is the manual. Times are in seconds, and values are anything that
 from ._client import Client, connect
 from ._data import Change, Entry, Member, Message
 from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess
-from ._lock import Held
+from ._held import Held
 from ._store import Store
 from ._subscription import Subscription
 from ._watch import Watch

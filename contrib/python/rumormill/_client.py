@@ -8,12 +8,15 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from ._connection import TimeLeft
+from . import _calls
+from ._connection import Limit
 from ._data import Member
-from ._errors import Error, Refused
-from ._lock import Held, hold
+from ._errors import Error
+from ._held import Held
+from ._lock import take
 from ._peer import Peer, Query, retry
 from ._registration import Registration
+from ._steps import Steps, run
 from ._store import Store
 from ._subscription import Subscription
 from ._turns import Turns
@@ -36,21 +39,21 @@ class Client(Store):
     _KEEPS_REFUSAL = False
 
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
-        super().__init__(Peer(address, token), retry_for)
-        self._turns = Turns()
+        self._peer, self._retry_for, self._turns = Peer(address, token), retry_for, Turns()
+        self._ask_plainly = _calls.plainly(self._peer, retry_for)
 
-    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
+    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         # Each request needs the metadata of the last answer. Between two attempts, other threads have their turn.
         return retry(lambda: self._turns.run(partial(self._ask_in_turn, method, path, query, body)), self._retry_for)
 
-    def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], time_left: TimeLeft) -> Any:
+    def _ask_in_turn(self, method: str, path: str, query: Query, body: Mapping[str, Any], limit: Limit) -> Steps[Any]:
         if method == "GET":
             # Some balancers refuse a GET with a body.
             query, content = {**query, "causal-metadata": json.dumps(self.metadata, separators=(",", ":"))}, None
         else:
             content = {**body, "causal-metadata": self.metadata}
         try:
-            answer = self._peer.ask(method, path, query, content, time_left)
+            answer = yield from self._peer.ask(method, path, query, content, limit)
         except Error as error:
             # The metadata of other errors may cover values that the caller has not seen.
             if error.status in (404, 504):
@@ -75,19 +78,11 @@ class Client(Store):
 
     def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
         """The present peers that have all these tags."""
-        if isinstance(tags, str):
-            raise TypeError(f'{tags!r} is no dict; write the tags as {{"role": "web"}}')
-        query = {"former": False, "tag": [f"{name}={value}" for name, value in (tags or {}).items()]}
-        members = retry(lambda: self._peer.ask("GET", "/members", query), self._retry_for)["members"]
-        return [Member(member["address"], member["status"], member.get("tags", {})) for member in members]
+        return run(_calls.members(self._ask_plainly, tags))
 
     def publish(self, topic: str, payload: str) -> str:
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
-        if not topic:
-            # A peer takes an empty topic as none.
-            raise Refused("a topic cannot be empty")
-        body = {"topic": topic, "payload": payload}
-        return str(retry(lambda: self._peer.ask("POST", "/gossip", {}, body), self._retry_for)["id"])
+        return run(_calls.publish(self._ask_plainly, topic, payload))
 
     def subscribe(self, topic: str) -> Subscription:
         """Follows the messages of a topic that are published once this has returned."""
@@ -99,7 +94,15 @@ class Client(Store):
 
         A thread writes it again and again, so it returns after an outage of the peer. Use a key of this process alone.
         """
-        yield from Registration(self._peer, key, value, ttl).hold(self._retry_for)
+        registration = Registration(self._peer, key, value, ttl)
+        run(registration.begin(self._retry_for))
+        try:
+            registration.start_renewals()
+            yield
+        finally:
+            # No call comes first, because a signal's exception could end it. The renewals would then go on for ever.
+            registration.is_over = True
+            run(registration.end())
 
     @contextlib.contextmanager
     def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Iterator[Held]:
@@ -108,15 +111,23 @@ class Client(Store):
         Waits in line for `wait`, and by default for ever, also while the peer or the seeds are down. The end of the
         block raises `LockLost` if the lock was lost before.
         """
-        yield from hold(self._peer, name, ttl, wait, self._KEEPS_REFUSAL)
+        grant = run(take(self._peer, name, ttl, wait))
+        try:
+            run(grant.begin(self._KEEPS_REFUSAL))
+            with grant.block():
+                yield Held(grant)
+        finally:
+            # As in `register`, no call comes first.
+            grant.is_over = True
+            run(grant.release())
 
 
 class _Sessionless(Client):
     _KEEPS_LAST_VALUES = False
     _KEEPS_REFUSAL = True
 
-    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Any:
-        return Store._ask(self, method, path, query, body)
+    def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
+        return self._ask_plainly(method, path, query, body)
 
     @property
     def metadata(self) -> Any:

@@ -4,32 +4,68 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import io
 import os
-import select
 import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ._waiting import LONGEST_SLEEP, now
+from ._steps import Called, Ready, Result, Steps
+from ._waiting import FOR_EVER, now
 
+# Seconds for which a peer may be silent during a request. They exceed the time for which it waits for missing writes.
+TIMEOUT = 15.0
 # Age in seconds at which an idle connection is dropped. The peer closes it after a minute, perhaps while a request is
 # on its way.
 _IDLE = 30.0
 # A wait for a lock may be silent for days, and has to notice a machine that has vanished.
 _KEEP_ALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+# Bytes that are received at a time. A task lets the others run after each piece.
+_PIECE = 1 << 16
+# The errors of a process or machine that has run out of files, ports or memory.
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM)
 
-#: Returns the seconds for which a caller still waits. It is called before each wait, so the limit may move.
-TimeLeft = Callable[[], float]
+
+class Limit:
+    """The time for which a caller waits. This one is fixed, for an answer that is of no use later."""
+
+    def __init__(self, seconds: float) -> None:
+        self.end = now() + seconds
+
+    def left(self) -> Steps[float]:
+        """Called before each wait, so the limit may move."""
+        yield from ()
+        return self.end - now()
+
+    def note_progress(self) -> None:
+        """Called whenever bytes have moved."""
 
 
-def within(seconds: float) -> TimeLeft:
-    end = now() + seconds
-    return lambda: end - now()
+class Silence(Limit):
+    """A limit that begins anew with each progress, so a slow answer may take as long as it needs."""
+
+    def __init__(self, longest: float = FOR_EVER) -> None:
+        self._seconds = min(longest, TIMEOUT)
+        super().__init__(self._seconds)
+
+    @property
+    def since(self) -> float:
+        return self.end - self._seconds
+
+    def note_progress(self) -> None:
+        self.end = now() + self._seconds
 
 
 class Broken(Exception):
     """The connection has failed, or its time is over."""
+
+
+class TimedOut(Broken):
+    def __init__(self) -> None:
+        super().__init__("timed out")
+
+
+class Shortage(Broken):
+    """This process or its machine lacks the means for a connection."""
 
 
 @contextlib.contextmanager
@@ -43,36 +79,54 @@ def _system_call() -> Iterator[None]:
         # An error without a number is the program's own, such as the TimeoutError of a handler for SIGALRM.
         if error.errno is None:
             raise
-        raise Broken(str(error)) from error
+        raise (Shortage if error.errno in _SHORTAGES else Broken)(str(error)) from error
+
+
+def _addresses_of(host: bytes, port: int) -> Steps[list[Any]]:
+    with contextlib.suppress(Broken), _system_call():
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    results: list[list[Any] | Broken] = []
+
+    def look_up() -> None:
+        try:
+            with _system_call():
+                results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except Broken as error:
+            results.append(error)
+
+    while not results:
+        yield Called(look_up)
+    if isinstance(results[0], Broken):
+        raise results[0]
+    return results[0]
 
 
 class Connection:
-    """A socket that never blocks, from which `http.client.HTTPResponse` can read.
+    """A socket that never blocks. Each wait for it ends with `limit`, which is that of its present request.
 
-    A socket's own timeout begins anew with each byte. Here the whole request has one limit, which is `time_left`.
     A forked child has the same socket, so it may only close its copy.
     """
 
-    def __init__(self, family: int, time_left: TimeLeft) -> None:
-        self.time_left = time_left
+    def __init__(self, family: int, limit: Limit) -> None:
+        self.limit = limit
         self.last_used = now()
         self._process = os.getpid()
         self._socket = socket.socket(family)
 
     @classmethod
-    def open(cls, host: bytes, port: int, time_left: TimeLeft) -> Connection:
-        """Connects to the first address of the host that accepts."""
-        failure = Broken("the name has no address")
-        with _system_call():
-            for family, _, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
-                try:
-                    with _system_call():
-                        return cls(family, time_left)._connect(address)
-                except Broken as error:
-                    failure = error
-        raise failure
+    def open(cls, host: bytes, port: int, limit: Limit) -> Steps[Connection]:
+        """Connects to the first address of the host that accepts. Even the wait for a lock gives that `TIMEOUT`."""
+        failures, end = [], now() + TIMEOUT
+        for family, _, _, _, address in (yield from _addresses_of(host, port)):
+            try:
+                with _system_call():
+                    return (yield from cls(family, limit)._connect(address, end))
+            except Broken as error:
+                failures.append(error)
+        # On a machine without IPv6, such an address of the host fails like a lack of ports.
+        raise min(failures, key=lambda error: isinstance(error, Shortage), default=Broken("the name has no address"))
 
-    def _connect(self, address: Any) -> Connection:
+    def _connect(self, address: Any, end: float) -> Steps[Connection]:
         try:
             self._socket.setblocking(False)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -82,9 +136,10 @@ class Connection:
                     self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
             with _system_call():
                 self._socket.connect(address)
-            while not self._wait(left := self.time_left(), to_write=True):
-                if left <= 0:
-                    raise Broken("timed out")
+            while not Ready(self._socket, True, 0).block():
+                if (left := min((yield from self.limit.left()), end - now())) <= 0:
+                    raise TimedOut
+                yield Ready(self._socket, True, left)
             if number := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise Broken(os.strerror(number) if os.name == "posix" else errno.errorcode.get(number, number))
             return self
@@ -92,9 +147,13 @@ class Connection:
             self.close()
             raise
 
+    @property
+    def is_stale(self) -> bool:
+        return self._process != os.getpid() or now() - self.last_used > _IDLE
+
     def is_reusable(self) -> bool:
         """Whether an idle connection still leads to the peer. A write over a closed one would be uncertain."""
-        if self._process != os.getpid() or now() - self.last_used > _IDLE:
+        if self.is_stale:
             return False
         try:
             with _system_call():
@@ -104,59 +163,43 @@ class Connection:
             return False
         return True
 
-    def hang_up(self) -> None:
+    def hang_up(self, sides: int = socket.SHUT_RDWR) -> None:
         """Ends the connection, even if a child has a copy of the socket. Any thread may call this."""
         if self._process == os.getpid():
             with contextlib.suppress(Broken), _system_call():
-                self._socket.shutdown(socket.SHUT_RDWR)
+                self._socket.shutdown(sides)
 
     def close(self) -> None:
         self.hang_up()
         self._socket.close()
 
-    def send(self, data: bytes) -> None:
+    def send(self, data: bytes) -> Steps[None]:
         rest = memoryview(data)
+        self._check_process()
+        # The system takes the first bytes whether or not the peer reads, so they are no progress.
+        with _system_call():
+            rest = rest[self._socket.send(rest) :]
         while rest:
-            rest = rest[self._transfer(self._socket.send, rest, to_write=True) :]
+            rest = rest[(yield from self._transfer(self._socket.send, rest, to_write=True)) :]
 
-    def receive(self, buffer: Any) -> int:
-        return self._transfer(self._socket.recv_into, buffer, to_write=False)
+    def receive(self) -> Steps[bytes]:
+        """Empty once the peer has closed the connection."""
+        return self._transfer(self._socket.recv, _PIECE, to_write=False)
 
-    def makefile(self, _mode: str) -> io.BufferedReader:
-        return io.BufferedReader(_Reader(self))
-
-    def _transfer(self, call: Callable[[Any], int], buffer: Any, to_write: bool) -> int:
+    def _transfer(self, call: Callable[[Any], Result], argument: object, to_write: bool) -> Steps[Result]:
         while True:
-            self._wait(left := self.time_left(), to_write)
-            # Under gevent, the threads of a parent go on in its child.
-            if self._process != os.getpid():
-                raise Broken("the connection is that of the parent process")
+            left = yield from self.limit.left()
+            yield Ready(self._socket, to_write, left)
+            self._check_process()
             # An answer that has arrived is read even if the time is over, as after a pause of this process.
             with _system_call():
-                return call(buffer)
+                result = call(argument)
+                self.limit.note_progress()
+                return result
             if left <= 0:
-                raise Broken("timed out")
+                raise TimedOut
 
-    def _wait(self, seconds: float, to_write: bool) -> bool:
-        """Returns whether the socket is ready. It may return before that time."""
-        seconds = min(max(seconds, 0), LONGEST_SLEEP)
-        # `select` fails for descriptors from 1,024 on, except on Windows, which has no `poll`.
-        if hasattr(select, "poll"):
-            poll = select.poll()
-            poll.register(self._socket, select.POLLOUT if to_write else select.POLLIN)
-            return bool(poll.poll(1000 * seconds))
-        own = [self._socket]
-        return any(select.select([] if to_write else own, own if to_write else [], own, seconds))
-
-
-class _Reader(io.RawIOBase):
-    """The file of one answer. Closing it leaves the connection open."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        return self._connection.receive(buffer)
+    def _check_process(self) -> None:
+        # Under gevent, the threads of a parent go on in its child.
+        if self._process != os.getpid():
+            raise Broken("the connection is that of the parent process")

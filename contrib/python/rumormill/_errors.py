@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import http.client
 import logging
 from collections.abc import Mapping
 from typing import Any
+
+from ._answer import Answer
 
 log = logging.getLogger("rumormill")
 
@@ -65,11 +66,14 @@ def is_from_earlier_release(error: Error) -> bool:
     return str(error).startswith(_UNKNOWN_PARAMETER)
 
 
-def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write: bool, has_session: bool) -> Error:
+def error_of(answer: Answer, path: str, is_write: bool, has_session: bool) -> Error:
     """The exception for an answer that is no success. No other place maps answers to exceptions."""
     status = answer.status
+    body = answer.json() if answer.headers.get("content-type") == "application/json" else {}
     text = ": ".join(str(body[part]) for part in ("error", "reason") if part in body) or f"the answer is {status}"
-    if text.startswith("no such path") or text.endswith("ask a peer"):
+    if text.startswith("no such path") and path == "/lost-writes":
+        text = "giving up lost writes needs a peer of release 0.1.5 or later"
+    elif text.startswith("no such path") or text.endswith("ask a peer"):
         text = "this address is that of a seed or of another program; use the --http of a peer"
     elif text.startswith(_UNKNOWN_PARAMETER):
         text += "; this client needs a peer of release 0.1.4 or later"
@@ -80,7 +84,7 @@ def error_of(answer: http.client.HTTPResponse, body: Mapping[str, Any], is_write
             "no member has a write of the last holders' peer; start that peer again with its data,"
             " or go on without the write: held.give_up_lost_writes()"
         )
-    elif status == 503 and answer.getheader("Retry-After"):
+    elif status == 503 and answer.headers.get("retry-after"):
         kind = Unavailable
         if has_session and text.startswith("Causal dependencies"):
             text += f"; to do without those writes, set client.metadata = None, or {WITHOUT_SESSION}"

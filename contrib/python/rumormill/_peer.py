@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
+import copy
 import json
 import re
 import socket
-import time
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import Any, cast
+from typing import Any
 from urllib.parse import quote, urlencode
 
-from ._connection import Broken, Connection, TimeLeft, within
+from ._answer import Answer, Garbled
+from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
 from ._errors import Error, Unavailable, Uncertain, error_of
+from ._steps import Cancelled, Result, Steps, pause, run
 from ._waiting import backoff, now
 
-# Time for a request and its whole answer. It exceeds the time for which a peer waits for missing writes.
-TIMEOUT = 15.0
 # Time for the answer to a release, or to the delete of a registration. Both end with their ttl anyway.
 FAREWELL = 2.0
 
@@ -44,17 +44,36 @@ def key_path(key: str) -> str:
     return "/kvs/" + ("%73ync" if key == "sync" else quote(key, safe=""))
 
 
-def retry(attempt: Callable[[], Any], retry_for: float) -> Any:
+def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Result]:
     """Repeats an attempt only while it has certainly changed nothing."""
     end, pauses = now() + retry_for, backoff()
     while True:
         try:
-            return attempt()
+            return (yield from attempt())
         except Unavailable:
-            pause = next(pauses)
-            if now() + pause > end:
+            seconds = next(pauses)
+            if now() + seconds > end:
                 raise
-            time.sleep(pause)
+        yield from pause(seconds)
+
+
+def _read(connection: Connection, answer: Answer) -> Steps[None]:
+    while not answer.is_complete:
+        answer.add((yield from connection.receive()))
+
+
+def _lines(connection: Connection, answer: Answer) -> Iterator[str]:
+    """The lines of a stream. The time that the caller takes for a line does not count as silence."""
+    searched = 0
+    while True:
+        if answer.body.find(b"\n", searched) >= 0:
+            *lines, answer.body = answer.body.split(b"\n")
+            yield from (line.decode().rstrip("\r") for line in lines)
+        if answer.is_complete:
+            return
+        searched = len(answer.body)
+        connection.limit.note_progress()
+        answer.add(run(connection.receive()))
 
 
 class Peer:
@@ -79,11 +98,34 @@ class Peer:
             if "\n" in token or "\r" in token:
                 raise ValueError("the token has several lines; give the content of the peer's --http-token-file")
             self._headers["Authorization"] = f"Bearer {token}"
-        self._idle: list[Connection] = []
+        # The last one was used last.
+        self._idle: deque[Connection] = deque()
+        # Once a request has succeeded, a broken connection is not the fault of the address.
+        self._has_served = False
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy, as for `multiprocessing`, opens its own connections."""
+        return {**self.__dict__, "_idle": deque()}
 
     def close(self) -> None:
         while connection := self._take_idle():
             connection.close()
+
+    def lend(self) -> Peer:
+        """A copy with a connection of its own, for renewals.
+
+        A burst of other requests would take each idle connection. A new one would have to wait behind theirs at the
+        peer, and would fail once they have used up the files of this process.
+        """
+        lent = copy.copy(self)
+        if connection := self._take_idle():
+            lent._idle.append(connection)
+        return lent
+
+    def take_back(self, lent: Peer) -> None:
+        idle, lent._idle = lent._idle, self._idle
+        if idle is not self._idle:
+            self._idle.extend(idle)
 
     def _take_idle(self) -> Connection | None:
         try:
@@ -91,76 +133,119 @@ class Peer:
         except IndexError:
             return None
 
-    def _connect(self, time_left: TimeLeft) -> Connection:
+    def _keep_idle(self, connection: Connection) -> None:
+        connection.last_used = now()
+        self._idle.append(connection)
+        # After a burst, no request would reach the oldest connections again. Other threads may take any at any time.
+        with contextlib.suppress(IndexError):
+            while self._idle[0].is_stale:
+                self._idle.popleft().close()
+
+    def _connect(self, limit: Limit) -> Steps[Connection]:
         while connection := self._take_idle():
             if connection.is_reusable():
+                connection.limit = limit
                 return connection
             connection.close()
-        limit = within(TIMEOUT)
         try:
-            return Connection.open(self._host, self._port, lambda: min(time_left(), limit()))
+            return (yield from Connection.open(self._host, self._port, limit))
+        except Shortage as error:
+            text = f"this process cannot open a connection to {self.address}: {error}"
+            raise Unavailable(f"{text}; keep fewer open, or raise the limit, such as ulimit -n") from error
         except Broken as error:
             raise Unavailable(f"no peer at {self.address}: {error}; does one run there with --http?") from error
 
-    @contextlib.contextmanager
-    def _exchange(
-        self, method: str, path: str, query: Query, body: Any, headers: Mapping[str, str], time_left: TimeLeft
-    ) -> Iterator[tuple[Connection, http.client.HTTPResponse]]:
-        """Sends a request once, and gives its successful answer. Any failure closes the connection."""
+    def _request(self, method: str, path: str, query: Query, body: Any, headers: Mapping[str, str]) -> bytes:
         given = {name: json.dumps(value) if isinstance(value, bool) else value for name, value in query.items()}
         target = f"{path}?{urlencode({name: value for name, value in given.items() if value is not None}, True)}"
         content = b"" if body is None else json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
-        is_write = method != "GET"
-        fields = {**self._headers, **headers, **({"Content-Length": len(content)} if is_write else {})}
+        fields = {**self._headers, **headers, **({} if method == "GET" else {"Content-Length": len(content)})}
         head = [f"{method} {target.rstrip('?')} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
-        connection = self._connect(time_left)
-        try:
-            connection.time_left = time_left
-            connection.send("\r\n".join([*head, "", ""]).encode() + content)
-            with http.client.HTTPResponse(cast(socket.socket, connection)) as answer:
-                answer.begin()
-                if answer.status >= 300:
-                    is_json = answer.getheader("Content-Type") == "application/json"
-                    has_session = "causal-metadata" in (body or query)
-                    raise error_of(answer, json.load(answer) if is_json else {}, is_write, has_session)
-                yield connection, answer
-        except BaseException as error:
-            connection.close()
-            if not isinstance(error, Broken | http.client.HTTPException | json.JSONDecodeError):
-                raise
-            text = f"{self.address} has not answered: {error}; check that a peer runs with this address as its --http"
-            raise (Uncertain if is_write else Unavailable)(text) from error
+        return "\r\n".join([*head, "", ""]).encode() + content
 
-    def ask(self, method: str, path: str, query: Query, body: Any = None, time_left: TimeLeft | None = None) -> Any:
-        """Sends a request once, and returns the JSON of its answer. By default it waits for `TIMEOUT`."""
-        with self._exchange(method, path, query, body, {}, time_left or within(TIMEOUT)) as (connection, answer):
-            data = json.load(answer)
-        if answer.will_close:
-            connection.close()
+    def _unanswered(self, error: Broken, answer: Answer, is_write: bool) -> Error:
+        if isinstance(error, TimedOut):
+            advice = "the process there may be frozen or overloaded"
+        elif isinstance(error, Garbled):
+            advice = "check that a peer runs with this address as its --http"
+        elif self._has_served or answer.status:
+            advice = "the peer may have stopped"
         else:
-            connection.last_used = now()
-            self._idle.append(connection)
-        return data
+            # The port for links closes the connection in the same way.
+            advice = "the peer may have stopped, or does not run with this address as its --http"
+        return (Uncertain if is_write else Unavailable)(f"{self.address} has not answered: {error}; {advice}")
 
-    def is_alive(self, time_left: TimeLeft) -> bool:
+    def ask(
+        self,
+        method: str,
+        path: str,
+        query: Query,
+        body: Any = None,
+        limit: Limit | None = None,
+        undo: Callable[[Any], Steps[None]] | None = None,
+    ) -> Steps[Any]:
+        """Sends a request once, and returns the JSON of its answer. By default it waits until the peer is silent.
+
+        If the task is cancelled and the request succeeds all the same, `undo` gets that JSON.
+        """
+        request, answer, is_write = self._request(method, path, query, body, {}), Answer(), method != "GET"
+        connection, is_reusable = (yield from self._connect(limit or Silence())), False
+        try:
+            yield from connection.send(request)
+            yield from _read(connection, answer)
+            is_reusable = not answer.will_close and answer.status < 300
+            if answer.status >= 300:
+                raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))
+            # Only the answer of /health is plain text.
+            data, self._has_served = None if path == "/health" else answer.json(), True
+            return data
+        except Broken as error:
+            raise self._unanswered(error, answer, is_write) from error
+        except Cancelled:
+            if undo:
+                # This makes the peer end a wait in line. Its answer shows whether a grant was faster.
+                connection.hang_up(socket.SHUT_WR)
+                connection.limit = Limit(FAREWELL)
+                with contextlib.suppress(Broken):
+                    yield from _read(connection, answer)
+                    if answer.status < 300:
+                        yield from undo(answer.json())
+            raise
+        finally:
+            if is_reusable:
+                self._keep_idle(connection)
+            else:
+                connection.close()
+
+    def is_alive(self, limit: Limit) -> Steps[bool]:
         """Whether the peer answers. No load of other clients delays this request."""
         try:
-            with self._exchange("GET", "/health", {}, None, {}, time_left) as (connection, _):
-                connection.close()
-            return True
+            yield from self.ask("GET", "/health", {}, limit=limit)
         except Error:
             return False
+        return True
 
     def events(
         self, path: str, query: Query, last_id: str | None, opened: Callable[[Connection], None]
     ) -> Generator[dict[str, str], None, None]:
-        """Yields the fields of each server-sent event, until the stream breaks. A sign of life has no fields."""
-        headers = {} if last_id is None else {"Last-Event-ID": last_id}
-        with self._exchange("GET", path, query, None, headers, within(TIMEOUT)) as (connection, answer):
+        """Yields the fields of each server-sent event, until the stream breaks. A sign of life has no fields.
+
+        This blocks, so only the thread of a stream calls it.
+        """
+        request = self._request("GET", path, query, None, {} if last_id is None else {"Last-Event-ID": last_id})
+        connection, answer = run(self._connect(Silence())), Answer()
+        try:
+            run(connection.send(request))
+            while not answer.status:
+                answer.add(run(connection.receive()))
+            if answer.status >= 300:
+                run(_read(connection, answer))
+                raise error_of(answer, path, is_write=False, has_session=False)
+            self._has_served = True
             opened(connection)
             fields: dict[str, str] = {}
-            while (line := answer.readline()).endswith(b"\n"):
-                name, _, value = line.decode().rstrip("\r\n").partition(":")
+            for line in _lines(connection, answer):
+                name, _, value = line.partition(":")
                 if name:
                     fields[name] = value.removeprefix(" ")
                 elif not value:
@@ -168,5 +253,8 @@ class Peer:
                     fields = {}
                 else:
                     yield {}
-                connection.time_left = within(TIMEOUT)
             raise Unavailable(f"{self.address} has ended the stream")
+        except Broken as error:
+            raise self._unanswered(error, answer, is_write=False) from error
+        finally:
+            connection.close()

@@ -17,6 +17,7 @@ from ._connection import Connection
 from ._errors import Error, Refused, Unavailable, is_from_earlier_release, log
 from ._owner import Owner
 from ._peer import Peer, Query
+from ._steps import Steps, run, until
 from ._waiting import Wakeup, backoff, deadline, now
 
 _Item = TypeVar("_Item")
@@ -44,11 +45,22 @@ class Feed(Generic[_Item]):
         """Whether `items` has one. The program's thread calls this before it takes an item."""
         return bool(self.items)
 
-    def start(self) -> None:
+    def has_news(self) -> object:
+        """Whether the program's wait for an item is over."""
+        self.owner.check()
+        return self.is_closed or self.prepare_item() or self.refusal
+
+    def raise_refusal(self) -> None:
+        """Raises each refusal once."""
+        refusal, self.refusal = self.refusal, None
+        if refusal:
+            raise refusal
+
+    def start(self) -> Steps[None]:
         """Returns once the first connection works."""
         try:
             self.owner.start_thread(self._run)
-            self.wakeup.wait_for(lambda: self._has_begun or not self._is_wanted())
+            yield from until(self.wakeup, lambda: self._has_begun or not self._is_wanted())
             if not self._has_begun:
                 raise self.failure or Unavailable(f"{self.owner.what} has not begun")
         except BaseException:
@@ -100,18 +112,25 @@ class Feed(Generic[_Item]):
             self.wakeup.wait_for(lambda: self.is_closed, now() + next(self._pauses))
 
 
-class Stream(Generic[_Item]):
-    """An iterator over a stream of the peer, which connects again for as long as it takes."""
+class FeedOwner(Generic[_Item]):
+    """The program's half of a stream, for threads or for asyncio."""
 
     def __init__(self, feed: Feed[_Item]) -> None:
         self._feed = feed
         # The thread has no reference to this half, so a stream that the program has dropped is closed.
         weakref.finalize(self, feed.close).atexit = False
-        feed.start()
 
     def close(self) -> None:
         """Ends the iteration. Any thread or signal handler may call this. In a forked child it does nothing."""
         self._feed.close()
+
+
+class Stream(FeedOwner[_Item]):
+    """An iterator over a stream of the peer, which connects again for as long as it takes."""
+
+    def __init__(self, feed: Feed[_Item]) -> None:
+        super().__init__(feed)
+        run(feed.start())
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -128,12 +147,7 @@ class Stream(Generic[_Item]):
     def next(self, timeout: float | None = None) -> _Item | None:
         """The next item, or None if there is none within `timeout`. Raises StopIteration once the stream is closed."""
         feed, end = self._feed, deadline(timeout)
-
-        def has_news() -> object:
-            feed.owner.check()
-            return feed.is_closed or feed.prepare_item() or feed.refusal
-
-        while feed.wakeup.wait_for(has_news, end):
+        while feed.wakeup.wait_for(feed.has_news, end):
             if feed.is_closed:
                 raise StopIteration
             try:
@@ -141,9 +155,8 @@ class Stream(Generic[_Item]):
                 for item in map(deque.popleft, [feed.items]):
                     return item
             except IndexError:
-                refusal, feed.refusal = feed.refusal, None
-            if refusal:
-                raise refusal
+                pass
+            feed.raise_refusal()
         return None
 
     # Not a method that calls `next`: Python 3.10 would run signal handlers after that call too.

@@ -16,7 +16,7 @@ _KEPT_IDS = 200_000
 _READ_AHEAD = 64
 
 
-class _MessageFeed(Feed[Message]):
+class MessageFeed(Feed[Message]):
     def __init__(self, peer: Peer, topic: str, retry_for: float) -> None:
         query = {"watch": True, "repeats": True, "topic": topic}
         super().__init__(peer, f"the subscription to {topic!r}", "/gossip", query, retry_for)
@@ -56,7 +56,7 @@ class Subscription(Stream[Message]):
     """Yields each message of a topic that is published after its start, once."""
 
     def __init__(self, peer: Peer, topic: str, retry_for: float) -> None:
-        super().__init__(_MessageFeed(peer, topic, retry_for))
+        super().__init__(MessageFeed(peer, topic, retry_for))
 
     def __enter__(self) -> Subscription:
         return self

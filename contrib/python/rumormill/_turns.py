@@ -7,23 +7,34 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from ._connection import TimeLeft
+from ._connection import Limit, Silence
 from ._errors import Unavailable
-from ._peer import TIMEOUT
+from ._steps import Steps, until
 from ._waiting import Wakeup, now
 
-# Longest wait for a turn, in seconds. The rest of `TIMEOUT` is for the answer: a write without time for its answer
-# would be uncertain.
+# Longest wait for a turn while the peer is silent, in seconds. The rest of the request's limit is for the answer: a
+# write without time for its answer would be uncertain.
 _LONGEST_WAIT = 10.0
 
 
-class _Place:
-    def __init__(self) -> None:
-        self.process, self.thread, self.start = os.getpid(), threading.get_ident(), now()
-        self.wakeup = Wakeup()
+class _Place(Silence):
+    """A request in the line, and its limit. Its progress also counts for the threads that wait for it."""
 
-    def time_left(self) -> float:
-        return self.start + TIMEOUT - now()
+    def __init__(self, line: dict[_Place, None]) -> None:
+        super().__init__()
+        self.process, self.thread, self.wakeup = os.getpid(), threading.get_ident(), Wakeup()
+        self._line = line
+
+    @property
+    def last_turn(self) -> float:
+        """The time at which this request stops waiting for its turn."""
+        return self.since + _LONGEST_WAIT
+
+    def note_progress(self) -> None:
+        for place in self._line.copy():
+            # Another place of this thread may be one that an exception has left behind, which has to expire.
+            if place is self or place.thread != self.thread:
+                Silence.note_progress(place)
 
 
 class Turns:
@@ -38,16 +49,17 @@ class Turns:
         # A set that keeps its order.
         self._line: dict[_Place, None] = {}
 
-    def run(self, request: Callable[[TimeLeft], Any]) -> Any:
-        own = _Place()
+    def run(self, request: Callable[[Limit], Steps[Any]]) -> Steps[Any]:
+        own = _Place(self._line)
         try:
             self._line[own] = None
-            if not own.wakeup.wait_for(lambda: self._first_thread() == own.thread, own.start + _LONGEST_WAIT):
-                raise Unavailable(
-                    f"other requests of this Client have waited for the peer for {_LONGEST_WAIT:.0f} s; "
-                    "those of rumormill.connect() run side by side"
-                )
-            return request(own.time_left)
+            while not (yield from until(own.wakeup, lambda: self._first_thread() == own.thread, own.last_turn)):
+                if now() >= own.last_turn:
+                    raise Unavailable(
+                        f"other requests of this Client have waited for the peer for {_LONGEST_WAIT:.0f} s; "
+                        "those of rumormill.connect() run side by side"
+                    )
+            return (yield from request(own))
         finally:
             self._line.pop(own, None)
             first = self._first_thread()
@@ -57,7 +69,7 @@ class Turns:
 
     def _first_thread(self) -> int | None:
         for place in self._line.copy():
-            if place.process == os.getpid() and place.time_left() > 0:
+            if place.process == os.getpid() and now() < place.end:
                 return place.thread
             self._line.pop(place, None)
         return None

@@ -13,6 +13,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
+from typing import Protocol
 
 FOR_EVER = float("inf")
 # First and longest pause between two attempts, in seconds.
@@ -39,14 +40,21 @@ def backoff() -> Iterator[float]:
         pause = min(2 * pause, LONGEST_PAUSE)
 
 
+class Waiter(Protocol):
+    """A thread or task that waits."""
+
+    def release(self) -> None:
+        """Wakes it, from any thread. May raise RuntimeError if it no longer waits."""
+
+
 class Wakeup:
     """A condition variable without a mutex. Change the state first, and then call `notify`."""
 
     def __init__(self) -> None:
-        self._waiters: set[threading.Lock] = set()
+        self.waiters: set[Waiter] = set()
 
     def notify(self) -> None:
-        for waiter in self._waiters.copy():
+        for waiter in self.waiters.copy():
             # Another thread may have woken this waiter already.
             with contextlib.suppress(RuntimeError):
                 waiter.release()
@@ -56,11 +64,11 @@ class Wakeup:
         waiter = threading.Lock()
         waiter.acquire()
         try:
-            self._waiters.add(waiter)
+            self.waiters.add(waiter)
             while not is_done():
                 if (left := end - now()) <= 0:
                     return False
                 waiter.acquire(timeout=min(left, LONGEST_SLEEP))
             return True
         finally:
-            self._waiters.discard(waiter)
+            self.waiters.discard(waiter)

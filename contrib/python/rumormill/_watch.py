@@ -12,6 +12,7 @@ from typing import Any
 from ._data import Change
 from ._errors import Refused, Unavailable, log
 from ._peer import Peer
+from ._steps import Steps, run, until
 from ._stream import Feed, Stream
 from ._waiting import now
 
@@ -28,12 +29,13 @@ def _is_same(one: Change, other: Change) -> bool:
     return one == other and repr(one) == repr(other)
 
 
-class _KeyFeed(Feed[Change]):
+class KeyFeed(Feed[Change]):
     """Each connection begins with all keys. A resumed stream would not show from when on the copy is current again."""
 
-    def __init__(self, peer: Peer, prefix: str, retry_for: float) -> None:
+    def __init__(self, peer: Peer, prefix: str, retry_for: float, keeps_last_values: bool) -> None:
         query = {"watch": True, "initial": True, "changed": True, "prefix": prefix}
         super().__init__(peer, f"the watch of {prefix!r}", "/kvs", query, retry_for)
+        self._keeps_last_values, self._has_warned = keeps_last_values, False
         self._is_synced, self._heard_at, self._broken_at = False, now(), now()
         # It guards the fields below. A signal handler may enter it again, and no holder waits for anything.
         self._mutex = threading.RLock()
@@ -47,12 +49,19 @@ class _KeyFeed(Feed[Change]):
         # The keys that have changed since the queue was full, each with its last state before that.
         self._merged: dict[str, Change] = {}
 
-    def values(self) -> dict[str, Any]:
+    def values(self) -> Steps[dict[str, Any]]:
+        yield from self._wait_until_current()
+        if self.is_closed and not self._has_warned:
+            text = f"{self.owner.what} is closed, so its values may be old; read them while it is open"
+            if not self._keeps_last_values:
+                raise Refused(text)
+            log.warning("%s", text)
+            self._has_warned = True
         with self._mutex:
             self._is_lent = True
             return self._values
 
-    def wait_until_current(self) -> None:
+    def _wait_until_current(self) -> Steps[None]:
         """Waits until `retry_for` has passed since the stream broke. Returns early if the watch is closed."""
 
         def is_done() -> bool:
@@ -60,7 +69,7 @@ class _KeyFeed(Feed[Change]):
             return self.is_closed or (self._is_synced and now() - self._heard_at < _SILENCE)
 
         since = now() if self._is_synced else self._broken_at
-        if not is_done() and not self.wakeup.wait_for(is_done, since + self._retry_for):
+        if not (yield from until(self.wakeup, is_done, since + self._retry_for)):
             reason = self.failure or f"{self._peer.address} is silent, or still sends the keys"
             raise Unavailable(f"{self.owner.what} is not current, and keeps trying: {reason}")
 
@@ -147,11 +156,10 @@ class _KeyFeed(Feed[Change]):
 class Watch(Stream[Change]):
     """Yields each key of a prefix, and then each change of their values."""
 
-    _feed: _KeyFeed
+    _feed: KeyFeed
 
     def __init__(self, peer: Peer, prefix: str, retry_for: float, keeps_last_values: bool) -> None:
-        self._keeps_last_values, self._has_warned = keeps_last_values, False
-        super().__init__(_KeyFeed(peer, prefix, retry_for))
+        super().__init__(KeyFeed(peer, prefix, retry_for, keeps_last_values))
 
     def __enter__(self) -> Watch:
         return self
@@ -162,11 +170,4 @@ class Watch(Stream[Change]):
 
         While the stream is broken, this waits for up to `retry_for`, and then raises `Unavailable`.
         """
-        self._feed.wait_until_current()
-        if self._feed.is_closed and not self._has_warned:
-            text = f"{self._feed.owner.what} is closed, so its values may be old; read them while it is open"
-            if not self._keeps_last_values:
-                raise Refused(text)
-            log.warning("%s", text)
-            self._has_warned = True
-        return self._feed.values()
+        return run(self._feed.values())

@@ -15,8 +15,10 @@ class Proxy:
         self.requests: list[str] = []
         #: The status and the error with which each new connection is answered, unless it is None.
         self.refusal: tuple[int, str] | None = None
-        #: The pause before each byte of an answer, in seconds.
+        #: The pause before each 100 bytes of an answer, in seconds.
         self.pause = 0.0
+        #: The number of connections so far.
+        self.connections = 0
         #: The sockets of the clients that are connected.
         self.clients: list[socket.socket] = []
         self._port = case.peer.reserved.getsockname()[1]
@@ -38,6 +40,7 @@ class Proxy:
 
     def _serve(self, client: socket.socket) -> None:
         self.clients.append(client)
+        self.connections += 1
         with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self._port)) as peer:
             threading.Thread(target=self._answer, args=[peer, client], daemon=True).start()
             while data := client.recv(1 << 16):
@@ -53,7 +56,7 @@ class Proxy:
 
     def _answer(self, peer: socket.socket, client: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            while data := peer.recv(1 if self.pause else 1 << 16):
+            while data := peer.recv(100 if self.pause else 1 << 16):
                 time.sleep(self.pause)
                 client.sendall(data)
             client.shutdown(socket.SHUT_RDWR)

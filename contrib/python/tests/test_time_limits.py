@@ -1,6 +1,7 @@
 """Each call ends within its stated time. The limits here are far above that time, and far below that of the fault."""
 
 from concurrent.futures import wait
+from unittest import mock
 
 import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, answers, in_thread, until
@@ -8,12 +9,23 @@ from proxy import Proxy
 
 
 class RequestTest(PeerCase):
-    def test_a_request_ends_although_its_answer_trickles(self) -> None:
-        self.peer.client().put("key", "x" * 1000)
+    @mock.patch("rumormill._connection.TIMEOUT", 3)
+    @mock.patch("rumormill._turns._LONGEST_WAIT", 2)
+    def test_a_steady_answer_may_take_longer_than_the_limit(self) -> None:
+        # At 1,000 bytes a second, each answer takes 4 s at least.
+        values = {f"key/{number}": "x" * 400 for number in range(10)}
+        for key, value in values.items():
+            self.peer.connect().put(key, value)
         proxy = Proxy(self)
-        proxy.pause = 0.5
-        request = in_thread(lambda: rumormill.Client(proxy.address).get("key"))
-        self.assertIsInstance(request.exception(2 * TIMEOUT), rumormill.Unavailable)
+        client, session = rumormill.connect(proxy.address, retry_for=0), rumormill.Client(proxy.address, retry_for=0)
+        with client, session, client.lock("job", ttl=600) as held:
+            proxy.pause = 0.1
+            first = in_thread(session.items)
+            until("the session's turn is taken", lambda: proxy.requests[-1].startswith("GET /kvs?"))
+            behind = in_thread(lambda: session.get("absent", values))
+            others = map(in_thread, [client.items, held.store.items, lambda: client.watch("").values])
+            self.assertEqual([request.result(TIMEOUT) for request in [first, behind, *others]], [values] * 5)
+            proxy.pause = 0
 
 
 class ThreadTest(PeerCase):
