@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
+from ._connection import Silence
 from ._data import Change
 from ._errors import Refused, Unavailable, log
 from ._peer import Peer
@@ -86,9 +87,10 @@ class KeyFeed(Feed[Change]):
 
     def _read(self, events: Iterator[dict[str, str]]) -> None:
         listed: dict[str, tuple[Change, int]] = {}
+        listing = Silence()
         try:
             for event in events:
-                kind = event.get("event")
+                kind, is_first = event.get("event"), not listed
                 if kind == "missed" or not self._is_wanted():
                     return
                 if kind == "synced":
@@ -106,9 +108,22 @@ class KeyFeed(Feed[Change]):
                 if self._is_synced:
                     self._heard_at = now()
                     self.wakeup.notify()
+                elif event and ("id" not in event or is_first):
+                    # Only the first key of the list has an id. A peer that waits for the data goes on to send comments,
+                    # and the changes of its own clients with an id each. Those are no progress.
+                    listing.note_progress()
+                elif now() > listing.end:
+                    self._note_lack_of_data()
         finally:
             if self._is_synced:
                 self._broken_at, self._is_synced = now(), False
+
+    def _note_lack_of_data(self) -> None:
+        self.failure = Unavailable(
+            f"the peer at {self._peer.address} has not got the data of the network yet; its /ready gives the reason"
+        )
+        if not self._has_begun:
+            raise self.failure
 
     def _replace_all(self, listed: dict[str, tuple[Change, int]]) -> None:
         deleted = [(Change(key, None, []), _CHANGE_BYTES) for key in self._known if key not in listed]

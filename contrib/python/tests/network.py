@@ -48,6 +48,12 @@ def in_thread(call: Callable[[], Any]) -> "Future[Any]":
     return future
 
 
+def file_of_page(name: str) -> str:
+    """A file of docs/python.md, as it is printed."""
+    page = (Path(__file__).parents[3] / "docs/python.md").read_text()
+    return page.split(f"This is `{name}`:\n\n```python\n")[1].split("```")[0]
+
+
 def answers(url: str) -> bool:
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=TIMEOUT):
@@ -78,9 +84,9 @@ class Node:
     def command(self) -> list[str]:
         return [str(PROGRAMS / self.program), self.address, "config.txt", "--http", self.address]
 
-    def start(self, *options: str) -> "Node":
+    def start(self, *options: str, route: str = "/ready") -> "Node":
         self.process = self.case.run_process([*self.command(), *options], subprocess.DEVNULL)
-        until(f"{self.address} is ready", lambda: answers(f"http://{self.address}/ready"))
+        until(f"{self.address} answers {route}", lambda: answers(f"http://{self.address}{route}"))
         return self
 
     def kill(self) -> None:

@@ -1,10 +1,11 @@
 """Each call ends within its stated time. The limits here are far above that time, and far below that of the fault."""
 
+import itertools
 from concurrent.futures import wait
 from unittest import mock
 
 import rumormill
-from network import TIMEOUT, NetworkCase, PeerCase, answers, in_thread, until
+from network import TIMEOUT, NetworkCase, Node, PeerCase, answers, in_thread, until
 from proxy import Proxy
 
 
@@ -26,6 +27,17 @@ class RequestTest(PeerCase):
             others = map(in_thread, [client.items, held.store.items, lambda: client.watch("").values])
             self.assertEqual([request.result(TIMEOUT) for request in [first, behind, *others]], [values] * 5)
             proxy.pause = 0
+
+    @mock.patch("rumormill._connection.TIMEOUT", 4)
+    def test_a_watch_ends_at_a_peer_without_the_data_whether_or_not_its_keys_change(self) -> None:
+        self.seed.kill()
+        self.peer.kill()
+        client = Node(self, "peer").start(route="/kvs").connect(retry_for=0)
+        quiet, busy = in_thread(lambda: client.watch("quiet/")), in_thread(lambda: client.watch("busy/"))
+        keys = (f"busy/{number:09}" for number in itertools.count())
+        until("both watches have ended", lambda: client.put(next(keys), 1) and quiet.done() and busy.done())
+        for watch in [quiet, busy]:
+            self.assertRaisesRegex(rumormill.Unavailable, "has not got the data.*/ready", watch.result)
 
 
 class ThreadTest(PeerCase):
