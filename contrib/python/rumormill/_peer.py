@@ -20,6 +20,9 @@ from ._waiting import backoff, now
 
 # Time for the answer to a release, or to the delete of a registration. Both end with their ttl anyway.
 FAREWELL = 2.0
+# The refusals after which a connection is used again. Before others, the peer may not have read the whole request,
+# and then closes the connection. And after a 503, a new connection lets a balancer choose another peer.
+_ORDINARY_REFUSALS = (404, 409, 412, 507)
 
 Query = Mapping[str, Any]
 
@@ -193,7 +196,7 @@ class Peer:
         try:
             yield from connection.send(request)
             yield from _read(connection, answer)
-            is_reusable = not answer.will_close and answer.status < 300
+            is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
                 raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))
             # Only the answer of /health is plain text.
