@@ -5,21 +5,15 @@ import signal
 import socket
 import subprocess
 import sys
+import textwrap
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import httpx
 import rumormill
-from network import TIMEOUT, PeerCase, until
-
-PAGE = (Path(__file__).parents[3] / "docs/python.md").read_text()
+from network import TIMEOUT, NetworkCase, file_of_page, until
 
 
-def file_of_page(name: str) -> str:
-    return PAGE.split(f"This is `{name}`:\n\n```python\n")[1].split("```")[0]
-
-
-class GunicornTest(PeerCase):
+class GunicornTest(NetworkCase):
     def start(self, *options: str, app: str = "") -> None:
         """Starts the service, with further lines for app.py."""
         (self.folder / "app.py").write_text(file_of_page("app.py") + app)
@@ -71,6 +65,26 @@ class GunicornTest(PeerCase):
 
     def test_gevent_with_preload(self) -> None:
         self.check_service("--worker-class", "gevent", "--preload")
+
+    def test_the_waiters_outlast_a_killed_holder(self) -> None:
+        app = """
+            import time
+            def put(store, *args, put=rumormill.Store.put, **options):
+                if os.path.exists("die"):
+                    os.remove("die")
+                    # After a renewal, the lock lasts for a whole ttl beyond the arrival of the waiters.
+                    first_end = store._grant._valid_until
+                    while store._grant._valid_until == first_end: time.sleep(0.02)
+                    os.kill(os.getpid(), 9)
+                return put(store, *args, **options)
+            rumormill.Store.put = put
+        """
+        self.start("--workers", "3", app=textwrap.dedent(app))
+        (self.folder / "die").touch()
+        with ThreadPoolExecutor(3) as threads:
+            answers = list(threads.map(lambda _: self.ask("POST", "/deposits"), range(3)))
+        self.assertEqual(sorted(answer.json().get("balance", 0) for answer in answers), [1, 2, 3])
+        self.assertFalse((self.folder / "die").exists())
 
     def test_recycled_workers_leave_the_lock_of_the_master_and_refuse_its_watch(self) -> None:
         app = 'flags()\nleader = client.lock("leader", ttl=600)\nleader.__enter__()\n'
