@@ -1,6 +1,7 @@
 """A client of a rumormill peer: the store, locks, registrations, members and messages.
 
 docs/python.md is the manual. Times are in seconds, and values are anything that `json` can write, except None.
+`rumormill.aio` has the same calls for asyncio.
 """
 
 from ._client import Client, connect

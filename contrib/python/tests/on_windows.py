@@ -1,11 +1,13 @@
 """The calls of the client on Windows, for .ci/wine: python on_windows.py PEER OTHER_PEER."""
 
+import asyncio
 import socket
 import sys
 import threading
 import unittest
 
 import rumormill
+import rumormill.aio
 
 PEER, OTHER = sys.argv[1:]
 TIMEOUT = 60
@@ -51,6 +53,21 @@ class WindowsTest(unittest.TestCase):
             self.assertIsNone(messages.next(0.1))
             self.client.publish("news", "Malmö")
             self.assertEqual(next(messages).payload, "Malmö")
+
+    def test_tasks_use_the_default_loop_and_may_be_cancelled(self) -> None:
+        async def count(client: rumormill.aio.Client) -> None:
+            async with client.lock("tasks", ttl=600) as held:
+                await held.store.put("tasks", await held.store.get("tasks", 0) + 1)
+
+        async def main() -> None:
+            async with rumormill.aio.connect(PEER) as client, client.watch("tasks") as watch:
+                async with client.lock("tasks"):
+                    with self.assertRaises(asyncio.TimeoutError):
+                        await asyncio.wait_for(count(client), 0.5)
+                await asyncio.wait_for(asyncio.gather(count(client), count(client)), TIMEOUT)
+                self.assertEqual([(await anext(watch)).value for _ in range(2)], [1, 2])
+
+        asyncio.run(main())
 
     def test_a_closed_port_and_a_silent_one_are_unavailable(self) -> None:
         with socket.socket() as port:

@@ -1,13 +1,19 @@
 """A holder whose store lacks writes that no member has."""
 
+import asyncio
+import os
 import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
 import rumormill
-from network import Node, PeerCase
+import rumormill.aio
+from cancelling import cancel_at_each_await
+from network import Node, PeerCase, file_of_page
 
 PAGE = Path(__file__).parents[3] / "docs" / "python.md"
 
@@ -46,6 +52,31 @@ class LostWritesTest(PeerCase):
             self.assertTrue(held.incomplete)
         with client.lock("job") as held:
             self.assertFalse(held.incomplete)
+
+    def test_a_task_gives_nothing_up_wherever_it_is_cancelled(self) -> None:
+        async def hold() -> None:
+            async with rumormill.aio.connect(self.peer.address) as client, client.lock("job", ttl=600):
+                pass
+
+        self.lose_a_write_under("job")
+        asyncio.run(cancel_at_each_await(hold))
+        with self.peer.connect().lock("job") as held:
+            self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
+
+    def deposit_after_a_loss(self, file: str) -> Any:
+        self.lose_a_write_under("balance")
+        Node(self, "peer").start()
+        module: dict[str, Any] = {"__name__": "__main__"}
+        with mock.patch.dict(os.environ, PEER=self.peer.address):
+            exec(file_of_page(file), module)
+        self.addCleanup(module["client"].close)
+        return module["deposit"]()
+
+    def test_the_deposit_of_the_manual_goes_on(self) -> None:
+        self.assertEqual(self.deposit_after_a_loss("app.py"), {"balance": 1})
+
+    def test_the_deposit_for_asyncio_goes_on(self) -> None:
+        self.assertEqual(asyncio.run(self.deposit_after_a_loss("aio_app.py")), {"balance": 1})
 
     def test_the_service_of_the_manual_reports_the_loss_and_goes_on(self) -> None:
         self.lose_a_write_under("leader")

@@ -1,0 +1,203 @@
+"""The client for asyncio. It has the calls and errors of `rumormill.connect`, and docs/python.md is their manual.
+
+No call blocks the event loop, and a task may be cancelled at any await. Renewals and the reading of streams have
+threads of their own, so they go on while the loop is busy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Generator, Mapping
+from typing import Any, Generic, TypeVar, overload
+
+from . import _calls
+from ._data import Change, Entry, Member, Message
+from ._held import HeldFacts
+from ._lock import Grant, take
+from ._loop import finish, run
+from ._peer import Peer
+from ._registration import Registration
+from ._steps import until
+from ._stream import FeedOwner
+from ._subscription import MessageFeed
+from ._waiting import deadline
+from ._watch import KeyFeed
+
+__all__ = ["Client", "Held", "Store", "Subscription", "Watch", "connect"]
+
+_Item = TypeVar("_Item")
+_AnyStream = TypeVar("_AnyStream", bound="_Stream[Any]")
+
+
+class Store:
+    """The keys of the network, as in `rumormill.Store`."""
+
+    def __init__(self, ask: _calls.Ask) -> None:
+        self._ask = ask
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """The value of a key, which is the latest one if it has siblings."""
+        entry = await self.read(key)
+        return default if entry is None else entry.value
+
+    async def read(self, key: str) -> Entry | None:
+        """A key with all its values."""
+        return await run(_calls.read(self._ask, key))
+
+    async def items(self, prefix: str = "") -> dict[str, Any]:
+        """The value of each key with this prefix, in the order of the keys."""
+        return await run(_calls.items(self._ask, prefix))
+
+    async def put(self, key: str, value: Any, *, ttl: float | None = None, copies: int = 1) -> bool:
+        """Writes a value, as `rumormill.Store.put` does. A cancelled write may still take effect."""
+        return await run(_calls.put(self._ask, key, value, ttl, copies))
+
+    async def delete(self, key: str, *, copies: int = 1) -> bool:
+        """Deletes a key. Returns False if the key is absent."""
+        return await run(_calls.delete(self._ask, key, copies))
+
+
+class Held(HeldFacts):
+    """A lock that this process holds. A thread renews it."""
+
+    def __init__(self, grant: Grant) -> None:
+        super().__init__(grant)
+        #: The store for the holder. Its requests raise `LockLost` once the lock is lost.
+        self.store = Store(grant.ask)
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        """Sleeps for this time, or until the lock is lost. Returns `lost`."""
+        return await run(self._grant.wait(seconds))
+
+    async def give_up_lost_writes(self) -> None:
+        """Lets `store` go on after `WritesLost`. It gives up no write that a member has."""
+        await run(self._grant.give_up_lost_writes())
+
+
+class _Stream(FeedOwner[_Item]):
+    """An asynchronous iterator over a stream of the peer, which connects again for as long as it takes."""
+
+    async def __aenter__(self: _AnyStream) -> _AnyStream:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> AsyncIterator[_Item]:
+        return self
+
+    @overload
+    async def next(self, timeout: None = None) -> _Item: ...
+
+    @overload
+    async def next(self, timeout: float) -> _Item | None: ...
+
+    async def next(self, timeout: float | None = None) -> _Item | None:
+        """The next item, or None if there is none within `timeout`. Raises StopAsyncIteration once it is closed."""
+        feed, end = self._feed, deadline(timeout)
+        while await run(until(feed.wakeup, feed.has_news, end)):
+            if feed.is_closed:
+                raise StopAsyncIteration
+            # No await follows the taking of an item, so no cancellation can lose it.
+            with contextlib.suppress(IndexError):
+                return feed.items.popleft()
+            feed.raise_refusal()
+        return None
+
+    __anext__ = next
+
+
+class Watch(_Stream[Change]):
+    """Yields each key of a prefix, and then each change of their values."""
+
+    _feed: KeyFeed
+
+    async def values(self) -> dict[str, Any]:
+        """The present value of each key, as in `rumormill.Watch.values`. It waits only while the stream is broken."""
+        return await run(self._feed.values())
+
+
+class Subscription(_Stream[Message]):
+    """Yields each message of a topic that is published after its start, once."""
+
+
+class _Opening(Generic[_AnyStream]):
+    """A stream that `await` or `async with` opens."""
+
+    def __init__(self, stream: _AnyStream) -> None:
+        self._stream, self._is_started = stream, False
+
+    def __await__(self) -> Generator[Any, None, _AnyStream]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> _AnyStream:
+        if self._is_started:
+            raise RuntimeError("a stream is opened only once; call watch or subscribe again")
+        self._is_started = True
+        await run(self._stream._feed.start())
+        return self._stream
+
+    async def __aexit__(self, *_: object) -> None:
+        self._stream.close()
+
+
+class Client(Store):
+    """The result of `connect`. Tasks may share it, also those of several event loops."""
+
+    def __init__(self, peer: Peer, retry_for: float) -> None:
+        super().__init__(_calls.plainly(peer, retry_for))
+        self._peer, self._retry_for = peer, retry_for
+
+    def close(self) -> None:
+        """Closes the idle connections. A later request opens a new one."""
+        self._peer.close()
+
+    async def __aenter__(self) -> Client:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def watch(self, prefix: str) -> _Opening[Watch]:
+        """Follows the keys with this prefix. `await` or `async with` gives the watch once it has them all."""
+        return _Opening(Watch(KeyFeed(self._peer, prefix, self._retry_for, keeps_last_values=False)))
+
+    async def members(self, tags: Mapping[str, str] | None = None) -> list[Member]:
+        """The present peers that have all these tags."""
+        return await run(_calls.members(self._ask, tags))
+
+    async def publish(self, topic: str, payload: str) -> str:
+        """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
+        return await run(_calls.publish(self._ask, topic, payload))
+
+    def subscribe(self, topic: str) -> _Opening[Subscription]:
+        """Follows the messages of a topic that are published once `await` or `async with` has given the stream."""
+        return _Opening(Subscription(MessageFeed(self._peer, topic, self._retry_for)))
+
+    @contextlib.asynccontextmanager
+    async def register(self, key: str, value: Any, *, ttl: float = 10) -> AsyncIterator[None]:
+        """Keeps a key for as long as the block runs, as `rumormill.Client.register` does."""
+        registration = Registration(self._peer, key, value, ttl)
+        await run(registration.begin(self._retry_for))
+        try:
+            registration.start_renewals()
+            yield
+        finally:
+            registration.is_over = True
+            await finish(registration.end())
+
+    @contextlib.asynccontextmanager
+    async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> AsyncIterator[Held]:
+        """Holds a lock for as long as the block runs, as `rumormill.Client.lock` does."""
+        grant = await run(take(self._peer, name, ttl, wait))
+        try:
+            await run(grant.begin(keeps_refusal=True))
+            with grant.block():
+                yield Held(grant)
+        finally:
+            await finish(grant.release())
+
+
+def connect(address: str, *, token: str | None = None, retry_for: float = 10) -> Client:
+    """Returns a client, with the arguments of `rumormill.connect`. It needs no running loop, and is not awaited."""
+    return Client(Peer(address, token), retry_for)
