@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from typing import NoReturn
 
 from ._errors import WrongProcess
 
@@ -19,6 +20,9 @@ class Owner:
         #: The thing in words, such as "the lock 'job'".
         self.what = what
         self._process = os.getpid()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"{self.what} belongs to this process; pass the client instead, and make a new one there")
 
     @property
     def is_here(self) -> bool:

@@ -49,6 +49,10 @@ class Turns:
         # A set that keeps its order.
         self._line: dict[_Place, None] = {}
 
+    def __reduce__(self) -> tuple[type[Turns], tuple[()]]:
+        """A copy of a client has a line of its own."""
+        return Turns, ()
+
     def run(self, request: Callable[[Limit], Steps[Any]]) -> Steps[Any]:
         own = _Place(self._line)
         try:

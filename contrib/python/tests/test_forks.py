@@ -78,3 +78,22 @@ class ForkTest(PeerCase):
         """
         for first in ["", GEVENT]:
             self.assertEqual(self.output_of(script, first), ["True", "True", "True", "0 0", "None"])
+
+    def test_a_used_client_is_pickled_for_a_new_process(self) -> None:
+        script = """
+            import asyncio, multiprocessing, pickle, rumormill.aio
+            with multiprocessing.get_context("spawn").Pool(1) as pool:
+                for each in [client, rumormill.connect(address)]:
+                    each.put("key", 1)
+                    print(pool.apply(each.get, ["key"]), pool.apply(getattr, [each, "metadata"]) == each.metadata)
+                try: pool.apply(client.put, ["k" * 500, 1])
+                except rumormill.Refused as error: print(error.status)
+            client_for_tasks = rumormill.aio.connect(address)
+            asyncio.run(client_for_tasks.put("key", 2))
+            print(asyncio.run(pickle.loads(pickle.dumps(client_for_tasks)).get("key")))
+            with client.lock("job") as held, client.watch("") as watch:
+                for each in [held, watch]:
+                    try: pickle.dumps(each)
+                    except TypeError as error: print("pass the client" in str(error))
+        """
+        self.assertEqual(self.output_of(script), ["1 True", "1 True", "400", "2", "True", "True"])
