@@ -12,6 +12,7 @@ log = logging.getLogger("rumormill")
 
 WITHOUT_SESSION = "use rumormill.connect(), which has no session"
 _UNKNOWN_PARAMETER = "unknown query parameter"
+_WRITERS_BACK = "although the writer runs again"
 
 
 class Error(Exception):
@@ -80,9 +81,10 @@ def error_of(answer: Answer, path: str, is_write: bool, has_session: bool) -> Er
     kind: type[Error] = Refused
     if body.get("lost_writes"):
         kind = WritesLost
+        restart = "" if _WRITERS_BACK in text else "start that peer again with its data, or "
         text = (
-            "no member has a write of the last holders' peer; start that peer again with its data,"
-            " or go on without the write: held.give_up_lost_writes()"
+            f"no member has a write of the last holders' peer; {restart}"
+            "go on without the write: held.give_up_lost_writes()"
         )
     elif status == 503 and answer.headers.get("retry-after"):
         kind = Unavailable

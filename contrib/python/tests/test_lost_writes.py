@@ -32,6 +32,7 @@ class LostWritesTest(PeerCase):
         with self.assertRaisesRegex(rumormill.WritesLost, "give_up_lost_writes") as raised, client.lock("job") as held:
             held.store.put("rounds", 1)
         self.assertFalse(raised.exception.may_have_taken_effect)
+        self.assertNotIn("start that peer", str(raised.exception))
         with client.lock("job") as held:
             self.assertRaises(rumormill.WritesLost, held.store.get, "rounds")
             held.give_up_lost_writes()

@@ -80,7 +80,7 @@ pub struct MissingWrites {
 }
 
 impl MissingWrites {
-    /// The last words of the text if the writers are back. `lock` reads them.
+    /// The last words of the text if the writers are back. `lock` and the client for Python read them.
     pub(crate) const WRITERS_BACK: &str = ", although the writer runs again";
 }
 
