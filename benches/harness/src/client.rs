@@ -54,6 +54,15 @@ impl Client {
         }
     }
 
+    /// Requests a stream, and returns the connection once its answer has begun.
+    pub async fn into_stream(mut self, path: &str) -> TcpStream {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        self.stream.write_all(request.as_bytes()).await.unwrap();
+        self.stream.read_buf(&mut self.buffer).await.unwrap();
+        assert!(self.buffer.starts_with(b"HTTP/1.1 200"));
+        self.stream
+    }
+
     /// Writes a value in the protocol of `server`: `Redis`, or otherwise rumormill. `gossip` publishes it.
     async fn write(&mut self, server: &str, key: &str, value: &str) {
         let (method, path, body) = match server {

@@ -12,6 +12,7 @@ pub mod host;
 pub mod load;
 mod process;
 mod servers;
+pub mod subscribers;
 pub mod usage;
 
 pub use self::cluster::{Cluster, Launch, Node, SEEDS};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use harness::figures::{Figures, median};
 use harness::load::{self, Kind};
-use harness::{Cluster, Launch, client};
+use harness::{Cluster, Launch, client, subscribers};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use self::etcd::Etcd;
@@ -79,7 +79,16 @@ async fn ours(launch: &Launch, row: Row) -> Figures {
         }
         Row::Messages => {
             let launch = Launch { options: &["--log-level", "warn"], ..launch.clone() };
-            rate(Cluster::start(&launch, RECEIVERS).await, Kind::PublishMany, 4, 1).await
+            let cluster = Cluster::start(&launch, RECEIVERS).await;
+            let mut streams = Vec::new();
+            for peer in cluster.peer_addresses() {
+                streams.push(
+                    client::Client::connect(peer).await.into_stream("/gossip?watch=true").await,
+                );
+            }
+            let mut publisher =
+                load::Worker::connect(cluster.peers[0].addr, 0, Kind::PublishMany).await;
+            subscribers::rate(streams, b'{', TIME, async || publisher.step().await).await
         }
         Row::Turns { clients, counts } => {
             let cluster = Cluster::start(launch, clients).await;
