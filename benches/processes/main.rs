@@ -5,10 +5,12 @@
 //! `kill -9` or a hang to the removal at all seeds, and memory and processor time of idle
 //! processes. The times are timestamps of the shared log.
 //!
-//! `-- starts [FOLDER...]` starts whole fleets at once instead (`processes/starts.rs`).
+//! `-- starts [FOLDER...]` starts whole fleets at once instead (`processes/starts.rs`), and `-- bulk [FOLDER...]` floods
+//! four peers with messages (`processes/bulk.rs`).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
+mod bulk;
 mod starts;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -67,7 +69,9 @@ fn removal(network: &Cluster, victim: &str, start: f64) -> f64 {
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    if let Some(("starts", folders)) = args.split_first().map(|(first, rest)| (&**first, rest)) {
+    if let [kind, folders @ ..] = &args[..]
+        && matches!(&**kind, "starts" | "bulk")
+    {
         let launch = |folder| Launch::new(folder, env!("CARGO_TARGET_TMPDIR"));
         let builds = if folders.is_empty() {
             vec![this_build!()]
@@ -75,7 +79,10 @@ fn main() {
             folders.iter().map(launch).collect()
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        return runtime.block_on(starts::measure(&builds));
+        return match &**kind {
+            "starts" => runtime.block_on(starts::measure(&builds)),
+            _ => runtime.block_on(bulk::measure(&builds)),
+        };
     }
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
         None => 10,
@@ -83,7 +90,7 @@ fn main() {
         // `cargo test --benches` and name filters end up here. There is nothing to do.
         Some(Err(_)) => {
             return println!(
-                "usage: cargo bench --bench processes [-- ROUNDS | starts [FOLDER...]]"
+                "usage: cargo bench --bench processes [-- ROUNDS | starts [FOLDER...] | bulk [FOLDER...]]"
             );
         }
     };

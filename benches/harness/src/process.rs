@@ -43,6 +43,13 @@ impl Process {
         self.child.stdin.take().zip(self.child.stdout.take())
     }
 
+    /// Lets all threads run on one core only.
+    pub fn pin(&self, core: usize) {
+        let (core, pid) = (core.to_string(), self.pid().to_string());
+        let output = Command::new("taskset").args(["-a", "-p", "-c", &core, &pid]).output();
+        assert!(output.unwrap().status.success(), "this needs two cores");
+    }
+
     fn signal(&mut self, signal: Signal) {
         if self.is_running() {
             kill(Pid::from_raw(self.pid().cast_signed()), signal).unwrap();
