@@ -29,7 +29,7 @@ const WARM_UP_PACE: Duration = Duration::from_millis(50);
 /// Time without a delivery after which the missing messages of a burst or a stream count as lost.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Maximum duration of a load. It allows one peer to send a flood to each of the nine others.
-const LOAD_LIMIT: Duration = Duration::from_secs(90);
+const LOAD_LIMIT: Duration = Duration::from_secs(120);
 /// The links count as idle once they carry fewer bytes than this in this time, all together.
 /// Copies that arrive after the last delivery belong to the load.
 const IDLE: (u64, Duration) = (20_000, Duration::from_millis(500));

@@ -11,7 +11,7 @@ use super::spaces::{self, BUCKET, ROUTER};
 /// The default number of rounds: one for each publisher.
 const ROUNDS: usize = 3;
 /// Maximum duration of a run with its setup. It ends a run whose peers do not find each other.
-const RUN_LIMIT: Duration = Duration::from_secs(150);
+const RUN_LIMIT: Duration = Duration::from_secs(180);
 
 /// A library and its setup.
 pub struct Contestant {
@@ -95,6 +95,9 @@ fn title(scenario: &Scenario) -> String {
     let links = match distance {
         None => format!("at {mbit} Mbit/s{}", slow.unwrap_or_default()),
         Some(Distance::Regions) => "in three regions".to_owned(),
+        Some(Distance::Zones(round_trip, loss)) => {
+            format!("with round trips of {round_trip:?} and {} % loss", loss * 100.0)
+        }
         Some(Distance::OnePeer(round_trip, loss)) => {
             format!("of which one has a round trip of {round_trip:?} and {} % loss", loss * 100.0)
         }

@@ -46,6 +46,8 @@ pub enum Distance {
     Regions,
     /// The newest peer has this round trip to all others, and loses this share of packets each way.
     OnePeer(Duration, f64),
+    /// All nodes have this round trip to each other, and lose this share of packets each way.
+    Zones(Duration, f64),
 }
 
 /// A member with a slower link than the others. It never publishes.
@@ -98,6 +100,9 @@ impl Scenario {
             Some(Distance::OnePeer(round_trip, loss)) if [from, to].contains(&(self.peers - 1)) => {
                 Path { delay: round_trip / 2, loss, leaves_region: true }
             }
+            Some(Distance::Zones(round_trip, loss)) => {
+                Path { delay: round_trip / 2, loss, leaves_region: false }
+            }
             _ => Path { delay: Duration::ZERO, loss: 0.0, leaves_region: false },
         }
     }
@@ -142,7 +147,7 @@ const STREAM: Scenario = Scenario {
     load: Load::Stream(Duration::from_micros(51_200)),
     count: 156,
     bytes: 16_000,
-    goals: &[(P99, "150"), (COPIES, "1.2")],
+    goals: &[(P99, "0.7 of iroh-gossip's"), (COPIES, "1.2")],
 };
 
 /// It lasts longer than the suspect timeout, so that suspicions can arise.
@@ -181,6 +186,14 @@ const REGIONS_LARGE: Scenario = Scenario {
     ..LARGE
 };
 
+const ZONES_STREAM: Scenario = Scenario {
+    name: "zones-stream",
+    title: "20 messages of 16 kB a second, for 8 s",
+    distance: Some(Distance::Zones(Duration::from_millis(6), 0.0)),
+    goals: &[(DELIVERED, "100")],
+    ..STREAM
+};
+
 const FREE_NAME: Scenario = Scenario {
     name: "free-name",
     title: "30 claims of free names",
@@ -196,7 +209,7 @@ const FREE_NAME: Scenario = Scenario {
 #[allow(dead_code, reason = "only benches/rivals uses it")]
 pub const FOR_RIVALS: usize = 7;
 
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 24] = [
     FLOOD,
     LARGE,
     STREAM,
@@ -238,6 +251,40 @@ pub const SCENARIOS: [Scenario; 18] = [
         ..SLOW_HUB
     },
     WRITES,
+    Scenario {
+        name: "thin-writes",
+        mbit: 5.0,
+        goals: &[(TIME, "4"), (COPIES, "1.3"), (QUEUE_FULL, "0")],
+        ..WRITES
+    },
+    Scenario {
+        name: "large-list",
+        title: "1 MB as 61 messages of 16 KiB",
+        count: 61,
+        bytes: 16 << 10,
+        ..LARGE
+    },
+    ZONES_STREAM,
+    Scenario {
+        name: "lossy-stream",
+        distance: Some(Distance::Zones(Duration::from_millis(6), 0.01)),
+        ..ZONES_STREAM
+    },
+    Scenario {
+        name: "zones-flood",
+        title: "1,000 messages of 16 kB, as fast as they are accepted",
+        peers: 9,
+        load: Load::Burst,
+        count: 1_000,
+        ..ZONES_STREAM
+    },
+    Scenario {
+        name: "zones-writes",
+        peers: 9,
+        distance: ZONES_STREAM.distance,
+        goals: &[],
+        ..WRITES
+    },
     Scenario {
         name: "writes-small",
         title: "8,000 writes of 1 kB",
