@@ -778,6 +778,9 @@ impl PeerMachine {
 
     /// Recovers after this process was suspended. It could not receive meanwhile, so every
     /// neighbour's suspect timeout restarts.
+    ///
+    /// The sleep extends no wait for a seed, because leases run on meanwhile. A needless new connection costs a
+    /// handshake, and a dead one that is kept can cost a lock.
     fn wake_up(&mut self, late: Duration) {
         let (now, cx) = (self.cx.now(), &mut self.cx);
         let (mut turn, clocks) = cx.turn_with_clocks();

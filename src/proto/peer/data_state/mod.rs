@@ -546,6 +546,7 @@ impl DataState {
     ) {
         let status = cx.members.get(&peer).map(|record| record.status);
         let is_lacking = !store.covers(&report.writes);
+        // A member that leaves may have handed its data to one that has answered before, so those are asked again.
         if is_lacking || status == Some(Status::Left) && report.kind != ReportKind::Synced {
             self.reports.outdate();
         }

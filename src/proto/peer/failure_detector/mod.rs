@@ -429,6 +429,7 @@ impl FailureDetector {
             return false;
         }
         if let Some(until) = self.may_start_until(cx, &peer, record) {
+            // It was only named in the settings, and may not listen yet.
             self.probes.repeat_at(peer, until);
             return false;
         }

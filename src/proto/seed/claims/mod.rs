@@ -654,6 +654,9 @@ impl ClaimVotes {
 
     /// Stops adopting votes once this seed has those of a quorum under the list in force. Returns
     /// whether it has them.
+    ///
+    /// Each seed sends its votes before a comparison, and TCP keeps that order. So the votes of a seed are here once it
+    /// counts for the quorum. Adopted votes go to disk too, because their seeds may be removed before the lease ends.
     fn finish_adoption(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let in_force = cx.electorate.network().told_number();
         if self.adopted_under != in_force && is_in_quorum(cx) {
