@@ -10,8 +10,9 @@ use crate::proto::message::id::MessageId;
 pub struct Delivery {
     /// SHA-256 over origin, incarnation, number, time and payload.
     pub id: MessageId,
+    /// The payload, and its publisher in [`Gossip::origin`].
     pub gossip: Gossip,
-    /// The neighbour that sent it. None for this peer's own message.
+    /// The neighbour that passed it on, which need not be its publisher. None for this peer's own message.
     pub from: Option<Addr>,
 }
 

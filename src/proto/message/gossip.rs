@@ -14,6 +14,7 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 /// A gossip message as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gossip {
+    /// The member that published it.
     pub origin: Addr,
     /// The incarnation in which the origin published it.
     pub life: Incarnation,
