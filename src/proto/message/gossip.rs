@@ -16,9 +16,10 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 pub struct Gossip {
     /// The member that published it.
     pub origin: Addr,
-    /// The incarnation in which the origin published it.
+    /// The run of the origin that published it: the incarnation with which that process started. The member's present
+    /// incarnation may be higher, because it rises without a restart too, as after a freeze.
     pub life: Incarnation,
-    /// 1 for the first message of that incarnation, then 2, and so on.
+    /// 1 for the first message of that run, then 2, and so on.
     pub number: u64,
     /// Time of publication, in milliseconds after `life`, which is a Unix time in milliseconds.
     pub offset: i64,
