@@ -28,7 +28,7 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// Interval at which [`Claim::lost`] reads the clock. A timer may stand still while the machine sleeps.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
-/// A name that this peer holds. No other member holds it, until the claim is released or lost.
+/// A lock that this peer holds, identified by its name. No other member holds it, until the claim is released or lost.
 ///
 /// The name is released when this value is dropped. The peer loses it if no quorum of seeds has
 /// answered for most of the lease, or if it leaves.
@@ -48,6 +48,7 @@ const CLOCK_CHECK: Duration = Duration::from_secs(1);
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
+#[doc(alias("lock", "mutex", "lease"))]
 pub struct Claim {
     name: Arc<str>,
     token: FencingToken,
@@ -281,13 +282,14 @@ pub(crate) struct HolderWatch {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Waits until this peer holds a name. At most one member holds it at any time, so this elects a
-        /// leader, or takes a lock. Claims are granted in the order in which they began to wait, also
+        /// Waits until this peer holds the lock with this name. At most one member holds it at any time, so this also
+        /// elects a leader. Claims are granted in the order in which they began to wait, also
         /// those at one peer.
         ///
         /// # Errors
         ///
         /// If the network has no seeds, the name is too long, too many names are held, or the peer leaves.
+        #[doc(alias("lock", "leader"))]
         pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
             let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
             self.claim_with(request).await
