@@ -24,9 +24,10 @@ tag                   the tags of this peer; tag set NAME=VALUE... [--ttl DUR] a
 query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout DUR limits the wait
                       --unordered lets publish, tag and query pass this peer's earlier writes
 messages [N]          the messages held, the newest last; with N the last N
-claim NAME            hold a name that no other member holds at the same time
-release NAME          give it up
-claims                who holds which name
+claim NAME            take the lock with that name, which no other member holds at the same time
+release NAME          release that lock
+claims                who holds which lock
+lock NAME -- COMMAND  from a shell, after peer --attach ADDR: run a command under that lock
 sync                  one anti-entropy round now
 watch [PREFIX]        changes of keys as they come, until Ctrl-C
 events                the log as it comes, until Ctrl-C
