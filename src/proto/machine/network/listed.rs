@@ -21,7 +21,13 @@ pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
         None => host.to_owned(),
     };
     let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
-    let identity = words.next().map(str::parse).transpose().map_err(|_| {
+    let second = words.next();
+    // An identity has neither a colon nor a dot, and no port follows it.
+    let has_port = words.peek().is_some_and(|word| word.parse::<u16>().is_ok());
+    if second.is_some_and(|word| word.contains([':', '.']) || has_port) {
+        return Err("names more than one seed; write one seed a line");
+    }
+    let identity = second.map(str::parse).transpose().map_err(|_| {
         "names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
     })?;
     match words.next() {
