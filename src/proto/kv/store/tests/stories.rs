@@ -1,6 +1,7 @@
 //! Random sequences of steps by replicas and clients, checked against what each write had seen.
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 use serde_json::json;
 
 use super::*;
@@ -326,7 +327,11 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    // The cases in `stories.regressions` have failed once, and run first.
+    #![proptest_config(ProptestConfig {
+        failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
+        ..ProptestConfig::with_cases(100)
+    })]
 
     /// A client's writes replace only values that the client was shown, whatever it has read and in
     /// which order.
