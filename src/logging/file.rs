@@ -67,6 +67,9 @@ pub(super) trait LineWriter: Write {
 
     /// Creates the file anew if it was deleted.
     fn revive(&mut self, _path: &Path) {}
+
+    /// Reports a failed write, which cannot be logged.
+    fn report(&mut self, failure: &str);
 }
 
 impl LineWriter for File {
@@ -85,6 +88,10 @@ impl LineWriter for File {
             return again.as_ref().unwrap_or(self).set_len(written.start).is_ok();
         }
         again.is_some_and(|again| blank(&again, written.end, bytes).is_ok())
+    }
+
+    fn report(&mut self, failure: &str) {
+        let _ = writeln!(io::stderr(), "{failure}");
     }
 
     fn revive(&mut self, path: &Path) {
@@ -213,10 +220,9 @@ impl<W: LineWriter> LogFile<W> {
             if !open.failed {
                 open.failed = true;
                 let path = self.path.display();
-                let _ = writeln!(
-                    io::stderr(),
+                open.to.report(&format!(
                     "cannot write the log {path}: {wrong}; the node goes on, free space and send SIGUSR1"
-                );
+                ));
             }
         }
         lost
@@ -274,6 +280,8 @@ mod tests {
     }
 
     impl LineWriter for Writes {
+        fn report(&mut self, _: &str) {}
+
         fn take_back(&mut self, _: &Path, _: usize) -> bool {
             false
         }
@@ -297,6 +305,8 @@ mod tests {
     }
 
     impl LineWriter for Full {
+        fn report(&mut self, _: &str) {}
+
         fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
             self.0.take_back(path, bytes)
         }
