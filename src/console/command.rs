@@ -52,6 +52,7 @@ pub enum Command {
     Nothing,
     Help,
     Quit,
+    /// The classic name is `PUT_VALUE`.
     Put(String, Value),
     Get(String),
     /// `get KEY --versions`.

@@ -23,7 +23,7 @@ pub(super) const FRAME: usize = 256 << 10;
 /// Messages that keep replicas of the store up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StoreSync {
-    /// A write, pushed.
+    /// A write, pushed. The classic name is `PUSH_UPDATE`.
     Write(Arc<Write>),
     /// The writes that the sender has seen.
     Context {
@@ -160,7 +160,7 @@ fn value_of(write: &mut Arc<Write>) -> Option<&mut Value> {
 /// Requests for the data of a peer, and their answers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Inspection {
-    /// Requests the versions of this key or, without a key, all keys.
+    /// Requests the versions of this key or, without a key, all keys. The classic names are `GET_VALUE` and `GET_KEYS`.
     Ask(Option<Arc<str>>),
     /// The versions of the requested key, in frames.
     Versions {

@@ -39,7 +39,8 @@ pub enum Calls {
 /// Messages about members in a network without seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Members {
-    /// The first message over a link: all records of the sender, those of past members included.
+    /// The first message over a link: all records of the sender, those of past members included. The classic name
+    /// is `HANDSHAKE`.
     Handshake(Vec<(Addr, Record)>),
     /// The answer to a handshake.
     Peers {
