@@ -423,6 +423,37 @@ fn pages_named_in_the_code_exist() {
     assert!(named > 40, "references were found: {named}");
 }
 
+/// The anchor of a heading.
+fn anchor_of(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+}
+
+#[test]
+fn each_link_of_a_page_leads_to_a_file_and_a_heading() {
+    let pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+    let mut pages = pages.map(|name| root().join(name)).to_vec();
+    files(&root().join("docs"), ".md", &mut pages);
+    let mut broken = Vec::new();
+    for page in pages {
+        let text = fs::read_to_string(&page).unwrap();
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        // The published package has no examples.
+        for link in links.filter(|link| !link.contains("://") && !link.contains("examples/")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let file = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let has_anchor = || {
+                let text = fs::read_to_string(&file).unwrap();
+                text.lines().any(|line| line.starts_with('#') && anchor_of(line) == anchor)
+            };
+            if !(file.exists() && (anchor.is_empty() || has_anchor())) {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert_eq!(broken, [""; 0]);
+}
+
 /// The texts between backticks, outside of code blocks.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
     let prose = text.lines().filter(|line| !line.starts_with("    "));

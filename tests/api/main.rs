@@ -6,6 +6,7 @@ mod architecture;
 mod envelopes;
 mod examples;
 mod library;
+mod protocol_page;
 mod reference;
 mod released_api;
 mod sources;

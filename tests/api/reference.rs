@@ -14,7 +14,7 @@ use Unit::{Bytes, Count, Rate, Time};
 
 /// The unit in which docs/reference/limits.md gives a value.
 #[derive(Clone, Copy)]
-enum Unit {
+pub enum Unit {
     Bytes,
     Count,
     Time,
@@ -119,10 +119,10 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
 ];
 
 /// A constant in `src`.
-struct Constant {
-    path: String,
-    name: String,
-    expression: String,
+pub struct Constant {
+    pub path: String,
+    pub name: String,
+    pub expression: String,
     comment: String,
 }
 
@@ -160,7 +160,7 @@ fn constants_of(path: &str, text: &str) -> Vec<Constant> {
     found
 }
 
-fn constants() -> Vec<Constant> {
+pub fn constants() -> Vec<Constant> {
     let (mut found, src) = (Vec::new(), root().join("src"));
     files(&src, ".rs", &mut found);
     found.retain(|file| !is_test(file) && !file.starts_with(src.join("compat")));
@@ -177,13 +177,13 @@ fn only<'a>(all: &'a [Constant], name: &str, selects: impl Fn(&Constant) -> bool
     if named.len() > 1 {
         named.retain(|constant| selects(constant));
     }
-    assert_eq!(named.len(), 1, "constants with the name {name}; correct SOURCES");
+    assert_eq!(named.len(), 1, "constants with the name {name}; correct the source of its row");
     named[0]
 }
 
 /// Computes an expression in the file `path`. Durations are in microseconds. Parentheses may only
 /// enclose the argument of a `Duration`.
-fn evaluate(all: &[Constant], path: &str, expression: &str) -> u64 {
+pub fn evaluate(all: &[Constant], path: &str, expression: &str) -> u64 {
     let (expression, of) = (expression.trim(), |part| evaluate(all, path, part));
     for (unit, micros) in [("secs(", 1_000_000), ("millis(", 1_000), ("micros(", 1)] {
         if let Some(count) = expression.strip_prefix(&format!("Duration::from_{unit}")) {
@@ -228,7 +228,7 @@ fn value_of(all: &[Constant], source: &str, selector: &str) -> u64 {
 }
 
 /// A value in the largest unit that divides it, such as `64 MiB` or `10 minutes`.
-fn in_plain_units(value: u64, unit: Unit) -> String {
+pub fn in_plain_units(value: u64, unit: Unit) -> String {
     const SECOND: u64 = 1_000_000;
     let units: &[(u64, &str)] = match unit {
         Count => &[(1, "")],
@@ -243,10 +243,14 @@ fn in_plain_units(value: u64, unit: Unit) -> String {
         ],
     };
     let (size, name) = units.iter().find(|(size, _)| value.is_multiple_of(*size)).unwrap();
+    let thousands = |count| match count {
+        ..1_000 => format!("{count}"),
+        _ => format!("{},{:03}", count / 1_000, count % 1_000),
+    };
     match value / size {
         1 => format!("1{}", name.trim_end_matches('s')),
         count @ ..1_000 => format!("{count}{name}"),
-        count => format!("{},{:03}{name}", count / 1_000, count % 1_000),
+        count => format!("{},{:03}{name}", thousands(count / 1_000), count % 1_000),
     }
 }
 
