@@ -52,7 +52,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("concurrent values of a key", Count, "MAX_SIBLINGS", "versions"),
     ("writes in one batch", Count, "MAX_EDITS", ""),
     ("wait for the writes in a client's metadata", Time, "--causal-wait", ""),
-    ("requests that wait for such writes", Count, "MAX_BLOCKED", ""),
+    ("requests that wait for such writes", Count, "MAX_BLOCKED", "kv/"),
     ("version vector, enough for about 10,000", Bytes, "MAX_CLOCK", ""),
     ("changes kept for a watch that resumes", Count, "MAX_CHANGES", "followers"),
     ("bytes of changes kept for a watch that resumes", Bytes, "MAX_CHANGE_BYTES", "followers"),
