@@ -1,4 +1,4 @@
-//! The cores that all nodes share, so that more work causes more delay (docs/testing.md).
+//! The cores that all nodes share, so that more work causes more delay.
 //!
 //! Without them a turn takes no time. With them a process that has inputs waits in line for a core, runs for at most
 //! a slice, and goes to the end of the line. Its timers are as late as its inputs. The costs are estimates of the
