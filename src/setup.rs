@@ -6,6 +6,7 @@ mod port;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) use self::launch::Launch;
 #[cfg(feature = "encryption")]
@@ -15,6 +16,7 @@ use crate::node::{
     Belongings, EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError,
 };
 use crate::proto::base::address::Addr;
+use crate::proto::gossip::MAX_AGE;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
 use crate::proto::machine::network::listed::{network_of, parse_seed_list};
@@ -56,6 +58,7 @@ pub struct Setup {
     /// Whether the node is in a test whose seeds run without keys.
     pub(crate) has_plain_seeds: bool,
     tags: Vec<(Arc<str>, Arc<str>)>,
+    history: Duration,
     is_insecure: bool,
     log: Option<EventLog>,
     pub(crate) platform: Platform,
@@ -90,6 +93,7 @@ impl Setup {
             test_disk: None,
             has_plain_seeds: false,
             tags: Vec::new(),
+            history: MAX_AGE,
             is_insecure: false,
             log: None,
             platform: Platform::default(),
@@ -160,6 +164,13 @@ impl Setup {
         self
     }
 
+    /// Limits the time for which the peer keeps messages, and how far back it fetches them when it starts or was cut off.
+    /// The default of an hour is also the most. A short history saves memory and traffic, and the peer reports older
+    /// messages that it has not got as [missed](crate::Received::Missed).
+    pub fn history(self, history: Duration) -> Self {
+        Self { history, ..self }
+    }
+
     /// Starts a peer. [`Peer::ready`] waits until it has joined.
     ///
     /// # Errors
@@ -193,6 +204,7 @@ impl Setup {
         };
         let mut config =
             PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
+        config.history = self.history;
         config.tags.extend(self.tags.iter().cloned());
         self.launch(guard)?.peer(port, change(config), Belongings::default()).await?.run()
     }

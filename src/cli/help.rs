@@ -53,7 +53,7 @@ const GROUPS: [(&str, &str); 9] = [
         "HTTP and console",
         "http http-token-file http-allow-origin http-allow-host console attach json",
     ),
-    ("Gossip", "gossip-count gossip-interval sync-interval delivery-wait fanout"),
+    ("Gossip", "gossip-count gossip-interval sync-interval history delivery-wait fanout"),
     ("Store", "causal-wait max-store-bytes max-key-bytes"),
     ("Failure detection", "ping-interval suspect-timeout probe-timeout"),
     ("Overlay", "links max-links exponent"),

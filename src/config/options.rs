@@ -53,6 +53,10 @@ pub struct PeerOptions {
     #[arg(long, env = "RUMORMILL_DELIVERY_WAIT", value_name = "DUR", default_value = "5s", value_parser = super::values::wait)]
     pub(crate) delivery_wait: Duration,
 
+    /// Time for which this peer keeps messages, and how far back it fetches them after a start or an outage; at most 1h
+    #[arg(long, env = "RUMORMILL_HISTORY", value_name = "DUR", default_value = "1h", value_parser = super::values::history)]
+    pub(crate) history: Duration,
+
     #[command(flatten)]
     pub(crate) node: NodeOptions,
 }
@@ -68,7 +72,8 @@ impl PeerOptions {
     /// Returns the peer's settings. If its address has to be looked up, the caller replaces and checks `me`.
     pub(crate) fn resolve(&self) -> Result<PeerConfig, ArgsError> {
         let config = self.args.resolve_with(&self.node.advertise)?;
-        Ok(config.drain_timeout(self.drain_timeout).delivery_wait(self.delivery_wait))
+        let config = config.drain_timeout(self.drain_timeout).delivery_wait(self.delivery_wait);
+        Ok(config.history(self.history))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::json::parse_duration;
 use crate::proto::base::address::Addr;
+use crate::proto::gossip::MAX_AGE;
 use crate::proto::machine::config;
 
 /// Shortest interval or timeout. With a shorter one, a process would only handle timers.
@@ -105,6 +106,14 @@ pub(super) fn wait(text: &str) -> Result<Duration, String> {
     match parse_duration(text.trim()) {
         Ok(Duration::ZERO) if text.trim() != "0" => Ok(Duration::ZERO),
         _ => duration(text),
+    }
+}
+
+/// Parses the time for which a peer keeps messages.
+pub(super) fn history(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        history if history > MAX_AGE => Err(config::InvalidConfig::History(history).to_string()),
+        history => Ok(history),
     }
 }
 

@@ -135,6 +135,7 @@ kinds! {
     "ToClaimant::VoteUnconfirmed" Envelope::ToClaimant(ToClaimant::VoteUnconfirmed { .. }),
     "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
     "Custody::Unconfirmed" Envelope::Custody(Custody::Unconfirmed(_)),
+    "Custody::History" Envelope::Custody(Custody::History(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
 
@@ -323,7 +324,11 @@ fn with_unconfirmed() -> Vec<(Envelope, Envelope)> {
 fn of_version_15() -> Vec<Envelope> {
     let with_earlier_form = with_unconfirmed().into_iter().map(|(message, _)| message);
     let first = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
-    let new = [Custody::Blocked(true), Custody::Unconfirmed(first)];
+    let new = [
+        Custody::Blocked(true),
+        Custody::Unconfirmed(first),
+        Custody::History(Duration::from_secs(10)),
+    ];
     with_earlier_form.chain(new.map(Envelope::from)).collect()
 }
 

@@ -15,7 +15,7 @@ const MEASURED: Duration = Duration::from_secs(30);
 /// Factor by which the idle bytes may grow. The healed network may have other links.
 const TOLERANCE: f64 = 1.5;
 
-fn idle_bytes(load: &mut Workload) -> f64 {
+pub fn idle_bytes(load: &mut Workload) -> f64 {
     load.world.watch.get_or_insert_default().sent = Some(0);
     load.run_for(MEASURED);
     load.world.watch.as_mut().unwrap().sent.take().unwrap() as f64

@@ -73,6 +73,7 @@ mod forced;
 mod forged;
 #[cfg(test)]
 mod heal;
+mod history;
 #[cfg(test)]
 mod holder_store;
 #[cfg(test)]

@@ -19,7 +19,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use super::MAX_AGE;
 use super::authenticity::MAX_PLACEHOLDERS;
+use super::index::IdIndex;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::owed::MAX_OFFERED;
 use super::plumtree::{Plumtree, PlumtreeTimer};
@@ -98,7 +100,8 @@ impl Plumtree {
         link.comparison.digested_before = self.list.settled_before();
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
-        let (count, digest) = self.list.index().digest_without(&link.comparison.unshared);
+        let digest = |index: &mut IdIndex| index.digest_without(&link.comparison.unshared);
+        let (count, digest) = self.list.with_index(turn.now, link.history, digest);
         turn.send(conn, AntiEntropy::Digest { round, count: count as u64, digest, fresh: all });
         self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
     }
@@ -134,18 +137,19 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
-        let index = self.list.index();
-        let (own_count, own_digest) = index.digest_without(&link.comparison.unshared);
-        if count == own_count as u64 && digest == own_digest {
+        let opening = self.list.with_index(turn.now, link.history, |index| {
+            let (own_count, own_digest) = index.digest_without(&link.comparison.unshared);
+            let salt = (count != own_count as u64 || digest != own_digest).then(|| rng.random())?;
+            Some((salt, reconcile::open(index, salt)))
+        });
+        let Some((salt, parts)) = opening else {
             self.counters.sync.matched += 1;
             turn.send(conn, AntiEntropy::Matched(round));
             link.mark_synced(self.list.settled_before());
             self.log_comparison(turn, conn);
             return Ok(());
-        }
+        };
         link.comparison.unshared = Vec::new();
-        let salt = rng.random();
-        let parts = reconcile::open(index, salt);
         self.send_step(turn, conn, Ranges { to: round, round: 0, salt, floor: 0, parts });
         Ok(())
     }
@@ -162,6 +166,8 @@ impl Plumtree {
         let age = |at| u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         // A guest makes no offers, so this peer could not decline the messages that it has dropped.
         let cutoff = if link.guest { self.list.cutoff_with_quotas() } else { self.list.floor() };
+        let cutoff =
+            cutoff.max((link.history < MAX_AGE).then(|| turn.now.saturating_sub(link.history)));
         ranges.floor = cutoff.map_or(0, |at| age(at).max(1));
         let bytes = bytes(&ranges.parts);
         link.comparison.bytes += bytes;
@@ -191,9 +197,11 @@ impl Plumtree {
         if ranges.to == link.comparison.last_digest {
             link.comparison.unshared = Vec::new();
         }
-        let (index, unshared) = (self.list.index(), &mut link.comparison.unshared);
+        let unshared = &mut link.comparison.unshared;
         let Findings { lacking, common, compared, reply, cut } =
-            reconcile::answer_noting_placeholders(index, ranges.salt, &ranges.parts, unshared);
+            self.list.with_index(turn.now, link.history, |index| {
+                reconcile::answer_noting_placeholders(index, ranges.salt, &ranges.parts, unshared)
+            });
         link.comparison.compared += compared as u64;
         self.counters.sync.compared += compared as u64;
         // Skip the IDs that are indexed without a stored message (placeholders).

@@ -5,6 +5,7 @@
 use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::delivery::{Audience, Delivered, Delivery, Incomplete};
 use crate::proto::machine::event::Event;
@@ -64,8 +65,9 @@ impl Plumtree {
         number
     }
 
-    /// The lowest number of an origin that a new neighbour gets from this peer.
-    pub(crate) fn lowest_compared(&self, tag: &Tag) -> Option<u64> {
-        self.list.lowest_compared(self.list.by_tag(tag)?)
+    /// The lowest number of an origin that a new neighbour gets over this link.
+    pub(crate) fn lowest_compared(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
+        let history = self.links.get(&conn).map_or(self.history, |link| link.history);
+        self.list.lowest_compared(self.list.by_tag(tag)?, now.saturating_sub(history))
     }
 }

@@ -300,7 +300,7 @@ impl Plumtree {
                     .is_some_and(|link| link.is_too_fast(turn.now, self.list.origin(index), true));
             if runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index))
                 && self.uplink.has(conn)
-                && let Some(evicted) = self.list.evicted_of(turn.now, index)
+                && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
             {
                 turn.send(conn, Signal::Evicted(evicted));
             }

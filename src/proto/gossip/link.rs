@@ -27,6 +27,8 @@ pub(super) struct Link {
     pub since: Time,
     /// The link is open for one comparison only. Nothing is pushed or announced over it.
     pub guest: bool,
+    /// The shorter history of the two peers.
+    pub history: Duration,
     pub comparison: Comparison,
     /// Whether messages are pushed over the link, in each direction.
     pub edge: Edge,

@@ -62,6 +62,8 @@ pub(super) const MAX_COMPARED_AGE: Duration = MAX_AGE.saturating_sub(AGE_ERROR);
 /// Granularity of the age cutoff. Rounding to it makes all peers stop comparing an old message at
 /// the same time.
 const AGE_STEP: Duration = Duration::from_secs(60);
+/// The same for a shorter history.
+const HISTORY_STEP: Duration = Duration::from_secs(5);
 /// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
 /// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
@@ -301,12 +303,12 @@ impl MessageList {
         }
     }
 
-    /// The lowest number of an origin that is held, and not too old for a comparison.
-    pub(super) fn lowest_compared(&self, index: usize) -> Option<u64> {
-        let mut held =
-            self.positions_in(index, 0, u64::MAX).filter_map(|position| self.entry(position));
-        held.find(|entry| entry.published() >= entry.origin.compared_from)
-            .map(|entry| entry.number())
+    /// The lowest number of an origin that is held, not too old for a comparison, and published after the time `from`.
+    pub(super) fn lowest_compared(&self, index: usize, from: Time) -> Option<u64> {
+        let is_compared = |held: &HeldMessage<'_>| {
+            held.published() >= held.origin.compared_from && held.published_here() > from
+        };
+        self.held_of(index).find(is_compared).map(|held| held.number())
     }
 
     /// The numbers of all messages that were ever accepted, by origin.
@@ -428,6 +430,7 @@ impl MessageList {
     fn evict_for_quota(&mut self, now: Time, position: u64) {
         let published = self.entry(position).map(|entry| entry.published_here().min(now));
         self.quota_cutoff = self.quota_cutoff.max(published);
+        self.dropped += 1;
         self.evict_at(position);
     }
 
@@ -436,11 +439,12 @@ impl MessageList {
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
         self.cutoff = self.cutoff.max(Some(published));
+        self.dropped += 1;
         self.evict_at(first);
     }
 
-    /// Drops a message for lack of room.
-    fn evict_at(&mut self, position: u64) {
+    /// Drops a message that a neighbour may still miss.
+    pub(super) fn evict_at(&mut self, position: u64) {
         let facts = self
             .entry(position)
             .map(|entry| (entry.origin_index(), entry.number(), entry.published_by_age()));
@@ -449,25 +453,29 @@ impl MessageList {
         {
             origin.evictions.add(number, published);
         }
-        self.dropped += 1;
         self.drop(position);
     }
 
-    /// The messages that were dropped for lack of room, and would not be too old yet.
-    pub(super) fn evicted(&self, now: Time) -> impl Iterator<Item = Evicted> {
-        self.origins.iter().filter_map(move |(index, _)| self.evicted_of(now, index))
+    /// The messages that were evicted, and would not be too old yet. Held ones count too if they were published before `from`.
+    pub(super) fn evicted(&self, now: Time, from: Option<Time>) -> impl Iterator<Item = Evicted> {
+        self.origins.iter().filter_map(move |(index, _)| self.evicted_of(now, index, from))
     }
 
     /// Those of the origin with this index.
-    pub(super) fn evicted_of(&self, now: Time, index: usize) -> Option<Evicted> {
+    pub(super) fn evicted_of(
+        &self,
+        now: Time,
+        index: usize,
+        from: Option<Time>,
+    ) -> Option<Evicted> {
         let origin = self.origin(index)?;
-        let groups = Some(origin.evictions.groups(now)).filter(|groups| !groups.is_empty())?;
-        Some(Evicted {
-            origin: origin.addr,
-            life: origin.life,
-            held_from: self.lowest_held(index),
-            groups,
-        })
+        let (mut evictions, mut held_from) = (origin.evictions.clone(), self.lowest_held(index));
+        for old in self.held_of(index).take_while(|held| Some(held.published_by_age()) < from) {
+            evictions.add(old.number(), old.published_by_age());
+            held_from = old.number() + 1;
+        }
+        let groups = Some(evictions.groups(now)).filter(|groups| !groups.is_empty())?;
+        Some(Evicted { origin: origin.addr, life: origin.life, held_from, groups })
     }
 
     fn drop(&mut self, position: u64) {
@@ -770,6 +778,33 @@ impl MessageList {
     /// The index for anti-entropy, as of the last [`MessageList::settle`].
     pub fn index(&mut self) -> &mut IdIndex {
         &mut self.index
+    }
+
+    /// Lets `compare` use the index, or the part of it that lies within a shorter history.
+    pub(super) fn with_index<T>(
+        &mut self,
+        now: Time,
+        history: Duration,
+        compare: impl FnOnce(&mut IdIndex) -> T,
+    ) -> T {
+        if history >= MAX_COMPARED_AGE {
+            return compare(&mut self.index);
+        }
+        let mut part = IdIndex::default();
+        self.placeholders.iter().for_each(|id| _ = part.insert(*id, PLACEHOLDER));
+        let recent = self.iter().rev();
+        for (position, held) in
+            recent.take_while(|(_, held)| now.since(held.received()) <= history + HISTORY_STEP)
+        {
+            let is_settled =
+                position < self.indexed && self.fresh.binary_search(&position).is_err();
+            if is_settled
+                && held.published() >= step_before(held.origin.clock(now), history, HISTORY_STEP)
+            {
+                part.insert(*held.id, position);
+            }
+        }
+        compare(&mut part)
     }
 
     /// The *cutoff*: the latest time of publication among the messages dropped for lack of room, by this peer's

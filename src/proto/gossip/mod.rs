@@ -8,7 +8,7 @@
 //!   messages that a slow or absent peer did not get (docs/design/slow-links.md). `hand_over` passes on a
 //!   peer's own messages when it leaves.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
-//!   their rates.
+//!   their rates. `history` lets a peer keep and fetch fewer of them.
 //! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
 //! - `logged` has the messages that an earlier run has logged.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
@@ -28,6 +28,7 @@ pub mod delivered;
 mod delivering;
 mod downlink;
 pub(crate) mod hand_over;
+pub(crate) mod history;
 pub mod index;
 mod lazy_push;
 mod link;

@@ -35,7 +35,7 @@ use super::downlink::{DownlinkRate, Inflow};
 use super::link::{Announcement, Backpressure, Edge, Link};
 use super::list::MessageList;
 use super::logged::Logged;
-use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
+use super::missed::MissedMessages;
 use super::owed::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
@@ -57,7 +57,6 @@ use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::id::{MessageId, message_id, tag};
-use crate::proto::message::signal::Signal;
 use crate::proto::message::{Broadcast, Envelope, Gossip, Message, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
@@ -195,6 +194,7 @@ pub struct Plumtree {
     /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
     /// its pings.
     pub(super) watches_parent: bool,
+    pub(super) history: Duration,
     pub(super) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
     pub(super) links: SortedMap<Conn, Link>,
@@ -227,6 +227,7 @@ impl Plumtree {
             announce_interval: ANNOUNCE_INTERVAL,
             is_full_mesh: config.topology.overlay == Overlay::Full,
             watches_parent: config.topology.overlay == Overlay::ScaleFree,
+            history: config.history,
             list: MessageList::default(),
             unverified: UnverifiedMessages::default(),
             links: SortedMap::new(),
@@ -300,13 +301,6 @@ impl Plumtree {
         self.logged.to_text(now, &self.list)
     }
 
-    /// Tells a new neighbour which messages the list has had no room for.
-    pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        for evicted in self.list.evicted(turn.now).take(MAX_UNKNOWN_ORIGINS) {
-            turn.send(conn, Signal::Evicted(evicted));
-        }
-    }
-
     pub fn list(&self) -> &MessageList {
         &self.list
     }
@@ -350,6 +344,7 @@ impl Plumtree {
                 declined: BitWindow::starting(start),
                 since: now,
                 guest: version.is_none(),
+                history: self.history,
                 comparison: Comparison::default(),
                 edge: Edge {
                     eager: true,
@@ -715,6 +710,7 @@ impl Plumtree {
 
     fn expire(&mut self, turn: &mut PeerTurn<'_>) {
         self.list.expire(turn.now);
+        self.trim_history(turn);
         for id in self.unverified.expire_refused(turn.now) {
             self.list.remove_placeholder(&id);
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::network::Network;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::Flaw;
+use crate::proto::gossip::MAX_AGE;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 
@@ -63,6 +64,11 @@ pub enum InvalidConfig {
         "{0} is not in the network's list of seeds; add it at every node, or start the seed where it is listed"
     )]
     NotASeed(Addr),
+    /// The history is longer than any peer keeps messages.
+    #[error(
+        "a history of {0:?} is too long; choose at most 1h, for which other peers keep messages"
+    )]
+    History(Duration),
     /// The address of a peer is in the list of seeds.
     #[error("{0} is in the network's list of seeds; give the peer another port")]
     IsSeed(Addr),
@@ -381,6 +387,9 @@ pub struct PeerConfig {
     /// Time without progress after which a message, request, tag or grant is delivered although the writes or messages
     /// before it are missing. By default 5 s, which allows for a repair. With zero nothing waits.
     pub delivery_wait: Duration,
+    /// Time for which this peer keeps messages, and for which it fetches earlier ones when it starts or was cut off. The
+    /// default of an hour is also the most.
+    pub history: Duration,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
@@ -428,6 +437,7 @@ impl PeerConfig {
             tags: TagMap::new(),
             drain_timeout: Duration::from_secs(25),
             delivery_wait: Duration::from_secs(5),
+            history: MAX_AGE,
             #[cfg(feature = "planted")]
             flaw: Flaw::None,
         }
@@ -484,6 +494,13 @@ impl PeerConfig {
         self
     }
 
+    /// Sets `history`.
+    #[must_use]
+    pub fn history(mut self, history: Duration) -> Self {
+        self.history = history;
+        self
+    }
+
     /// Adds a tag, or replaces the one with this name.
     #[must_use]
     pub fn tag(mut self, name: impl Into<Arc<str>>, value: impl Into<Arc<str>>) -> Self {
@@ -531,6 +548,7 @@ impl PeerConfig {
             ("suspect_timeout", suspect),
             ("gossip_interval", self.broadcast.gossip_interval),
             ("sync_interval", self.sync.sync_interval),
+            ("history", self.history),
             // These may be zero.
             ("drain_timeout", self.drain_timeout.max(Duration::from_nanos(1))),
             ("delivery_wait", self.delivery_wait.max(Duration::from_nanos(1))),
@@ -539,6 +557,9 @@ impl PeerConfig {
         ])?;
         if ping >= suspect {
             return Err(InvalidConfig::Ping { ping, suspect });
+        }
+        if self.history > MAX_AGE {
+            return Err(InvalidConfig::History(self.history));
         }
         Ok(())
     }

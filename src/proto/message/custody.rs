@@ -1,6 +1,8 @@
 //! The messages with which peers make sure that data is at another member (docs/design/turnover.md).
 //! Since protocol version 12.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::gossip::{Runs, Tag};
@@ -28,6 +30,9 @@ pub enum Custody {
     /// Comes before `Inspection::Writes`: the sender's own writes wait for its disk from this one on. Since protocol
     /// version 15.
     Unconfirmed(Dot),
+    /// Comes before the first comparison of a connection: the sender wants only the messages of this much time. Since
+    /// protocol version 15.
+    History(Duration),
 }
 
 /// How far other members can rely on a peer.

@@ -95,7 +95,9 @@ impl Envelope {
                 | Custody::Answer { .. }
                 | Custody::AwaitCopy(..)
                 | Custody::Copied(..) => (VERSION_12, AHEAD),
-                Custody::Blocked(_) | Custody::Unconfirmed(_) => (VERSION_15, AHEAD),
+                Custody::Blocked(_) | Custody::Unconfirmed(_) | Custody::History(_) => {
+                    (VERSION_15, AHEAD)
+                }
             },
             Self::Numbered(message) => (VERSION_12, message.goes_ahead()),
             Self::Progress(message) => match message {

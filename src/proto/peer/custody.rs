@@ -140,6 +140,7 @@ impl PeerMachine {
                 self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
                 self.fill_links();
             }
+            Custody::History(history) => self.gossip.on_history(&mut self.cx.turn(), conn, history),
             Custody::Unconfirmed(_) => return Err(Breach),
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {

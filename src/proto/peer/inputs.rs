@@ -339,6 +339,10 @@ impl PeerMachine {
                 cx.turn().close(conn);
                 return self.connection_lost(conn, false);
             }
+            (Session::Sync { .. }, Envelope::Custody(Custody::History(history))) => {
+                self.gossip.on_history(&mut cx.turn(), conn, history);
+                Ok(())
+            }
             (Session::Sync { .. }, Envelope::SyncDeclined) => {
                 cx.turn().close(conn);
                 return self.connection_lost(conn, false);

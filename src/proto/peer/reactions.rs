@@ -265,6 +265,7 @@ impl PeerMachine {
         if version.has(Ability::ReportsState) {
             self.replica.report_progress_to(&mut cx.turn(), conn);
         }
+        self.gossip.send_history(&mut cx.turn(), conn);
         self.gossip.send_evicted(&mut cx.turn(), conn);
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);

@@ -153,6 +153,7 @@ impl SyncRounds {
             Session::Sync { peer, since: cx.now(), opened_here },
         );
         gossip.link_up(cx.now(), conn, peer, None);
+        gossip.send_history(&mut cx.turn(), conn);
     }
 
     /// Closes the connections that this peer opened for the last round.

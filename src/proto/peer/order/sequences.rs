@@ -96,7 +96,7 @@ impl Sequences {
             Some(sequence) => sequence.next,
             None => None,
         };
-        let lowest = gossip.lowest_compared(&tag).into_iter().chain(next).min();
+        let lowest = gossip.lowest_compared(cx.now(), conn, &tag).into_iter().chain(next).min();
         cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(u64::MAX)));
     }
 

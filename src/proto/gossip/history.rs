@@ -1,0 +1,60 @@
+//! Limits how long a peer keeps messages, and how far back it fetches them (`PeerConfig::history`).
+//!
+//! Each link has the shorter history of its two peers. Comparisons over it cover only the messages of that time, so they
+//! match although one side keeps more. To the other side, older messages are like those for which the list had no room:
+//! it is told of them, and reports those that it should have got. New messages are passed on whatever their age is.
+
+use std::time::Duration;
+
+use super::MAX_AGE;
+use super::link::Link;
+use super::missed::MAX_UNKNOWN_ORIGINS;
+use super::plumtree::Plumtree;
+use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::custody::Custody;
+use crate::proto::message::signal::Signal;
+
+/// Time beyond the history for which a message is held, so that it can be delivered, read and requested.
+pub(crate) const KEPT_LONGER: Duration = Duration::from_secs(30);
+/// Time within which the first comparison over a link begins. Messages that leave the history meanwhile are not sent.
+const FIRST_STEP: Duration = Duration::from_secs(2);
+
+impl Plumtree {
+    /// Sends the history over a new link, unless it has the full length.
+    pub(crate) fn send_history(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if self.history < MAX_AGE {
+            turn.send(conn, Custody::History(self.history));
+        }
+    }
+
+    /// Handles the history of the other side of a link.
+    pub(crate) fn on_history(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, history: Duration) {
+        // Only the first one counts, because each costs a walk through the list.
+        let is_news = |link: &&mut Link| link.history == self.history && history < self.history;
+        if let Some(link) = self.links.get_mut(&conn).filter(is_news) {
+            link.history = history;
+            self.send_evicted(turn, conn);
+        }
+    }
+
+    /// Tells a new neighbour which messages it cannot get from this peer.
+    pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        let Some(link) = self.links.get(&conn).filter(|link| !link.guest) else { return };
+        let from =
+            (link.history < MAX_AGE).then(|| turn.now.saturating_sub(link.history) + FIRST_STEP);
+        for evicted in self.list.evicted(turn.now, from).take(MAX_UNKNOWN_ORIGINS) {
+            turn.send(conn, Signal::Evicted(evicted));
+        }
+    }
+
+    /// Drops the messages from before the history, unless a neighbour waits for them.
+    pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
+        let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
+        let old = self.list.iter().take_while(|(_, message)| message.received() < before);
+        let is_free = |position: &u64| !self.links.values().any(|link| link.owes(*position));
+        for position in old.map(|(position, _)| position).filter(is_free).collect::<Vec<_>>() {
+            self.list.evict_at(position);
+        }
+    }
+}
