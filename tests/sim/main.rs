@@ -72,6 +72,7 @@ mod forced;
 #[cfg(test)]
 mod forged;
 #[cfg(test)]
+mod gaps;
 mod heal;
 mod history;
 #[cfg(test)]

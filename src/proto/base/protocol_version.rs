@@ -53,6 +53,8 @@ pub(crate) enum Ability {
     AnswersListLookup,
     /// Offers new messages before a history, if it is asked to.
     OffersNewFirst,
+    /// Says where the messages of an origin start also over a connection for one comparison.
+    AnswersGuests,
 }
 
 /// A protocol version that this process speaks.
@@ -76,6 +78,7 @@ impl ProtocolVersion {
             | ReadsPackedMetadata => VERSION_12,
             ReportsNeeds | KeepsOrder | AnswersListLookup => VERSION_13,
             OffersNewFirst => VERSION_14,
+            AnswersGuests => VERSION_15,
         }
     }
 

@@ -120,10 +120,10 @@ impl PeerMachine {
                 let paths = self.gossip.paths(self.cx.now());
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
-            (Session::Neighbour(_), Ordered::AskStart(tag)) => {
+            (Session::Neighbour(_) | Session::Sync { .. }, Ordered::AskStart(tag)) => {
                 self.with_order(|order, cx, from| order.start_asked(cx, from, tag, conn));
             }
-            (Session::Neighbour(_), Ordered::Start(tag, number)) => {
+            (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Start(tag, number)) => {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
             }
             (Session::Neighbour(_), Ordered::FirstNew(tag, number)) => {

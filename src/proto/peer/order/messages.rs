@@ -97,7 +97,9 @@ impl DeliveryOrder {
         let is_owed = self.started <= arrival.published();
         let is_in_turn = match self.sequences.next(&arrival.tag) {
             Some(next) if arrival.gossip.number < next => false,
-            next => next == Some(arrival.gossip.number) || !is_owed,
+            Some(next) if arrival.gossip.number == next => true,
+            // A history may begin anywhere.
+            _ => !is_owed && !self.sequences.has_delivered(&arrival.tag),
         };
         let (mark, reason) =
             match (lacks_writes, is_in_turn || self.flaw == OrderFlaw::IgnoresNumbers) {

@@ -10,6 +10,7 @@ use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 use crate::proto::message::order::Ordered;
+use crate::proto::peer::connections::Session;
 use crate::proto::peer::context::Context;
 
 /// Number of origins from which those that the list has forgotten are dropped.
@@ -38,6 +39,10 @@ impl Sequences {
     /// The number of an origin's next message, if that is known.
     pub fn next(&self, tag: &Tag) -> Option<u64> {
         self.origins.get(tag)?.next
+    }
+
+    pub fn has_delivered(&self, tag: &Tag) -> bool {
+        self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
     }
 
     /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
@@ -74,8 +79,11 @@ impl Sequences {
 
     /// Asks a neighbour where to start, unless a message was delivered. Returns false if it cannot answer.
     pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
-        let can_answer =
-            cx.connections.is_link(conn) && cx.connections.has(conn, Ability::KeepsOrder);
+        let can_answer = match cx.connections.get(conn) {
+            Some(Session::Neighbour(_)) => cx.connections.has(conn, Ability::KeepsOrder),
+            Some(Session::Sync { .. }) => cx.connections.has(conn, Ability::AnswersGuests),
+            _ => false,
+        };
         let can_wait = !cx.config.delivery_wait.is_zero();
         if can_answer
             && can_wait
@@ -90,7 +98,7 @@ impl Sequences {
     pub fn asked(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, conn: Conn) {
         let next = match self.origins.get_mut(&tag) {
             Some(Sequence { next: None, askers, .. }) => {
-                askers.retain(|asker| *asker != conn && cx.connections.is_link(*asker));
+                askers.retain(|asker| *asker != conn && cx.connections.get(*asker).is_some());
                 return askers.push(conn);
             }
             Some(sequence) => sequence.next,
@@ -124,7 +132,7 @@ impl Sequences {
         let askers =
             self.origins.get_mut(&tag).map(|sequence| std::mem::take(&mut sequence.askers));
         for conn in askers.into_iter().flatten() {
-            if cx.connections.is_link(conn) {
+            if cx.connections.get(conn).is_some() {
                 self.asked(cx, gossip, tag, conn);
             }
         }

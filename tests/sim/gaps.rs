@@ -1,0 +1,84 @@
+//! The reports of missed messages and the flag `incomplete` say what has happened, also after partitions and restarts.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rumormill::proto::machine::commands::ToHost;
+
+use super::bandwidth::Rates;
+use super::node::NodeId;
+use super::slow_links::{Figure, Goal, ZERO, judge};
+use super::workload::{Job, Workload, missed};
+use crate::support::depth::from_env;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Streams as their messages a second and the bytes of each. The last two overflow the lists.
+const STREAMS: [(u32, usize); 4] = [(20, 100), (20, 20_000), (600, 100), (60, 20_000)];
+
+/// The number of messages that a peer has delivered without a flag, and before an earlier one.
+fn unflagged_overtakers(load: &Workload, id: NodeId) -> usize {
+    let replies = load.other_replies.iter().flatten().filter(|(at, _)| *at == id);
+    let deliveries: Vec<_> = replies
+        .filter_map(|(_, reply)| match reply {
+            ToHost::Delivered(it) => Some((it.message.gossip.number, it.mark.is_some())),
+            _ => None,
+        })
+        .collect();
+    if from_env("RUMORMILL_SIM_SEED").is_some() {
+        let runs = deliveries.chunk_by(|one, next| *next == (one.0 + 1, one.1));
+        runs.for_each(|run| println!("{} from {:?}", run.len(), run[0]));
+    }
+    // A flag stands for all earlier messages.
+    let (mut excused, mut unflagged, mut count) = (0, 0, 0);
+    for (number, is_flagged) in deliveries {
+        count += usize::from(excused < number && number < unflagged);
+        if is_flagged && number > unflagged {
+            excused = excused.max(number);
+        } else if !is_flagged {
+            unflagged = unflagged.max(number);
+        }
+    }
+    count
+}
+
+/// One peer publishes, while two others are cut off. One of those restarts meanwhile.
+fn partition(number: u64) -> (Workload, Vec<Figure>) {
+    let mut rng = SmallRng::seed_from_u64(number);
+    // These numbers have only nodes of this release. The second kind has a key.
+    let mut load =
+        Workload::new(8 * number + 7 * (number % 2), *[0, 3].choose(&mut rng).unwrap(), 6);
+    (load.world.disks_survive, load.world.keeps_neighbours) = (true, true);
+    if rng.random() {
+        load.set_all_rates(Rates::mbit(50.0));
+    }
+    let [publisher, away, restarted] = load.peers.sample_array(&mut rng).unwrap();
+    let (rate, bytes) = STREAMS[(number / 2) as usize % STREAMS.len()];
+    load.offer(publisher, &Job::Publish(bytes), rate * rng.random_range(20..50), SECOND / rate);
+    load.run_for(rng.random_range(1..5) * SECOND);
+    load.world.cut(1 << away | 1 << restarted);
+    load.run_for(rng.random_range(1..20) * SECOND);
+    load.crash(restarted);
+    load.run_for(SECOND);
+    load.other_replies = Some(Vec::new());
+    load.world.start(restarted);
+    load.run_for(rng.random_range(1..20) * SECOND);
+    load.world.heal();
+    load.run_until(120 * SECOND, |load| load.unaccepted() == 0);
+    load.run_for(45 * SECOND);
+    let (lacking, reported) =
+        (load.undelivered(&[away]) as f64, missed(load.world.nodes[away].peer().unwrap()) as f64);
+    let figures = vec![
+        ("missed", lacking, Goal::None),
+        ("missed and not reported", (lacking - reported).max(0.0), ZERO),
+        ("reported and not missed", (reported - lacking).max(0.0), ZERO),
+        ("overtaken without a flag", unflagged_overtakers(&load, restarted) as f64, ZERO),
+    ];
+    (load, figures)
+}
+
+#[test]
+fn reports_and_flags_are_true_after_a_partition() {
+    judge("partition", 24, partition);
+}
