@@ -1,11 +1,11 @@
-//! Networks in the middle of an upgrade. In three of eight checked runs, some nodes speak only protocol
-//! version 10, 11, 12 or 13. All that crosses their links is encoded in that version, and decoded again.
+//! Networks in the middle of an upgrade. In three of eight checked runs, some nodes speak only one of the protocol
+//! versions 10 to 14. All that crosses their links is encoded in that version, and decoded again.
 //!
 //! `.ci/mixed` runs the machines and the programs of earlier releases.
 
 use rumormill::net::codec::{
     self, EncodeError, HEADER, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12,
-    VERSION_13, VersionRange,
+    VERSION_13, VERSION_14, VersionRange,
 };
 use rumormill::proto::message::{Envelope, Greeting, Response};
 
@@ -15,7 +15,7 @@ use super::world::World;
 
 /// The version that the old nodes of a run speak.
 pub fn old_version(number: u64) -> ProtocolVersion {
-    [VERSION_10, VERSION_11, VERSION_12, VERSION_13][(number / 8 % 4) as usize]
+    [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14][(number / 8 % 5) as usize]
 }
 
 /// The old nodes of a run, as bits. It takes no random number from the run, so the faults of a run do
