@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::window::{MAX_PIPE, Window};
 use crate::proto::base::bound::Bound;
+use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -27,8 +28,11 @@ const GOSSIP_BYTES: usize = 40;
 /// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
 /// bytes.
 pub(crate) const LARGE: usize = 8 << 10;
-/// Bytes of offered payloads under way below which another offer is made. They fill a local link.
+/// Bytes under way on one link below which it gets another offer. They fill a local link.
 const WINDOW: usize = 32 << 10;
+/// Bytes of offered payloads under way on all links below which another offer is made. So one large payload is enough,
+/// and its receiver passes it on before a second copy can fill the uplink.
+const SHARED_WINDOW: usize = LARGE;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
@@ -191,7 +195,10 @@ impl Outflow {
             .map(|(bytes, until)| (bytes, until + self.round_trips()))
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
-        Some((bytes.saturating_sub(self.pipe()), until))
+        // On a short link, the pipe shows only the burst that a rate limiter has once let through.
+        let round_trip = self.window.round_trip();
+        let held = if round_trip < LOCAL { self.window.needed_for(rate) } else { self.pipe() };
+        Some((bytes.saturating_sub(held), until))
     }
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
@@ -586,7 +593,7 @@ impl Uplink {
         }
         let load = usize::try_from(load).unwrap_or(usize::MAX);
         ready.retain(|(_, conn, _)| {
-            !Bound::OfferWindow.is_reached(load, WINDOW) || pace.is_slow(*conn)
+            !Bound::OfferWindow.is_reached(load, SHARED_WINDOW) || pace.is_slow(*conn)
         });
         let prefers_one = self.next_trial.is_some_and(|at| now < at);
         let place = |(lane, _, link): &(Traffic, Conn, &Outflow)| {

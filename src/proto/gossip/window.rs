@@ -50,6 +50,11 @@ impl Window {
         u64::try_from(bytes).unwrap_or(u64::MAX).min(MAX_PIPE)
     }
 
+    /// The bytes under way that keep the link busy at this rate.
+    pub fn needed_for(&self, rate: u64) -> u64 {
+        (GAIN * self.in_a_round_trip(rate)).min(MAX_PIPE)
+    }
+
     pub fn pipe(&self) -> u64 {
         self.pipe.unwrap_or_else(|| self.in_a_round_trip(FIRST_RATE).min(MAX_FIRST))
     }
@@ -69,7 +74,7 @@ impl Window {
         self.measuring = (now, confirmed);
         let rate =
             u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros()).unwrap_or(u64::MAX);
-        let (before, needed) = (self.pipe(), (GAIN * self.in_a_round_trip(rate)).min(MAX_PIPE));
+        let (before, needed) = (self.pipe(), self.needed_for(rate));
         self.pipe =
             Some(if was_late { needed.max(before - before / 4) } else { needed.max(before) });
         self.full_rate = was_late.then_some((rate, now));
