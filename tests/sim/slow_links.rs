@@ -90,6 +90,12 @@ fn younger_peer(load: &Workload, number: u64) -> NodeId {
     load.peers[1 + (number as usize * 7 + 4) % (load.peers.len() - 1)]
 }
 
+/// The oldest peer, the newest, or one in the middle.
+fn any_peer(load: &Workload, number: u64) -> NodeId {
+    let count = load.peers.len();
+    load.peers[[0, count - 1, count / 2][number as usize % 3]]
+}
+
 fn peers_except(load: &Workload, except: NodeId) -> Vec<NodeId> {
     load.peers.iter().copied().filter(|id| *id != except).collect()
 }
@@ -161,9 +167,9 @@ pub fn deliver_to_all(mut load: Workload) -> (Workload, Vec<Figure>) {
     (load, figures)
 }
 
-/// The runs of a stream, and the goal of their p99. That is below 500 ms in three of four runs with a slow oldest
-/// member, and about 1.5 s in the others. Any new message changes each run, so the median needs many.
-const STREAM_RUNS: (u64, Goal) = (21, Goal::Median(500.0));
+/// The runs of a stream. With a slow oldest member, one in four has a p99 of about 1.5 s. Any new message changes each
+/// run, so the median needs many.
+const STREAM_RUNS: u64 = 21;
 
 /// Publishes messages of 16 kB for 10 s at a quarter of the rate of 10 Mbit/s. The oldest of the 20
 /// peers may have other rates, and is then not waited for.
@@ -173,14 +179,15 @@ fn stream(number: u64, oldest: Option<Rates>) -> (Workload, Vec<Figure>) {
     let mut load = network(number, 20, rates);
     load.world.set_rates(load.peers[0], oldest.unwrap_or(rates));
     let peers = load.peers[usize::from(oldest.is_some())..].to_vec();
-    let publisher = younger_peer(&load, number);
+    let publisher = if oldest.is_some() { younger_peer } else { any_peer }(&load, number);
     load.offer(publisher, &Job::Publish(PAYLOAD), 200, rates.link_time(PAYLOAD) * 4);
     deliver(&mut load, &peers);
     load.run_for(AFTERMATH);
     let deliveries = load.delivered.values().map(|of| of.len()).sum::<usize>();
     let needed = (deliveries - load.accepted.len()) * PAYLOAD;
     let mut figures = losses(&load, &peers);
-    figures.push(("p99 in ms", p99(&load, &peers), STREAM_RUNS.1));
+    let goal = Goal::Median(if oldest.is_some() { 500.0 } else { 150.0 });
+    figures.push(("p99 in ms", p99(&load, &peers), goal));
     figures.push(("copies", copies(&load, needed), Goal::Median(1.2)));
     (load, figures)
 }
@@ -218,8 +225,8 @@ fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
 }
 
 #[test]
-fn a_stream_at_a_quarter_of_the_rate_arrives_in_300_ms_and_about_once() {
-    judge("stream", STREAM_RUNS.0, |number| stream(number, None));
+fn a_stream_at_a_quarter_of_the_rate_arrives_in_150_ms_and_about_once() {
+    judge("stream", STREAM_RUNS, |number| stream(number, None));
 }
 
 fn large_message_to_slow_member(name: &str, rates: Rates) {
@@ -252,7 +259,7 @@ fn a_large_message_reaches_a_very_slow_member_in_time_and_without_suspicions() {
 
 #[test]
 fn a_slow_oldest_member_does_not_delay_the_others() {
-    judge("slow oldest member", STREAM_RUNS.0, |number| {
+    judge("slow oldest member", STREAM_RUNS, |number| {
         let (load, mut figures) = stream(number, Some(Rates::mbit(0.25)));
         figures.push(suspicions(&load));
         figures.push(("clock warnings", load.logged("clock skew") as f64, ZERO));
@@ -278,6 +285,22 @@ fn writes_reach_all_replicas_in_six_link_times_and_about_once() {
             ("copies", copies(&load, 19 * 8 * MB), Goal::Median(1.3)),
             tallied(&load, FULL_QUEUES, ZERO),
             ("unfinished", f64::from(took.is_none()), ZERO),
+        ];
+        (load, figures)
+    });
+}
+
+#[test]
+fn writes_are_no_slower_on_links_on_which_a_frame_takes_half_a_second() {
+    judge("thin writes", TIMED_RUNS, |number| {
+        let rates = Rates::mbit(5.0);
+        let mut load = network(number, 20, rates);
+        load.offer(any_peer(&load, number), &Job::Write(value(MB / 10)), 80, Duration::ZERO);
+        let took = replicate(&mut load, 80);
+        let figures = vec![
+            ("link times", ratio(took, rates.link_time(8 * MB)), Goal::Median(2.5)),
+            ("copies", copies(&load, 19 * 8 * MB), Goal::Median(1.3)),
+            ("unready peers", load.logged("store is behind") as f64, ZERO),
         ];
         (load, figures)
     });

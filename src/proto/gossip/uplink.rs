@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::window::{MAX_PIPE, Window};
+use super::window::{MAX_PIPE, Window, rate_of};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
@@ -47,7 +47,10 @@ const EARLY_MARK_BYTES: u64 = 64 << 10;
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link comes before those that accept every offer.
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
-/// The same during a stop, for one link at a time.
+/// Number of offers that are served in their order between two of such a link. On a slow uplink one transfer takes as
+/// long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
+const SERVED_IN_ORDER: u32 = 3;
+/// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,6 +115,8 @@ struct Outflow {
     /// Bytes of the offer that waits for its answer, and the time at which it was first made.
     offer: Option<(u64, Time)>,
     last_offer: Time,
+    /// Whether the link had been passed over before its last offer.
+    was_passed_over: bool,
     /// The time since which the neighbour has accepted every offer.
     accepts_since: Option<Time>,
     window: Window,
@@ -121,6 +126,8 @@ struct Outflow {
     is_stream: bool,
     /// The last report of the neighbour, and its time.
     intake: (Intake, Time),
+    /// Bytes a second of the last long transfer that the neighbour has accepted, and its end.
+    served_rate: (u64, Time),
 }
 
 impl Outflow {
@@ -205,18 +212,22 @@ impl Outflow {
     /// all of them alike. This way it delays the last ones, and they find other sources.
     fn rank(&self, now: Time, prefers_one: bool) -> (u8, Time) {
         match self.accepts_since {
-            _ if !prefers_one && now.since(self.last_offer) > MAX_PASSED_OVER => {
-                (0, self.last_offer)
-            }
+            _ if !prefers_one && self.is_passed_over(now) => (0, self.last_offer),
             Some(since) => (1, since),
             None => (2, self.last_offer),
         }
     }
 
-    /// Bytes a second at which the neighbour takes payloads. It measures only those that it has fetched.
+    fn is_passed_over(&self, now: Time) -> bool {
+        now.since(self.last_offer) > MAX_PASSED_OVER
+    }
+
+    /// Bytes a second at which the neighbour takes payloads. It reports that only once it has fetched messages.
     fn rate(&self, now: Time) -> Option<u64> {
         let (rate, at) = if self.is_stream {
             self.window.full_rate?
+        } else if self.intake.0.rate == 0 {
+            self.served_rate
         } else {
             (self.intake.0.rate, self.intake.1)
         };
@@ -314,6 +325,8 @@ pub(crate) struct Uplink {
     next_trial: Option<Time>,
     /// The lane of the last offer. The two take turns.
     last_lane: Traffic,
+    /// Number of offers that have been served since that of a link which was passed over.
+    served_in_order: u32,
 }
 
 impl Uplink {
@@ -498,6 +511,10 @@ impl Uplink {
         let Some(link) = self.links.get_mut(&conn) else { return };
         while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
+            let (bytes, since) = (mark.total - link.confirmed, mark.at.max(link.last_receipt));
+            if mark.was_offered && bytes >= WINDOW as u64 {
+                link.served_rate = (rate_of(bytes, now.since(since)), now);
+            }
             (link.confirmed, link.last_receipt) = (mark.total, now);
             link.marks.pop_front();
             link.window.confirm(now, link.confirmed, was_late);
@@ -519,7 +536,7 @@ impl Uplink {
                 turn.timed_out("answer to an offer");
             }
             link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
-            link.last_offer = now;
+            (link.was_passed_over, link.last_offer) = (link.is_passed_over(now), now);
             self.next_trial
                 .iter_mut()
                 .filter(|at| **at <= now)
@@ -538,6 +555,8 @@ impl Uplink {
     pub fn serve_offer(&mut self, conn: Conn, serial: Option<u64>) {
         if let Some(link) = self.links.get_mut(&conn) {
             (link.offer, link.has_served) = (None, true);
+            self.served_in_order =
+                if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
             link.accepts_since.get_or_insert(link.last_offer);
             link.served = serial.unwrap_or(link.served);
             self.unmarked.push(conn);
@@ -595,7 +614,8 @@ impl Uplink {
         ready.retain(|(_, conn, _)| {
             !Bound::OfferWindow.is_reached(load, SHARED_WINDOW) || pace.is_slow(*conn)
         });
-        let prefers_one = self.next_trial.is_some_and(|at| now < at);
+        let prefers_one =
+            self.next_trial.map_or(self.served_in_order < SERVED_IN_ORDER, |at| now < at);
         let place = |(lane, _, link): &(Traffic, Conn, &Outflow)| {
             (*lane == self.last_lane, link.rank(now, prefers_one))
         };

@@ -18,6 +18,11 @@ pub(super) const MAX_PIPE: u64 = 4 << 20;
 /// The multiple of the measured product that may be under way.
 const GAIN: u64 = 2;
 
+/// Bytes a second.
+pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
+    u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
     round_trip: Option<Duration>,
@@ -72,8 +77,7 @@ impl Window {
             return;
         }
         self.measuring = (now, confirmed);
-        let rate =
-            u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros()).unwrap_or(u64::MAX);
+        let rate = rate_of(bytes, time);
         let (before, needed) = (self.pipe(), self.needed_for(rate));
         self.pipe =
             Some(if was_late { needed.max(before - before / 4) } else { needed.max(before) });
