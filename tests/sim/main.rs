@@ -73,7 +73,9 @@ mod forced;
 mod forged;
 #[cfg(test)]
 mod gaps;
+#[cfg(test)]
 mod heal;
+#[cfg(test)]
 mod history;
 #[cfg(test)]
 mod holder_store;
