@@ -13,6 +13,10 @@
 //! A message that this peer has refused, or cannot check yet, is compared as a *placeholder*, so that no neighbour sends
 //! it again. A neighbour that has never received it would differ in each round, and no round could mend that. So the
 //! digests over a link leave out the placeholders that its last round has found missing at the other side.
+//!
+//! During a *flood* the lists overflow, and no two of them match: a peer that lags lacks the newest messages, and still
+//! holds those that its neighbours have dropped. Offers already take care of that. So the regular rounds go on, but they mend
+//! only what was lost on the link and the messages of other publishers. Follow-ups wait for the end of the flood.
 
 use std::time::Duration;
 
@@ -77,8 +81,19 @@ impl Plumtree {
         self.send_digest(turn, conn, all);
     }
 
+    /// Whether a flood is under way over a link with offers, and has replaced its messages from before that link.
+    fn is_flooded(&self, now: Time, conn: Conn) -> bool {
+        let since = self.links.get(&conn).map(|link| link.since);
+        self.list.is_overflowing(now)
+            && self.uplink.has(conn)
+            && since < self.list.cutoff_with_quotas()
+    }
+
     /// Sends another digest, because one round may not have sent all missing messages.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if self.is_flooded(turn.now, conn) {
+            return self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
+        }
         let Some(link) = self.links.get_mut(&conn) else { return };
         let is_busy = self.uplink.is_congested(conn) || self.creditors.contains(&conn);
         if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
@@ -266,7 +281,7 @@ impl Plumtree {
         oldest: Option<Duration>,
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
-        let mut resent = 0;
+        let (mut resent, is_flooded) = (0, self.is_flooded(now, conn));
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
@@ -292,6 +307,9 @@ impl Plumtree {
                     settled(question.asked) && question.accounts_for(*position) && !is_unoffered;
                 resent += u64::from(lost);
                 lost
+            } else if is_flooded && received > link.since && self.list.is_at_quota(&entry) {
+                // Owing it would keep this peer from taking new messages, until the neighbour has declined it.
+                false
             } else {
                 // A message that arrived while this link was up was pushed or announced over it.
                 // Leave it to gossip at first.

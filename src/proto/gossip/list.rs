@@ -67,6 +67,10 @@ const HISTORY_STEP: Duration = Duration::from_secs(5);
 /// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
 /// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
+/// Time for which each evicted message counts. These times add up from 500 evictions a second on.
+const EVICTION_COST: Duration = Duration::from_millis(2);
+/// Maximum sum of those times. The list is overflowing above half of it, so that ends at most 2 s after a flood.
+const MAX_OVERFLOW: Duration = Duration::from_secs(4);
 
 /// A message in the list.
 #[derive(Clone, Copy, Debug)]
@@ -210,6 +214,8 @@ pub struct MessageList {
     quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
+    /// The time until which the recent evictions count.
+    overflows_until: Time,
     origins: OriginTable,
 }
 
@@ -430,7 +436,7 @@ impl MessageList {
     fn evict_for_quota(&mut self, now: Time, position: u64) {
         let published = self.entry(position).map(|entry| entry.published_here().min(now));
         self.quota_cutoff = self.quota_cutoff.max(published);
-        self.dropped += 1;
+        self.count_eviction(now);
         self.evict_at(position);
     }
 
@@ -439,8 +445,24 @@ impl MessageList {
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
         self.cutoff = self.cutoff.max(Some(published));
-        self.dropped += 1;
+        self.count_eviction(now);
         self.evict_at(first);
+    }
+
+    fn count_eviction(&mut self, now: Time) {
+        self.dropped += 1;
+        self.overflows_until =
+            (self.overflows_until.max(now) + EVICTION_COST).min(now + MAX_OVERFLOW);
+    }
+
+    /// Whether messages pass through so quickly that the lists of two healthy peers differ by hundreds.
+    pub(super) fn is_overflowing(&self, now: Time) -> bool {
+        self.overflows_until.since(now) > MAX_OVERFLOW / 2
+    }
+
+    /// Whether the publisher of a message has no room for another one like it.
+    pub(super) fn is_at_quota(&self, message: &HeldMessage<'_>) -> bool {
+        self.dropped_for(&message.origin.tag, (1, message.cost())).next().is_some()
     }
 
     /// Drops a message that a neighbour may still miss.
