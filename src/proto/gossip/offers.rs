@@ -177,16 +177,24 @@ impl Plumtree {
                 lower < number && links.iter().any(|other| other.is_due(position))
             })
         };
-        let moving: Vec<&Link> =
-            links.iter().copied().filter(|link| link.owed.has_moved(&tag)).collect();
-        if drops_owed((count, bytes), &links)
-            || !moving.is_empty()
-                && drops_owed((count + MARGIN_MESSAGES, bytes + MARGIN_BYTES), &moving)
-        {
+        if drops_owed(size, &links) {
             return false;
         }
-        // Origins that are behind at the same time share half of the list.
         let backlogs = self.backlogs(&links);
+        // The walk through the margin is long, so it is left out while the backlog is far from it.
+        let with_margin = (count + MARGIN_MESSAGES, bytes + MARGIN_BYTES);
+        let may_reach_margin = backlogs.get(&tag).is_some_and(|(_, (count, bytes))| {
+            count + with_margin.0 > MAX_MESSAGES_OF_PEER
+                || bytes + with_margin.1 > MAX_BYTES_OF_PEER
+        });
+        if may_reach_margin {
+            let moving: Vec<&Link> =
+                links.iter().copied().filter(|link| link.owed.has_moved(&tag)).collect();
+            if !moving.is_empty() && drops_owed(with_margin, &moving) {
+                return false;
+            }
+        }
+        // Origins that are behind at the same time share half of the list.
         let shares = 2 * backlogs.len();
         backlogs.get(&tag).is_none_or(|(next, (count, bytes))| {
             number <= *next || *count <= MAX_MESSAGES / shares && *bytes <= MAX_BYTES / shares
