@@ -134,7 +134,7 @@ impl Author {
 
     /// Builds and signs the next message of this peer. It counts as published only after
     /// `record_published`.
-    pub fn next_message(&self, now: Time, payload: Bytes) -> Gossip {
+    pub fn next_message(&self, now: Time, payload: Bytes) -> (Gossip, MessageId) {
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
         let mut gossip = Gossip {
             origin: self.me,
@@ -145,13 +145,14 @@ impl Author {
             payload,
             signature: None,
         };
+        let id = message_id(&gossip);
         if let Some(signer) = &self.signing
             && (self.signed || self.is_needed)
         {
-            let statement = statement(&self.network.name, &message_id(&gossip));
+            let statement = statement(&self.network.name, &id);
             gossip.signature = Some(Box::new(signer.sign(&statement)));
         }
-        gossip
+        (gossip, id)
     }
 
     /// Counts the next message as published, at this position of the message log.
@@ -401,7 +402,7 @@ mod tests {
     fn a_message_needs_the_signature_of_its_origin() {
         let (one, other) = (author(1, 3), author(2, 3));
         let who = |number| Toy(number).identity();
-        let genuine = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        let (genuine, _) = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
         let check = |gossip: &Gossip, census: &TestMembers| {
             other.check((gossip, None), &message_id(gossip), None, census)
         };
@@ -436,7 +437,7 @@ mod tests {
     #[test]
     fn messages_are_unsigned_in_a_network_without_identities() {
         let one = author(1, 0);
-        let gossip = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
+        let (gossip, _) = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
         assert_eq!(gossip.signature, None);
         let nobody = TestMembers { can_be: Vec::new(), news: false, present: 0 };
         assert_eq!(

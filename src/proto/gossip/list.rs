@@ -228,7 +228,7 @@ impl MessageList {
         gossip: &Gossip,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Offer {
-        self.offer_checked(now, gossip, is_member, |_, _| Ok(None))
+        self.offer_checked(now, gossip, None, is_member, |_, _| Ok(None))
     }
 
     /// Adds to the age of an arriving message the time that it is known to have waited on links. The
@@ -241,11 +241,12 @@ impl MessageList {
     }
 
     /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. `check`
-    /// runs last, and gets the message ID and the origin, if that is known.
+    /// runs last, and gets the message ID and the origin, if that is known. A caller that has the `id` saves a hash.
     pub(super) fn offer_checked(
         &mut self,
         now: Time,
         gossip: &Gossip,
+        id: Option<MessageId>,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
         check: impl FnOnce(&MessageId, Option<&OriginState>) -> Result<Option<Identity>, Rejection>,
     ) -> Offer {
@@ -257,7 +258,7 @@ impl MessageList {
         if let Some(refusal) = self.check_limits(now, known, gossip) {
             return Offer::Refused(refusal);
         }
-        let id = message_id(gossip);
+        let id = id.unwrap_or_else(|| message_id(gossip));
         let identity = match check(&id, known.and_then(|index| self.origin(index))) {
             Ok(identity) => identity,
             Err(refusal) => return Offer::Refused(refusal),

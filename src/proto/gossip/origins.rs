@@ -167,9 +167,15 @@ impl OriginState {
         self.earlier_paid_until.since(now) > OWN_BURST
     }
 
+    /// The checked burst that has some message with this number.
+    pub(super) fn burst_at(&self, number: u64) -> Option<&Arc<Burst>> {
+        let (_, burst) = self.bursts.range(..=number).next_back()?;
+        burst.stamp_of(number).is_some().then_some(burst)
+    }
+
     /// The checked burst that has a message.
     pub(super) fn burst_of(&self, id: &MessageId, gossip: &Gossip) -> Option<&Arc<Burst>> {
-        let (_, burst) = self.bursts.range(..=gossip.number).next_back()?;
+        let burst = self.burst_at(gossip.number)?;
         (*burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref())).then_some(burst)
     }
 

@@ -56,7 +56,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::id::{MessageId, message_id, tag};
+use crate::proto::message::id::{message_id, tag};
 use crate::proto::message::{Broadcast, Envelope, Gossip, Message, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
@@ -526,7 +526,7 @@ impl Plumtree {
         from: Option<Remote>,
         (gossip, past): (&Gossip, Option<VersionVector>),
         position: u64,
-    ) -> MessageId {
+    ) {
         self.list.add_past(position, past.as_ref());
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
@@ -536,7 +536,6 @@ impl Plumtree {
         self.report_unfetched(turn);
         let (gossip, at) = (gossip.clone(), turn.now);
         self.arrivals.push_back(Arrival { id, tag, gossip, past, from, position, at, was_logged });
-        id
     }
 
     /// Pushes, offers or announces a new message.
@@ -574,7 +573,13 @@ impl Plumtree {
         if let Some(entry) = self.list.entry(position)
             && !conns.is_empty()
         {
-            let (burst, mut is_signed) = (entry.origin.burst_of(entry.id, &gossip), None);
+            // This peer uses each of its own numbers once, so those stamps need no check.
+            let burst = if self.author.is_origin_of(&gossip) {
+                entry.origin.burst_at(gossip.number)
+            } else {
+                entry.origin.burst_of(entry.id, &gossip)
+            };
+            let mut is_signed = None;
             conns.retain(|conn| {
                 match burst.zip(self.links.get_mut(conn).filter(|link| link.takes_bursts)) {
                     Some((burst, Link { bursts: [_, sent], .. })) => {

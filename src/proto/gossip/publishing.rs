@@ -47,12 +47,12 @@ impl Plumtree {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }
-        let gossip = self.author.next_message(turn.now, payload);
-        match self.list.offer(turn.now, &gossip, |_, _| true) {
+        let (gossip, id) = self.author.next_message(turn.now, payload);
+        match self.list.offer_checked(turn.now, &gossip, Some(id), |_, _| true, |_, _| Ok(None)) {
             Offer::New(position) => {
                 self.author.record_published(position);
                 self.handed.add_own(position);
-                let id = self.arrived(turn, None, (&gossip, past), position);
+                self.arrived(turn, None, (&gossip, past), position);
                 if self.author.is_checking() {
                     let is_large = gossip.payload.len() >= LARGE;
                     let is_full = self.burst.add(turn.now, position, gossip);

@@ -93,7 +93,7 @@ impl Plumtree {
         let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
         // Set once a signature is checked, to the burst if that had it.
         let (mut checked, mut has_known_burst) = (None, false);
-        let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
+        let offer = self.list.offer_checked(turn.now, &gossip, None, is_member, |id, origin| {
             let identity = origin.and_then(|origin| origin.identity);
             let is_former =
                 identity.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
