@@ -69,8 +69,13 @@ impl Startup {
     ) -> Result<(Self, Port), ExitReason> {
         let is_followed = has_console || common.http.is_some();
         let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
-        let sinks =
-            Log { followed, sink: Arc::new(handle.clone()), is_of_program: true, ..Log::default() };
+        let sinks = Log {
+            followed,
+            sink: Arc::new(handle.clone()),
+            is_of_program: true,
+            names_origins: Severity::Info <= common.log_level.into(),
+            ..Log::default()
+        };
         let mut tasks = Tasks::new();
         let (mut port, source) = match common.http {
             None => (Port::from(listener), None),

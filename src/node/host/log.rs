@@ -39,6 +39,8 @@ pub(crate) struct Log {
     pub dropped: Dropped,
     /// Whether the node is that of `seed` or `peer`, and not embedded.
     pub is_of_program: bool,
+    /// Whether `gossip received` names the origin. That line is formatted at once, so a program that drops it does without.
+    pub names_origins: bool,
     pub clock: Clock,
 }
 
@@ -66,6 +68,7 @@ impl Default for Log {
             followed: None,
             dropped: Dropped::default(),
             is_of_program: false,
+            names_origins: false,
             clock: Clock::start(),
         }
     }

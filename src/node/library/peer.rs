@@ -145,7 +145,7 @@ impl Peer {
                 .with_lineage(&lineage)
                 .linked_before(neighbours);
         }
-        let peer = Self::run(machine.logging_origins(port.log.is_of_program), port, me, network);
+        let peer = Self::run(machine.logging_origins(port.log.names_origins), port, me, network);
         follow_names(&peer.handle, &membership);
         Ok(peer)
     }
@@ -202,7 +202,7 @@ impl Peer {
             ]);
         }
         Ok(Box::new(move |port: Port| {
-            let machine = machine.logging_origins(port.log.is_of_program);
+            let machine = machine.logging_origins(port.log.names_origins);
             let peer = Self::run_durable(
                 machine,
                 port,
