@@ -581,11 +581,16 @@ impl PeerMachine {
                     | ToPeerMachine::PublishUnordered { .. }
             )
         );
+        // Messages come by the thousand. A timer that one of them sets to now gets a turn of its own.
+        let is_message = is_publishing
+            || matches!(&input, Input::Received { message, .. } if message.gossip().is_some());
+        let has_timers = !is_message || self.next_due.is_some_and(|due| due <= now);
         self.step(|peer| peer.input(input));
         if !is_publishing {
             self.gossip.send_due_burst(&mut self.cx.turn());
         }
-        while let Some((due, part)) = self.next_timer()
+        while has_timers
+            && let Some((due, part)) = self.next_timer()
             && due <= now
         {
             self.step(|peer| peer.wake(part));
