@@ -14,8 +14,9 @@ use harness::{Cluster, Launch};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-const ROUNDS: usize = 3;
 const RECEIVERS: usize = 4;
+/// The publisher of each round: the oldest peer, the newest, and one in the middle.
+const PUBLISHERS: [usize; 3] = [0, RECEIVERS, RECEIVERS / 2];
 const RECORD: usize = 128;
 /// Number of records in a payload that is still pushed, and not offered.
 const RECORDS: usize = 62;
@@ -72,9 +73,10 @@ async fn publish(
     ((used() - used_before) * 1e6 / delivered as f64, expected - delivered)
 }
 
-async fn round(build: &Launch) -> [f64; 6] {
+async fn round(build: &Launch, publisher: usize) -> [f64; 6] {
     let launch = Launch { options: &["--log-level", "warn"], ..build.clone() }.with_key();
-    let cluster = Cluster::start(&launch, 1 + RECEIVERS).await;
+    let mut cluster = Cluster::start(&launch, 1 + RECEIVERS).await;
+    cluster.peers.swap(0, publisher);
     for (place, peer) in cluster.peers.iter().enumerate() {
         peer.process.pin(usize::from(place > 0));
     }
@@ -90,9 +92,9 @@ async fn round(build: &Launch) -> [f64; 6] {
 
 pub async fn measure(builds: &[Launch]) {
     let mut rounds = vec![Vec::new(); builds.len()];
-    for _ in 0..ROUNDS {
+    for publisher in PUBLISHERS {
         for (build, figures) in builds.iter().zip(&mut rounds) {
-            figures.push(round(build).await);
+            figures.push(round(build, publisher).await);
         }
     }
     let names = [
