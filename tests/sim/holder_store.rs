@@ -145,6 +145,36 @@ fn a_write_that_was_confirmed_after_the_release_is_still_missed() {
 }
 
 #[test]
+fn a_writer_that_refuses_the_poll_counts_as_lost_while_it_is_still_a_member() {
+    let mut load = network(0, 3, None);
+    let [writer, second, _] = load.peers[..] else { unreachable!() };
+    let (held, ..) = take(&mut load, writer, "job");
+    delay_disk(&mut load, writer, HOUR);
+    begin_write(&mut load, writer);
+    load.world.give(writer, Input::DiskStalled(true));
+    release(&mut load, writer, held);
+    load.run_for(SECOND / 10);
+    // The seeds get no answer, and so need longer than the grant to remove it.
+    load.world.cut_between(1 << writer, 0b111);
+    load.world.crash(writer);
+    assert_eq!(take(&mut load, second, "job").1, LastHolder::Lost);
+    assert_eq!(load.logged("dead-node committed"), 0);
+}
+
+#[test]
+fn a_grant_that_is_released_unused_passes_the_warning_of_a_dropped_write_on() {
+    let (mut load, [writer, second, third]) = release_with_a_write_under_way();
+    load.world.cut(1 << writer);
+    let (held, _, is_incomplete) = take(&mut load, second, "job");
+    assert!(is_incomplete);
+    load.run_for(40 * SECOND);
+    assert!(matches!(as_holder(&mut load, second, &held, read()), Err(StoreError::NotFound(_))));
+    load.world.command(second, ClaimCommand::Finish { held: held.clone(), work: Work::NotBegun });
+    release(&mut load, second, held);
+    assert_eq!(take(&mut load, third, "job").1, LastHolder::Lost);
+}
+
+#[test]
 fn an_unconfirmed_write_hides_no_loss_of_a_confirmed_one() {
     let mut load = network(0, 3, None);
     let [writer, second, _] = load.peers[..] else { unreachable!() };

@@ -241,6 +241,9 @@ impl HolderData {
     }
 
     pub fn answered(&mut self, inherited: Inherited) {
+        if inherited.may_lack_confirmed {
+            self.inheritance.last_holder = LastHolder::Lost;
+        }
         (self.inherited, self.asking) = (inherited, None);
     }
 

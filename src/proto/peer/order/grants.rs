@@ -24,8 +24,9 @@ pub(crate) struct Inherited {
     pub had: VersionVector,
     pub lacks: VersionVector,
     missing: MissingWrites,
-    /// Whether the last holder's peer has ended with writes under way, which no member has.
-    pub was_cut_short: bool,
+    /// Whether an unconfirmed write was dropped without an answer of its writer. That peer may have confirmed it behind a
+    /// cut, so the last holder counts as lost.
+    pub may_lack_confirmed: bool,
     /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
     /// The writes that the next holder needs if this one runs, and so accepts an incomplete grant.
@@ -75,7 +76,7 @@ pub(crate) struct DataWaiter {
     silent: Vec<Addr>,
     /// The needed writes that no other member has. It is known only if all have answered.
     nowhere: VersionVector,
-    was_cut_short: bool,
+    may_lack_confirmed: bool,
     has_last_poll: bool,
 }
 
@@ -108,7 +109,7 @@ impl DataWaiter {
             closes_gap,
             silent: Vec::new(),
             nowhere: VersionVector::new(),
-            was_cut_short: false,
+            may_lack_confirmed: false,
             has_last_poll: false,
         }
     }
@@ -149,14 +150,15 @@ impl DataWaiter {
 
     /// Stops needing the unconfirmed writes that no member has, because no peer can confirm them any more. Such a write
     /// may stand for others, so each write that a member has is needed instead.
-    fn drop_unconfirmed(&mut self, cx: &Context, store: &StoreState, found: &VersionVector) {
+    fn drop_unconfirmed(&mut self, store: &StoreState, findings: &Findings) {
         let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
         for (replica, first) in unconfirmed.clone().iter() {
-            if found.get(replica).max(store.count(replica)) < past.get(replica) {
+            if findings.writes.get(replica).max(store.count(replica)) < past.get(replica) {
                 (*past, *unconfirmed) = (past.without(replica), unconfirmed.without(replica));
                 past.raise(replica, first.saturating_sub(1));
                 *all = true;
-                self.was_cut_short |= ended_for(cx, replica).is_some();
+                self.may_lack_confirmed |=
+                    findings.unconfirmed.values().all(|dot| *dot.replica != **replica);
             }
         }
     }
@@ -179,7 +181,7 @@ impl DataWaiter {
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
         unconfirmed.set_all(findings.unconfirmed.values().cloned().collect());
         if is_certain {
-            self.drop_unconfirmed(cx, store, &findings.writes);
+            self.drop_unconfirmed(store, findings);
         }
         let needed = &mut self.needed;
         for (replica, count) in findings.writes.iter() {
@@ -270,13 +272,13 @@ impl DataWaiter {
         }
         let missing = self.missing(cx, store, silent);
         let had = accepted.past.clone();
-        let was_cut_short = self.was_cut_short;
+        let may_lack_confirmed = self.may_lack_confirmed;
         let (given, accepted) = match (is_complete, self.waits()) {
             (true, _) => (accepted.clone(), accepted),
             (false, true) => (self.needed, accepted),
             (false, false) => (self.needed.clone(), self.needed),
         };
-        Inherited { had, lacks, missing, was_cut_short, given, accepted }
+        Inherited { had, lacks, missing, may_lack_confirmed, given, accepted }
     }
 }
 
