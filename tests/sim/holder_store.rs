@@ -175,6 +175,22 @@ fn a_grant_that_is_released_unused_passes_the_warning_of_a_dropped_write_on() {
 }
 
 #[test]
+fn a_late_confirmation_counts_although_the_next_write_never_reaches_the_disk() {
+    let mut load = network(0, 3, None);
+    let [writer, second, _] = load.peers[..] else { unreachable!() };
+    load.world.cut_between(1 << writer, u64::MAX << second);
+    let (held, ..) = take(&mut load, writer, "job");
+    for delay in [SECOND, HOUR] {
+        delay_disk(&mut load, writer, delay);
+        begin_write(&mut load, writer);
+    }
+    release(&mut load, writer, held);
+    load.run_for(2 * SECOND);
+    lose_machine(&mut load, writer);
+    assert!(is_stuck(&mut load, second, "job"));
+}
+
+#[test]
 fn an_unconfirmed_write_hides_no_loss_of_a_confirmed_one() {
     let mut load = network(0, 3, None);
     let [writer, second, _] = load.peers[..] else { unreachable!() };

@@ -51,6 +51,11 @@ impl NeededWrites {
         write_off.is_some_and(|write_off| !self.past.contains(write_off))
     }
 
+    /// A value that rises with each write of `unconfirmed` that is confirmed.
+    pub(crate) fn confirmation(&self) -> (Reverse<usize>, u64) {
+        (Reverse(self.unconfirmed.len()), self.unconfirmed.total())
+    }
+
     /// Leaves in `unconfirmed` only the writes of `past`.
     pub(crate) fn forget_needless_notes(&mut self) {
         self.unconfirmed.retain(|replica, first| first <= self.past.get(replica));
@@ -115,9 +120,9 @@ impl LastHolders {
         self
     }
 
-    /// Whether a release is later than the stored one. The same holder repeats its release once its writes are confirmed.
+    /// Whether a release is later than the stored one. The same holder repeats its release as its writes are confirmed.
     pub(crate) fn is_news(&self, release: &Release) -> bool {
-        let order = |release: &Release| (release.token, Reverse(release.needed.unconfirmed.len()));
+        let order = |release: &Release| (release.token, release.needed.confirmation());
         self.release.as_ref().is_none_or(|stored| order(stored) < order(release))
     }
 

@@ -39,9 +39,9 @@ impl Records {
         let releases =
             || records().flat_map(|last| &last.release).filter(|last| last.token.0 == released);
         // Some seed may have got the release again after its writes were confirmed.
-        let unconfirmed = releases().map(|release| &release.needed.unconfirmed);
-        needed.unconfirmed =
-            unconfirmed.min_by_key(|writes| writes.len()).cloned().unwrap_or_default();
+        if let Some(latest) = releases().max_by_key(|release| release.needed.confirmation()) {
+            needed.unconfirmed.clone_from(&latest.needed.unconfirmed);
+        }
         for release in releases() {
             needed.past.merge(&release.needed.past);
             needed.given_up.merge(&release.needed.given_up);

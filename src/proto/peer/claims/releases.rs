@@ -64,17 +64,21 @@ impl Releases {
         self.open(cx, (Arc::clone(name), lease.token), lease.longest, held);
     }
 
-    /// Repeats each release whose unconfirmed writes of this peer are on disk now. Their clients rely on them from now
+    /// Repeats each release of which further writes of this peer are on disk now. Their clients rely on them from now
     /// on, so the next holder must not go on without them.
     pub fn amend(&mut self, cx: &mut Context, first_unconfirmed: Option<&Dot>, own_name: &str) {
         for (name, (mut release, lease)) in std::mem::take(&mut self.early) {
             let needed = &mut release.needed;
-            if needed.unconfirmed.get(own_name) == 0 {
+            let named = needed.unconfirmed.get(own_name);
+            if named == 0 {
                 continue;
-            } else if first_unconfirmed.is_some_and(|first| needed.past.contains(first)) {
-                self.early.insert(name, (release, lease));
-            } else {
-                needed.unconfirmed = needed.unconfirmed.without(own_name);
+            }
+            needed.unconfirmed = needed.unconfirmed.without(own_name);
+            if let Some(first) = first_unconfirmed.filter(|first| needed.past.contains(first)) {
+                needed.unconfirmed.add(first);
+                self.early.insert(Arc::clone(&name), (release.clone(), lease));
+            }
+            if release.needed.unconfirmed.get(own_name) != named {
                 self.open(cx, (name, release.token), lease, Some(release));
             }
         }
