@@ -113,3 +113,19 @@ fn a_message_is_kept_for_a_neighbour_that_waits_for_it() {
     let took = load.run_until(200 * SECOND, |load| load.undelivered(&[slow]) == 0);
     assert!(took.is_some_and(|took| took > 90 * SECOND), "{took:?}");
 }
+
+#[test]
+fn an_own_message_is_kept_until_another_member_has_it() {
+    let mut load = network(2);
+    let publisher = load.add_peer();
+    load.run_for(5 * SECOND);
+    publish(&mut load, publisher, 5, 100, Duration::ZERO);
+    load.run_for(15 * SECOND);
+    load.world.cut(1 << publisher);
+    publish(&mut load, publisher, 3, 100, Duration::ZERO);
+    load.run_for(80 * SECOND);
+    assert_eq!(counts(&load, publisher).0, 3);
+    load.stop(publisher);
+    load.run_for(40 * SECOND);
+    assert_eq!(load.logged("gossip may be lost"), 1);
+}

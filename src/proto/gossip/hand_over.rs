@@ -24,7 +24,7 @@ pub(crate) struct AskedMessages(u64);
 impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the answers to a ping and to all
     /// marks confirm what was sent before.
-    fn evidence(&self, conn: Conn) -> Option<Evidence> {
+    pub(super) fn evidence(&self, conn: Conn) -> Option<Evidence> {
         let link = self.links.get(&conn)?;
         Some(Evidence {
             peer: link.peer,

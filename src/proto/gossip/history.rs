@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::MAX_AGE;
 use super::link::Link;
+use super::list::HeldMessage;
 use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
 use crate::proto::machine::Conn;
@@ -48,12 +49,22 @@ impl Plumtree {
         }
     }
 
-    /// Drops the messages from before the history, unless a neighbour waits for them.
+    /// Drops the messages from before the history, unless a neighbour waits for them. An own message stays until
+    /// another member has it, so that a stop can pass it on or warn.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
+        if self.history >= MAX_AGE {
+            return;
+        }
         let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
-        let is_free = |position: &u64| !self.links.values().any(|link| link.owes(*position));
-        for position in old.map(|(position, _)| position).filter(is_free).collect::<Vec<_>>() {
+        let present = self.links.keys().filter_map(|conn| self.evidence(*conn)).collect::<Vec<_>>();
+        let is_free = |(position, message): &(u64, HeldMessage<'_>)| {
+            let mut holders = present.iter().chain(&self.handed.former);
+            let is_elsewhere = message.origin.tag != self.author.tag()
+                || holders.any(|holder| holder.shows(*position, message.received()));
+            is_elsewhere && !self.links.values().any(|link| link.owes(*position))
+        };
+        for position in old.filter(is_free).map(|(position, _)| position).collect::<Vec<_>>() {
             self.list.evict_at(position);
         }
     }
