@@ -44,7 +44,8 @@ class Answer:
     def json(self) -> Any:
         try:
             return json.loads(self.body)
-        except ValueError as error:
+        # Any other ValueError may be the program's own, from a signal handler.
+        except (json.JSONDecodeError, UnicodeDecodeError) as error:
             raise Garbled(f"the answer is no JSON: {error}") from error
 
     def _parse(self) -> Generator[None, None, None]:

@@ -16,6 +16,17 @@ class SignalTest(PeerCase):
         """
         self.assertEqual(self.output_of(script), ["the program's own"])
 
+    def test_the_value_error_of_a_handler_is_not_taken_for_a_garbled_answer(self) -> None:
+        script = """
+            import json
+            def handler(*_): raise ValueError("the program's own")
+            signal.signal(signal.SIGALRM, handler)
+            json.loads = lambda _: signal.raise_signal(signal.SIGALRM)
+            try: client.put("key", 1)
+            except ValueError as error: print(error)
+        """
+        self.assertEqual(self.output_of(script), ["the program's own"])
+
     def test_a_handler_uses_the_client_that_it_has_interrupted(self) -> None:
         script = """
             numbers = []
