@@ -177,6 +177,8 @@ pub struct Link {
     /// The address that the caller has dialled, and the one to which that has led.
     dialled: Addr,
     to: Addr,
+    /// The answer of DNS at the dial. It differs from `to` if a hint has led to the seed.
+    looked_up: Option<Addr>,
     /// The time for which the caller still waits after its timeout, once the called machine has accepted the connection.
     patience: Duration,
     /// When the called machine last acknowledged a packet of the dial.
@@ -228,6 +230,7 @@ impl World {
             ends,
             dialled,
             to,
+            looked_up: self.look_up(id, dialled),
             patience: Duration::ZERO,
             acknowledged: self.now,
             answer_lost: None,
@@ -353,7 +356,7 @@ impl World {
     /// Ends a patient dial as a host does, if the called machine no longer acknowledges it or has reset it, or if its
     /// name has moved.
     pub(super) fn check_dial(&mut self, link: usize) {
-        let Link { ends: [caller, called], dialled, to, losses, answer_lost, .. } =
+        let Link { ends: [caller, called], dialled, to, looked_up, losses, answer_lost, .. } =
             self.links[link];
         if caller.phase != Phase::Calling {
             return;
@@ -366,7 +369,8 @@ impl World {
         let is_gone = called.phase == Phase::Vanished
             || answer_lost.is_some_and(|at| at + ANSWER_UNACKNOWLEDGED <= self.now);
         let is_silent = self.links[link].acknowledged + UNACKNOWLEDGED <= self.now;
-        let has_moved = self.look_up(caller.node, dialled).is_some_and(|at| at != to);
+        let has_moved =
+            self.look_up(caller.node, dialled).is_some_and(|at| at != to && Some(at) != looked_up);
         if is_answered && is_gone || is_silent || has_moved {
             self.give_up(link, false);
         } else {
