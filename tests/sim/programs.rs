@@ -314,7 +314,8 @@ impl World {
             && !is_stalled;
         let record = machine.registry().alive(&self.nodes[node].addr);
         let is_member = record.is_some_and(|record| record.can_be(self.identity(node)));
-        (is_possible, is_member && peer.list_at(&self.nodes[seed].addr).is_some())
+        let is_connected = peer.list_at(&self.nodes[seed].addr).is_some();
+        (is_possible, is_member && is_connected && !self.has_lost_bytes(node, seed))
     }
 
     /// Checks that no waiter that reaches a quorum of these seeds has waited too long for a name without

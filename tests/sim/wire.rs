@@ -786,6 +786,14 @@ impl World {
         self.crash(id);
     }
 
+    /// Whether bytes between two nodes wait for TCP's next attempt.
+    pub fn has_lost_bytes(&self, id: NodeId, other: NodeId) -> bool {
+        self.nodes[id].conns.values().any(|(link, end)| {
+            let Link { ends, held, .. } = &self.links[*link];
+            ends[1 - end].node == other && held.iter().any(|held| !held.is_empty())
+        })
+    }
+
     /// A node's open connections.
     pub fn open_conns(&self, id: NodeId) -> Vec<Conn> {
         let is_open =
