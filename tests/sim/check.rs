@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::Duration;
 
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::limits::Limit;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
@@ -113,6 +114,8 @@ pub struct Checks {
     running: HashMap<Addr, (u32, Incarnation)>,
     /// Messages sent over each link and direction, and whether the last copy was lost.
     sent: HashMap<(Side, MessageId), bool>,
+    /// Whether a peer has had no room for a message that arrived, and so needs it again.
+    has_lacked_room: bool,
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: SortedMap<MessageId, Publication>,
@@ -140,6 +143,7 @@ impl Checks {
             lives: HashMap::new(),
             running: HashMap::new(),
             sent: HashMap::new(),
+            has_lacked_room: false,
             identities: HashMap::new(),
             published: SortedMap::new(),
             delivered: HashMap::new(),
@@ -323,6 +327,9 @@ impl Checks {
                 self.votes_yes(now, id, node, (*on, *peer, *incarnation));
             }
             Event::Vote { .. } => tally.one("votes against"),
+            Event::OverLimit { limit: Limit::Early | Limit::Origins, .. } => {
+                self.has_lacked_room = true
+            }
             Event::RegistrationCommitted { peer, incarnation, votes, of } => {
                 let join = (ChangeKind::Join, *peer, *incarnation);
                 self.commits(now, id, node, join, (*votes, *of), tally);
@@ -465,7 +472,7 @@ impl Checks {
         let Some(gossip) = message.gossip() else { return };
         let id = self.identity(gossip);
         let before = self.sent.insert((from, id), lost);
-        if before == Some(false) && !excused {
+        if before == Some(false) && !excused && !self.has_lacked_room {
             let what = format!(
                 "sends message {} of {} over one link twice, and the first was not lost",
                 gossip.number, gossip.origin

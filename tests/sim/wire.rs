@@ -445,8 +445,7 @@ impl World {
         }
         let lost = self.may_disturb(&message) && (self.is_cut(link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
-            // A receiver that has had no room for a message needs it again.
-            let excused = self.links[link].disorderly || Bound::Unverified.was_reached();
+            let excused = self.links[link].disorderly;
             checks.sent(&self.nodes[id], (link, from), &message, lost, excused);
         }
         if lost {
