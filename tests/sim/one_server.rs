@@ -423,6 +423,11 @@ impl Run {
             }
         }
         let Some((peer, _)) = self.failed.filter(|(_, end)| *end <= self.world.now) else { return };
+        let is_apart = self.peers.iter().any(|other| self.world.conditions.is_cut(peer, *other));
+        if is_apart && self.promise == Promise::OneCopy {
+            self.world.break_links_of(peer);
+            self.crash(peer);
+        }
         self.world.heal();
         self.world.resume(peer);
         if self.world.nodes[peer].state == State::Down {
