@@ -202,10 +202,14 @@ impl Outflow {
             .map(|(bytes, until)| (bytes, until + self.round_trips()))
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
-        // On a short link, the pipe shows only the burst that a rate limiter has once let through.
-        let round_trip = self.window.round_trip();
-        let held = if round_trip < LOCAL { self.window.needed_for(rate) } else { self.pipe() };
-        Some((bytes.saturating_sub(held), until))
+        let load = if self.window.round_trip() < LOCAL {
+            // On a short link, the pipe shows only the burst that a rate limiter has once let through.
+            bytes.saturating_sub(self.window.needed_for(rate))
+        } else {
+            // Long links share a whole `WINDOW`, because their pipes grow by the bytes beyond them.
+            bytes.saturating_sub(self.pipe()) / (WINDOW / SHARED_WINDOW) as u64
+        };
+        Some((load, until))
     }
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
