@@ -68,6 +68,8 @@ mod faultless;
 mod faults;
 pub(crate) mod fit;
 #[cfg(test)]
+mod floods;
+#[cfg(test)]
 mod forced;
 #[cfg(test)]
 mod forged;

@@ -1,0 +1,68 @@
+//! One peer publishes small messages for so long that all lists overflow.
+
+use std::time::Duration;
+
+use super::bandwidth::Rates;
+use super::slow_links::{Goal, ZERO, deliver_to_all, judge, ratio};
+use super::workload::{Job, Workload, missed};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MESSAGE: Job = Job::Publish(128);
+/// About four times what a list holds of one publisher.
+const MESSAGES: u32 = 60_000;
+
+/// A network without a key, and only with nodes of this release.
+fn network(number: u64, peers: usize) -> Workload {
+    Workload::new(8 * number, 3, peers)
+}
+
+#[test]
+fn peers_that_lag_behind_a_flood_compare_little_and_miss_nothing() {
+    judge("lagging peers", 3, |number| {
+        let mut load = network(number, 5);
+        load.set_all_rates(Rates::mbit(10.0));
+        load.offer(load.peers[2 * (number as usize % 3)], &MESSAGE, MESSAGES, Duration::ZERO);
+        let (load, mut figures) = deliver_to_all(load);
+        let peers = || load.peers.iter().map(|id| load.world.nodes[*id].peer().unwrap());
+        let comparisons = || peers().map(|peer| &peer.rumors().counters().sync);
+        let each = |sum: u64| sum as f64 / f64::from(4 * MESSAGES);
+        figures.extend([
+            (
+                "ids compared for a delivery",
+                each(comparisons().map(|sync| sync.compared).sum()),
+                Goal::Median(0.8),
+            ),
+            (
+                "repairs for a delivery",
+                each(comparisons().map(|sync| sync.sent).sum()),
+                Goal::Always(0.06),
+            ),
+            ("reported as missed", peers().map(missed).sum::<u64>() as f64, ZERO),
+        ]);
+        (load, figures)
+    });
+}
+
+#[test]
+fn a_flood_stops_no_repair() {
+    judge("repair in a flood", 1, |number| {
+        let mut load = network(number, 2);
+        let [publisher, other] = load.peers[..] else { unreachable!() };
+        load.offer(publisher, &MESSAGE, MESSAGES, SECOND / 700);
+        load.run_for(35 * SECOND);
+        // No third peer announces the messages that the link loses now, so only a comparison finds them.
+        (load.world.conditions.is_orderly, load.world.conditions.loss) = (false, 1.0);
+        load.offer(other, &MESSAGE, 1, Duration::ZERO);
+        load.run_for(SECOND / 100);
+        (load.world.conditions.is_orderly, load.world.conditions.loss) = (true, 0.0);
+        let resent = |load: &Workload, id: usize| {
+            load.world.nodes[id].peer().unwrap().rumors().counters().resent
+        };
+        let took = load
+            .run_until(30 * SECOND, |load| resent(load, publisher) > 0 && resent(load, other) > 0);
+        assert!(load.unaccepted() > 0, "the flood has ended");
+        let (load, mut figures) = deliver_to_all(load);
+        figures.push(("seconds until the repair", ratio(took, SECOND), Goal::Always(20.0)));
+        (load, figures)
+    });
+}
