@@ -302,7 +302,7 @@ impl Replication {
                     self.neighbours.record_context_sent(turn.now, conn);
                 }
                 let answer = if accepts { Exchange::Accept } else { Exchange::Decline };
-                turn.send(conn, answer(self.store.context().clone()));
+                turn.send(conn, answer(self.store.context_for(theirs)));
             }
             Exchange::Accept(theirs) => self.serve_offer(turn, conn, theirs),
             Exchange::Decline(theirs) => {
