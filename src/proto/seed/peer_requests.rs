@@ -34,9 +34,6 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(20);
 /// Addition to [`UPDATE_PAUSE`] for each open connection. An update for a thousand peers takes some
 /// milliseconds, which has to stay a small part of the seed's time.
 const UPDATE_PAUSE_A_PEER: Duration = Duration::from_micros(300);
-/// Maximum factor of [`UPDATE_PAUSE_A_PEER`] while a fleet starts. The factor is the number of records in the last update, so a
-/// lone newcomer is not delayed. Each update wakes all peers. At the usual pace that would fill a slow machine, and prolong the start.
-const MAX_WAVE_FACTOR: usize = 10;
 /// Cap on the batching delay for updates. However many peers there are, a dead one must not stay a
 /// member for long.
 const MAX_UPDATE_PAUSE: Duration = Duration::from_secs(5);
@@ -147,13 +144,10 @@ impl PeerRequests {
     ) {
         self.changed.insert(peer);
         let pause = update_pause(connections);
-        let wave_factor =
-            self.sent.kept.back().map_or(0, |(last, _)| last.len().min(MAX_WAVE_FACTOR));
-        let in_wave = self.sent.at + update_pause(connections * wave_factor);
         let at = match status {
             Some(Status::Left) => now,
             Some(Status::Dead) => now.max(self.sent.at + pause),
-            Some(Status::Alive) | None => in_wave.max(now + pause),
+            Some(Status::Alive) | None => now + pause,
         };
         self.update_at = Some(self.update_at.map_or(at, |before| before.min(at)));
     }
@@ -456,21 +450,6 @@ mod tests {
         send(&mut requests, NOW);
         requests.record_changed(NOW, addr(1), alive, 1_000_000);
         assert_eq!(requests.wake_at(), Some(NOW + MAX_UPDATE_PAUSE));
-    }
-
-    #[test]
-    fn only_the_joins_of_a_wave_wait_longer() {
-        let millis_after = |records: usize, status| {
-            let mut requests = PeerRequests::default();
-            let record = (addr(1), Record::plain(1, Status::Alive, 1, vec![0]));
-            requests.sent.add(vec![record; records].into(), Arc::default(), None);
-            send(&mut requests, NOW);
-            requests.record_changed(NOW, addr(2), Some(status), 1_000);
-            requests.wake_at().unwrap().since(NOW).as_millis()
-        };
-        let joins = [1, 2, 10, 11].map(|records| millis_after(records, Status::Alive));
-        assert_eq!(joins, [320, 620, 3_020, 3_020]);
-        assert_eq!([Status::Dead, Status::Left].map(|status| millis_after(11, status)), [320, 0]);
     }
 
     #[test]
