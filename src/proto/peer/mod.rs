@@ -90,7 +90,6 @@ use self::membership::seedless::{Absence, Seedless};
 use self::order::DeliveryOrder;
 use self::overlay::Overlay;
 use self::overlay::neighbours::Neighbour;
-use self::own_delay::BUSY;
 use self::own_messages::OwnMessages;
 use self::peer_states::PeerStates;
 use self::pings::{Pings, ping};
@@ -565,10 +564,7 @@ impl PeerMachine {
             Some(due) if self.cx.own.has_started() => now.since(due),
             _ => Duration::ZERO,
         };
-        if late > BUSY {
-            self.cx.own_delay.add(now, late);
-            self.overlay.mark_busy(&mut self.cx);
-        }
+        self.cx.own_delay.add(now, late);
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
         if late > ASLEEP {

@@ -14,7 +14,7 @@ const MAX_DELAY: Duration = Duration::from_millis(500);
 /// Number of delays in a round trip: each side waits for a processor to read, and may wait again before it has written.
 const DELAYS_OF_ROUND_TRIP: u32 = 4;
 /// A timer that fires this late means that the machine is busy. The timers of Windows alone may be 16 ms late.
-pub(super) const BUSY: Duration = Duration::from_millis(20);
+const BUSY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnDelay {
@@ -23,9 +23,9 @@ pub(super) struct OwnDelay {
 }
 
 impl OwnDelay {
-    /// Notes that a timer was late.
+    /// Notes how late a timer was.
     pub fn add(&mut self, now: Time, late: Duration) {
-        if late >= self.recent(now) {
+        if late > BUSY && late >= self.recent(now) {
             (self.delay, self.at) = (late.min(MAX_DELAY), now);
         }
     }

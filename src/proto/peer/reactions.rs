@@ -219,7 +219,7 @@ impl PeerMachine {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
                 cx.is_starting = false;
-                self.overlay.mark_busy(cx);
+                self.overlay.mark_started(cx);
                 self.update_rank();
             }
 

@@ -397,8 +397,8 @@ impl Overlay {
         }
     }
 
-    /// Notes that this machine was busy until now, so that the round trips may not show distances.
-    pub fn mark_busy(&mut self, cx: &mut Context) {
+    /// Plans the first search for a near member. The round trips of a start may not show distances.
+    pub fn mark_started(&mut self, cx: &mut Context) {
         self.near.put_off(cx);
         self.plan_near_search(cx);
     }

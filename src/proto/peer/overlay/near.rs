@@ -33,7 +33,7 @@ const SIMILAR: usize = 1_024;
 /// Initial and maximum pause between two searches. The oldest member of a region never finds one.
 const PAUSE: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(3_600) };
-/// The pause after the start or a late timer, in ping intervals.
+/// The pause after the start, and while the machine is busy, in ping intervals.
 const CALM: Range<f64> = 1.0..2.0;
 /// Time without a need for a search after which the pause is the initial one again.
 const FORGOTTEN: Duration = Duration::from_secs(60);
@@ -111,10 +111,9 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
 }
 
 impl NearSearch {
-    /// Ends the present search, and lets none begin for a random pause.
+    /// Lets no search begin for a random pause.
     pub fn put_off(&mut self, cx: &mut Context) {
         let pause = cx.config.detection.ping_interval.mul_f64(cx.rng.random_range(CALM));
-        self.candidates.clear();
         self.next_search = self.next_search.max(cx.now() + pause);
     }
 
