@@ -52,12 +52,8 @@ use std::time::Duration;
 
 pub use crate::compat::proto::gossip::*;
 use crate::proto::machine::Conn;
-pub use crate::proto::message::gossip::MAX_PAYLOAD;
+pub use crate::proto::message::gossip::{MAX_AGE, MAX_PAYLOAD};
 
-/// Maximum age of a message. Older ones are dropped and refused. An hour is long enough for a peer
-/// that was cut off for a while, and short enough to bound memory. Each holder measures its part of
-/// the age with its own monotonic clock.
-pub const MAX_AGE: Duration = Duration::from_secs(3_600);
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
 /// transit, but a link would be closed long before it delayed a message this much.
 pub const AGE_ERROR: Duration = Duration::from_secs(300);

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::network::Network;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::Flaw;
-use crate::proto::gossip::MAX_AGE;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
+use crate::proto::message::gossip::MAX_AGE;
 
 /// Which links peers keep, and so which paths messages take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

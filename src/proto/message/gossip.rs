@@ -2,6 +2,8 @@
 //! the overlay, and `AntiEntropy` compares the messages that two peers hold. The layout of these
 //! types is part of the protocol (docs/protocol.md).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,11 @@ use crate::proto::base::signature::Signature;
 
 /// Longest payload of a message in bytes: the same as the longest body of the HTTP API.
 pub const MAX_PAYLOAD: usize = 1 << 20;
+
+/// Maximum age of a message. Older ones are dropped and refused. An hour is long enough for a peer
+/// that was cut off for a while, and short enough to bound memory. Each holder measures its part of
+/// the age with its own monotonic clock.
+pub const MAX_AGE: Duration = Duration::from_secs(3_600);
 
 /// A gossip message as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
