@@ -115,6 +115,17 @@ impl Namespaces {
         assert!(done, "links can be limited where hosts were made");
     }
 
+    /// Lets a host send only packets without data, or all again. Its connections open meanwhile, and their bytes are lost.
+    pub fn lose_bytes(&self, place: usize, are_lost: bool) {
+        let rate = format!(
+            "root tbf rate 10mbit burst {} limit 32kb",
+            if are_lost { "80" } else { "32kb" }
+        );
+        let done =
+            ip(&format!("netns exec {} tc qdisc replace dev eth0 {rate}", self.hosts[place]));
+        assert!(done, "links can be limited where hosts were made");
+    }
+
     /// Disconnects a host from all others.
     pub fn unplug(&self, place: usize) {
         self.set_link(place, "down");

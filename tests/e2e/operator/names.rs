@@ -127,6 +127,21 @@ fn seeds_are_found_when_their_names_resolve_late_or_change() {
 }
 
 #[test]
+fn a_starting_peer_leaves_a_frozen_seed_for_the_successor_under_its_name() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test"]);
+    hosts.lead(&[("one.test", 1)]);
+    let frozen = hosts.seed(1);
+    hosts.wait_for_line(&format!("seed one.test:{} listening", hosts.port));
+    frozen.signal("STOP");
+    let _peer = hosts.run(&format!("exec {PEER} {} {} c --key-file key", ip(11), hosts.port));
+    hosts.wait_for_line("not registered yet");
+    hosts.lead(&[("one.test", 9)]);
+    let _successor = hosts.seed(9);
+    hosts.wait_for_line(&format!("peer {} registered ", hosts.at(11)));
+}
+
+#[test]
 fn a_stale_or_missing_dns_answer_does_harm_only_while_it_lasts() {
     require!(Mounts);
     let hosts = Hosts::new(&["one.test", "two.test", "three.test"]);
