@@ -122,7 +122,7 @@ impl Run {
     }
 
     /// Breaks each node outside of the core. Returns the peers that still run well enough to be restarted.
-    fn break_others(&mut self, core: &mut Vec<NodeId>) -> Vec<NodeId> {
+    fn break_others(&mut self, core: &mut [NodeId]) -> Vec<NodeId> {
         let net = &mut self.net;
         let shared = self.rng.random_bool(0.5).then(|| *TROUBLES.choose(&mut self.rng).unwrap());
         let mut restartable = Vec::new();

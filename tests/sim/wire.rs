@@ -158,7 +158,6 @@ enum Phase {
     Open,
     Gone,
     /// Its machine was replaced, and has sent no reset. The next packet that arrives causes one.
-    #[cfg_attr(not(test), expect(dead_code))]
     Vanished,
 }
 
