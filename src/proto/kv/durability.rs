@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::request::{KeyChange, Reply, StoreChange, StoreError};
 use super::shown::Shown;
 use super::write::Write;
-use crate::proto::base::version_vector::Dot;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
@@ -41,6 +41,16 @@ pub(super) enum DeferredAction {
 }
 
 impl DeferredAction {
+    /// Adds the first write to push of each name that `firsts` lacks.
+    fn add_first_writes(&self, firsts: &mut VersionVector) {
+        let Self::PushWrites(writes) = self else { return };
+        for write in writes {
+            if firsts.get(&write.dot.replica) == 0 {
+                firsts.add(&write.dot);
+            }
+        }
+    }
+
     /// Gives up the action because of a stalled disk. Returns false if it has to be kept.
     fn refuse(&self, turn: &mut PeerTurn<'_>, sent: &mut Payloads) -> bool {
         match self {
@@ -71,6 +81,8 @@ pub(super) struct DurableQueue {
     /// Bytes of each batch that is not durable yet, and their sum.
     unwritten: (VecDeque<usize>, usize),
     deferred: VecDeque<(u64, DeferredAction)>,
+    /// For each name, the first own write in `deferred`.
+    first_unpushed: VersionVector,
     /// None if the host does not report it.
     room: Option<DiskRoom>,
     /// Bytes of the last write of a client that the disk has refused, until it has room for them.
@@ -106,16 +118,15 @@ impl DurableQueue {
                 return Some(writes);
             }
         }
+        self.first_unpushed = VersionVector::new();
+        for (_, action) in &self.deferred {
+            action.add_first_writes(&mut self.first_unpushed);
+        }
         None
     }
 
-    /// The own writes that wait for the disk, oldest first.
-    pub fn unpushed(&self) -> impl DoubleEndedIterator<Item = &Dot> {
-        let writes = self.deferred.iter().flat_map(|(_, action)| match action {
-            DeferredAction::PushWrites(writes) => &writes[..],
-            _ => &[],
-        });
-        writes.map(|write| &write.dot)
+    pub fn first_unpushed(&self) -> &VersionVector {
+        &self.first_unpushed
     }
 
     pub fn is_stalled(&self) -> bool {
@@ -202,6 +213,7 @@ impl DurableQueue {
         if self.durable == self.batches_used {
             self.perform(turn, later);
         } else if !(self.is_stalled && later.refuse(turn, &mut self.sent)) {
+            later.add_first_writes(&mut self.first_unpushed);
             self.deferred.push_back((self.batches_used, later));
         }
     }

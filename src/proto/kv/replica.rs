@@ -249,8 +249,9 @@ impl Replication {
     /// The context without the own writes that wait for the disk. No neighbour can get those yet.
     pub(crate) fn confirmed_context(&self) -> VersionVector {
         let mut context = self.store.context().clone();
-        let before = |dot: &Dot| Dot { count: dot.count - 1, ..dot.clone() };
-        context.set_all(self.durability.unpushed().rev().map(before).collect());
+        let before =
+            |(name, first): (&Replica, u64)| Dot { replica: name.clone(), count: first - 1 };
+        context.set_all(self.first_unconfirmed().iter().map(before).collect());
         context
     }
 
@@ -365,9 +366,10 @@ impl Replication {
         self.durability.shown.accepted()
     }
 
-    /// The first write under this replica's name that waits for the disk.
-    pub(crate) fn first_unconfirmed(&self) -> Option<Dot> {
-        self.durability.unpushed().find(|dot| dot.replica == *self.store.name()).cloned()
+    /// The first own write that waits for the disk, for each of this replica's names. Anchors and seals have names of their
+    /// own, and as heads of the store they may stand for the writes of a release.
+    pub(crate) fn first_unconfirmed(&self) -> &VersionVector {
+        self.durability.first_unpushed()
     }
 
     /// Counts all writes of this replica as shown, because a client may have got any of them.

@@ -27,8 +27,8 @@ pub enum Custody {
     /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender passes no writes on
     /// meanwhile. A link begins with false. Since protocol version 15.
     Blocked(bool),
-    /// Comes before `Inspection::Writes`: the sender's own writes wait for its disk from this one on. Since protocol
-    /// version 15.
+    /// Comes before `Inspection::Writes`: the sender's writes under this dot's name wait for its disk from this one on.
+    /// Since protocol version 15.
     Unconfirmed(Dot),
     /// Comes before the first comparison of a connection: the sender wants only the messages of this much time. Since
     /// protocol version 15.

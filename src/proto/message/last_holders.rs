@@ -56,6 +56,14 @@ impl NeededWrites {
         (Reverse(self.unconfirmed.len()), self.unconfirmed.total())
     }
 
+    /// Notes the writes of `past` that wait for the disk from `firsts` on. Returns whether there are any.
+    pub(crate) fn note_unconfirmed(&mut self, firsts: &VersionVector) -> bool {
+        let mut needed = firsts.clone();
+        needed.retain(|replica, first| first <= self.past.get(replica));
+        self.unconfirmed.merge(&needed);
+        !needed.is_empty()
+    }
+
     /// Leaves in `unconfirmed` only the writes of `past`.
     pub(crate) fn forget_needless_notes(&mut self) {
         self.unconfirmed.retain(|replica, first| first <= self.past.get(replica));

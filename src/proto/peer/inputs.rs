@@ -12,7 +12,7 @@ use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
@@ -363,7 +363,7 @@ impl PeerMachine {
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Unconfirmed(first)))
                 if first.is_sane() =>
             {
-                self.order.unconfirmed_reported(to, first);
+                self.order.unconfirmed_reported(to, &first);
                 Ok(())
             }
             (
@@ -387,7 +387,8 @@ impl PeerMachine {
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 if message == Inspection::AskWrites {
                     self.send_first_state(conn);
-                    if let Some(first) = self.replica.first_unconfirmed() {
+                    for (replica, count) in self.replica.first_unconfirmed().iter() {
+                        let first = Dot { replica: replica.clone(), count };
                         self.cx.turn().send(conn, Custody::Unconfirmed(first));
                     }
                 }

@@ -30,8 +30,8 @@ pub(super) struct LocalWrites {
     pub shown: VersionVector,
     /// The last write that it has accepted from a client. It may still wait for the disk.
     pub accepted: Option<Dot>,
-    /// The first one that does wait for it.
-    pub unconfirmed: Option<Dot>,
+    /// The first own writes that do wait for it.
+    pub unconfirmed: VersionVector,
     pub is_disk_stalled: bool,
     /// The latest write that has given up the lost writes of all names.
     pub write_off: Option<Dot>,
@@ -125,9 +125,7 @@ impl Held {
             (Work::NotBegun, LastHolder::Unknown) => None,
         };
         let mut needed = self.needed_next(work, local);
-        if let Some(first) = local.unconfirmed.as_ref().filter(|first| needed.past.contains(first))
-        {
-            needed.unconfirmed.set_all(vec![first.clone()]);
+        if needed.note_unconfirmed(&local.unconfirmed) {
             // The next holder then asks the members at once, instead of waiting for a write that nobody will send.
             needed.all |= local.is_disk_stalled;
         }

@@ -142,15 +142,15 @@ impl PeerClaims {
         if self.common.flaw != ClaimFlaw::ForgetsUnconfirmed {
             local.accepted = replica.last_accepted().cloned();
         }
-        local.unconfirmed = replica.first_unconfirmed();
+        local.unconfirmed.clone_from(replica.first_unconfirmed());
         local.is_disk_stalled = replica.is_disk_stalled();
     }
 
     /// Handles writes that have reached the disk. A release may have named them as unconfirmed.
     pub fn writes_confirmed(&mut self, cx: &mut Context, replica: &Replication) {
         let Common { local, releases, .. } = &mut self.common;
-        local.unconfirmed = replica.first_unconfirmed();
-        releases.amend(cx, local.unconfirmed.as_ref(), replica.store().name());
+        releases.amend(cx, &local.unconfirmed, replica.first_unconfirmed());
+        local.unconfirmed.clone_from(replica.first_unconfirmed());
     }
 
     /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have founded their network

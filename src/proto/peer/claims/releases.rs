@@ -10,7 +10,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::base::version_vector::Dot;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
 use crate::proto::message::last_holders::Release;
 use crate::proto::peer::context::Context;
@@ -66,19 +66,16 @@ impl Releases {
 
     /// Repeats each release of which further writes of this peer are on disk now. Their clients rely on them from now
     /// on, so the next holder must not go on without them.
-    pub fn amend(&mut self, cx: &mut Context, first_unconfirmed: Option<&Dot>, own_name: &str) {
+    ///
+    /// `before` and `now` are the first own writes that wait for the disk.
+    pub fn amend(&mut self, cx: &mut Context, before: &VersionVector, now: &VersionVector) {
         for (name, (mut release, lease)) in std::mem::take(&mut self.early) {
-            let needed = &mut release.needed;
-            let named = needed.unconfirmed.get(own_name);
-            if named == 0 {
-                continue;
-            }
-            needed.unconfirmed = needed.unconfirmed.without(own_name);
-            if let Some(first) = first_unconfirmed.filter(|first| needed.past.contains(first)) {
-                needed.unconfirmed.add(first);
+            let named = release.needed.unconfirmed.clone();
+            release.needed.unconfirmed.retain(|replica, _| before.get(replica) == 0);
+            if release.needed.note_unconfirmed(now) {
                 self.early.insert(Arc::clone(&name), (release.clone(), lease));
             }
-            if release.needed.unconfirmed.get(own_name) != named {
+            if release.needed.unconfirmed != named {
                 self.open(cx, (name, release.token), lease, Some(release));
             }
         }

@@ -116,7 +116,7 @@ impl DeliveryOrder {
     }
 
     /// Notes the first write that waits for the disk of a member that was asked. Its answer follows.
-    pub fn unconfirmed_reported(&mut self, peer: Addr, first: Dot) {
+    pub fn unconfirmed_reported(&mut self, peer: Addr, first: &Dot) {
         self.poll.unconfirmed_reported(peer, first);
     }
 

@@ -157,8 +157,7 @@ impl DataWaiter {
                 (*past, *unconfirmed) = (past.without(replica), unconfirmed.without(replica));
                 past.raise(replica, first.saturating_sub(1));
                 *all = true;
-                self.may_lack_confirmed |=
-                    findings.unconfirmed.values().all(|dot| *dot.replica != **replica);
+                self.may_lack_confirmed |= findings.unconfirmed.get(replica) == 0;
             }
         }
     }
@@ -179,7 +178,7 @@ impl DataWaiter {
         // A write that a member has is confirmed by now, unless its writer says otherwise.
         let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
-        unconfirmed.set_all(findings.unconfirmed.values().cloned().collect());
+        unconfirmed.merge(&findings.unconfirmed);
         if is_certain {
             self.drop_unconfirmed(store, findings);
         }

@@ -25,8 +25,8 @@ const MAX_OPEN: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
     pub writes: VersionVector,
-    /// For some members, the first own write that waits for the disk.
-    pub unconfirmed: SortedMap<Addr, Dot>,
+    /// For some writers, the first write that waits for their disk.
+    pub unconfirmed: VersionVector,
     /// The members that may run, and have not answered. This peer stands for those that it does not know yet.
     pub silent: Vec<Addr>,
 }
@@ -83,9 +83,9 @@ impl<W> Poll<W> {
         }
     }
 
-    pub fn unconfirmed_reported(&mut self, peer: Addr, first: Dot) {
-        if self.open.contains_key(&peer) {
-            self.findings.unconfirmed.insert(peer, first);
+    pub fn unconfirmed_reported(&mut self, peer: Addr, first: &Dot) {
+        if self.open.contains_key(&peer) && self.findings.unconfirmed.has_room_for(&first.replica) {
+            self.findings.unconfirmed.add(first);
         }
     }
 
