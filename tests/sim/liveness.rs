@@ -220,3 +220,14 @@ fn a_healthy_core_goes_on_working_whatever_stays_broken() {
         }
     }
 }
+
+/// In each run a peer's disk hangs. In the first two, only that peer has a needed write while the others keep writing. In
+/// the rest it takes the lock, and has anchors that never reach its disk.
+#[test]
+#[ignore = "deep suite"]
+fn a_hung_disk_holds_up_no_claim_of_the_core() {
+    let numbers = [117, 457, 415, 469, 971];
+    for result in for_all(0..numbers.len() as u64, |place| run(numbers[place as usize]).0) {
+        assert!(result.unwrap().is_some());
+    }
+}

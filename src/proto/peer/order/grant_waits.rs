@@ -32,7 +32,7 @@ impl DeliveryOrder {
         let may_be_lost = || {
             from.has_member_list
                 && grant.lacks_ended_run(cx, store)
-                && !is_at_neighbour(from, grant.past())
+                && !is_at_neighbour(cx, from, grant.past())
         };
         if !cx.config.store.replicates {
             self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));

@@ -139,7 +139,7 @@ impl OriginQueue {
     /// Notes the progress of the writes that the first delivery waits for.
     fn check_writes(
         &mut self,
-        now: Time,
+        cx: &Context,
         from: Sources<'_>,
         notices: &Notices,
         is_store_moving: bool,
@@ -148,9 +148,9 @@ impl OriginQueue {
         let store = from.replica.store();
         let missing = store.count_missing(past);
         if self.missing.replace(missing).is_some_and(|before| missing < before)
-            || is_store_moving && is_at_neighbour(from, past)
+            || is_store_moving && is_at_neighbour(cx, from, past)
         {
-            self.progress = now;
+            self.progress = cx.now();
         }
         let is_awaited = |cargo: &Cargo| match cargo {
             Cargo::Write(dot) => {
@@ -380,7 +380,7 @@ impl DeliveryOrder {
                 }
                 _ => None,
             };
-            line.check_writes(now, from, &self.notices, is_store_moving);
+            line.check_writes(cx, from, &self.notices, is_store_moving);
             if let Some((tag, numbers)) = earlier {
                 line.check_messages(now, from, &mut self.notices, tag, numbers);
             }
@@ -529,9 +529,15 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
 }
 
 /// Whether a neighbour has one of the missing writes, so that it is on its way or waits for its turn.
-fn is_at_neighbour(from: Sources<'_>, past: &VersionVector) -> bool {
+///
+/// A former neighbour or one with a blocked disk may never send it. The wait would then last as long as others write.
+fn is_at_neighbour(cx: &Context, from: Sources<'_>, past: &VersionVector) -> bool {
+    let has_one = |theirs| from.replica.store().lacks_common(past, theirs);
+    let mut senders = cx.neighbours.iter().filter(|(_, link)| !link.is_blocked);
     // A neighbour's report may be on the link behind the writes themselves.
-    let mut reports = from.copies.holders().filter_map(|peer| from.copies.at(peer));
-    from.replica.is_fetching(past)
-        || reports.any(|theirs| from.replica.store().lacks_common(past, theirs))
+    from.replica.is_fetching_snapshot()
+        || senders.any(|(peer, link)| {
+            from.copies.at(peer).is_some_and(has_one)
+                || from.replica.accepted_offer(link.conn).is_some_and(has_one)
+        })
 }
