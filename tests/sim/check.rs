@@ -327,9 +327,7 @@ impl Checks {
                 self.votes_yes(now, id, node, (*on, *peer, *incarnation));
             }
             Event::Vote { .. } => tally.one("votes against"),
-            Event::OverLimit { limit: Limit::Early | Limit::Origins, .. } => {
-                self.has_lacked_room = true
-            }
+            Event::OverLimit { limit: Limit::Early, .. } => self.has_lacked_room = true,
             Event::RegistrationCommitted { peer, incarnation, votes, of } => {
                 let join = (ChangeKind::Join, *peer, *incarnation);
                 self.commits(now, id, node, join, (*votes, *of), tally);

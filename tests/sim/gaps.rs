@@ -16,8 +16,6 @@ use crate::support::depth::from_env;
 const SECOND: Duration = Duration::from_secs(1);
 /// Streams as their messages a second and the bytes of each. The last two overflow the lists.
 const STREAMS: [(u32, usize); 4] = [(20, 100), (20, 20_000), (600, 100), (60, 20_000)];
-/// Number of missing messages at which a step of a comparison is cut short.
-const FOUND_IN_A_STEP: usize = 4_096;
 
 /// The number of messages that a peer has delivered without a flag, and before an earlier one.
 fn unflagged_overtakers(load: &Workload, id: NodeId) -> usize {
@@ -69,10 +67,6 @@ fn partition(number: u64) -> (Workload, Vec<Figure>) {
     load.world.heal();
     load.run_until(120 * SECOND, |load| load.unaccepted() == 0);
     load.run_for(45 * SECOND);
-    if load.accepted.len() > FOUND_IN_A_STEP {
-        // A step that is cut short also requests messages that its peer holds, and a random member sends them again.
-        load.world.checks.as_mut().unwrap().violations.retain(|violation| violation.invariant != 6);
-    }
     let (lacking, reported) =
         (load.undelivered(&[away]) as f64, missed(load.world.nodes[away].peer().unwrap()) as f64);
     let figures = vec![

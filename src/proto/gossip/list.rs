@@ -814,7 +814,9 @@ impl MessageList {
             return compare(&mut self.index);
         }
         let mut part = IdIndex::default();
-        self.placeholders.iter().for_each(|id| _ = part.insert(*id, PLACEHOLDER));
+        for id in &self.placeholders {
+            part.insert(*id, PLACEHOLDER);
+        }
         let recent = self.iter().rev();
         for (position, held) in
             recent.take_while(|(_, held)| now.since(held.received()) <= history + HISTORY_STEP)

@@ -3,8 +3,10 @@
 //!
 //! One side sends fingerprints of ID ranges. The other splits each differing range and answers with
 //! fingerprints of the subranges. This repeats until a range is small enough to list. So the cost
-//! depends on the difference and not on the size of the sets. A step only reads the index. Its work
-//! is proportional to the size of the received frame, and no frame exceeds the limits below.
+//! depends on the difference and not on the size of the sets. No frame exceeds the limits below.
+//!
+//! A step only reads the index, and at most twice, because its ranges do not overlap. It finds all missing messages of
+//! those ranges at once. IDs are hashes, so a part of them would be scattered over each publisher's numbers.
 //!
 //! `benches/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
 //! range fingerprints: its storage trait needs a fingerprint type that it does not export.
@@ -29,9 +31,6 @@ const MAX_SPLITS: usize = 2_048;
 const MAX_LISTS: usize = 4_096;
 /// Maximum number of identities listed, or requested, in one frame: 200 kB.
 const MAX_LISTED: usize = 32_768;
-/// Maximum number of messages that one step finds missing on the other side. The next round finds
-/// the rest.
-const MAX_FOUND: usize = 4_096;
 
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -152,8 +151,7 @@ impl Findings {
             } else {
                 self.add_lacking(id, number, unshared);
             }
-            self.cut |= self.lacking.len() >= MAX_FOUND;
-            self.lacking.len() < MAX_FOUND
+            true
         });
         if !unknown.is_empty() {
             self.push_list(unknown, prefix, |reply| &mut reply.wants);
@@ -451,9 +449,16 @@ mod tests {
                 let findings = answer(&mut side.index, [1; 8], &parts);
                 prop_assert!(is_sane(&findings.reply));
                 prop_assert!(findings.reply.splits.len() <= parts.splits.len() * FANOUT);
-                prop_assert!(findings.lacking.len() <= MAX_FOUND + MAX_SHORT_LIST * parts.lists.len());
+                prop_assert!(findings.lacking.len() <= 2 * held as usize);
             }
         }
+    }
+
+    #[test]
+    fn one_round_finds_thousands_of_missing_messages_and_no_others() {
+        let (mut one, mut other) = (Side::of(0..6_000), Side::of(0..300));
+        round(&mut one, &mut other, [1; 8], || false);
+        assert_eq!(one.has, other.has);
     }
 
     #[test]
