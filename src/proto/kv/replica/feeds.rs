@@ -444,14 +444,14 @@ impl Replication {
         self.feeds.links.entry(conn).and_modify(|feed| feed.is_stopping = true);
     }
 
-    /// Whether a snapshot is being fetched or merged. It may bring any write.
-    pub(crate) fn is_fetching_snapshot(&self) -> bool {
-        self.transfers.is_fetching_any() || self.jobs.is_merging()
-    }
-
-    /// The writes that the transfer under way over this link may bring.
-    pub(crate) fn accepted_offer(&self, conn: Conn) -> Option<&VersionVector> {
-        self.feeds.sources.get(&conn).map(|source| &source.offered)
+    /// Whether a transfer under way may bring one of these writes. An accepted offer counts once bytes have arrived,
+    /// because a replica with a stalled disk also offers writes that only a snapshot could carry.
+    pub(crate) fn is_fetching(&self, writes: &VersionVector) -> bool {
+        let mut sources =
+            self.feeds.sources.values().filter(|source| source.since < source.progress);
+        self.transfers.is_fetching_any()
+            || self.jobs.is_merging()
+            || sources.any(|source| self.store.lacks_common(writes, &source.offered))
     }
 
     /// The next missing writes of the transfers that have lasted for `time`, and have made progress within that time.

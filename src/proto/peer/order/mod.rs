@@ -532,12 +532,9 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
 ///
 /// A former neighbour or one with a blocked disk may never send it. The wait would then last as long as others write.
 fn is_at_neighbour(cx: &Context, from: Sources<'_>, past: &VersionVector) -> bool {
-    let has_one = |theirs| from.replica.store().lacks_common(past, theirs);
-    let mut senders = cx.neighbours.iter().filter(|(_, link)| !link.is_blocked);
+    let senders = cx.neighbours.iter().filter(|(_, link)| !link.is_blocked);
+    let mut reports = senders.filter_map(|(peer, _)| from.copies.at(peer));
     // A neighbour's report may be on the link behind the writes themselves.
-    from.replica.is_fetching_snapshot()
-        || senders.any(|(peer, link)| {
-            from.copies.at(peer).is_some_and(has_one)
-                || from.replica.accepted_offer(link.conn).is_some_and(has_one)
-        })
+    from.replica.is_fetching(past)
+        || reports.any(|theirs| from.replica.store().lacks_common(past, theirs))
 }
