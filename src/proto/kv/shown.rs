@@ -35,8 +35,12 @@ impl Shown {
 
     /// Dots that stand for all confirmed and shown writes. The heads of the store take the place of many.
     pub fn writes(&mut self, store: &StoreState) -> &VersionVector {
-        if self.writes.len() > SHORT_PAST && store.cover().len() < self.writes.len() {
+        if self.writes.len() > SHORT_PAST && store.cover().len() + 1 < self.writes.len() {
             self.writes = store.cover().clone();
+            // A head may never reach the disk, and the next holder of a lock then goes on without it.
+            if let Some(confirmed) = &self.confirmed {
+                self.writes.add(confirmed);
+            }
         }
         &self.writes
     }
