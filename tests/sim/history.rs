@@ -129,3 +129,16 @@ fn an_own_message_is_kept_until_another_member_has_it() {
     load.run_for(40 * SECOND);
     assert_eq!(load.logged("gossip may be lost"), 1);
 }
+
+#[test]
+fn a_later_neighbour_does_not_count_as_a_holder_of_older_messages() {
+    let mut load = network(0);
+    let publisher = load.add_peer();
+    load.run_for(5 * SECOND);
+    publish(&mut load, publisher, 3, 100, Duration::ZERO);
+    load.run_for(2 * HISTORY);
+    let newcomer = load.add_peer();
+    load.run_for(80 * SECOND);
+    let held = |id: NodeId| load.world.nodes[id].peer().unwrap().rumors().list().len();
+    assert_eq!((held(publisher), held(newcomer)), (3, 0));
+}

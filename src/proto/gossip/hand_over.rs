@@ -4,6 +4,7 @@
 //! A message is passed on once a neighbour that stays has answered that it holds it. Its arrival is not enough,
 //! because the neighbour may be unable to check it.
 
+use super::MAX_AGE;
 use super::authenticity::KnownMembers;
 use super::custody::Evidence;
 use super::list::{MAX_MESSAGES, MessageList};
@@ -35,7 +36,8 @@ impl Plumtree {
             } else {
                 link.answered_ping
             },
-            synced_before: link.backpressure.synced_before,
+            // With a short history, equal digests show nothing about older messages.
+            synced_before: if link.history < MAX_AGE { 0 } else { link.backpressure.synced_before },
         })
     }
 
