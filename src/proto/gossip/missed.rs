@@ -205,7 +205,7 @@ impl MissedMessages {
                 turn,
                 publisher,
                 count,
-                "its neighbours dropped them before this peer could fetch them",
+                "its neighbours dropped them before this peer could fetch them, or they are beyond the history",
             );
         }
         (end < dropped.below || has_earlier_gaps).then(|| turn.now + GRACE)
