@@ -170,21 +170,21 @@ pub fn deliver_to_all(mut load: Workload) -> (Workload, Vec<Figure>) {
 /// The runs of a stream. With a slow oldest member, one in four has a p99 of about 1.5 s. Any new message changes each
 /// run, so the median needs many.
 const STREAM_RUNS: u64 = 21;
+const STREAM_PAYLOAD: usize = 16_000;
 
 /// Publishes messages of 16 kB for 10 s at a quarter of the rate of 10 Mbit/s. The oldest of the 20
 /// peers may have other rates, and is then not waited for.
 fn stream(number: u64, oldest: Option<Rates>) -> (Workload, Vec<Figure>) {
-    const PAYLOAD: usize = 16_000;
     let rates = Rates::mbit(10.0);
     let mut load = network(number, 20, rates);
     load.world.set_rates(load.peers[0], oldest.unwrap_or(rates));
     let peers = load.peers[usize::from(oldest.is_some())..].to_vec();
     let publisher = if oldest.is_some() { younger_peer } else { any_peer }(&load, number);
-    load.offer(publisher, &Job::Publish(PAYLOAD), 200, rates.link_time(PAYLOAD) * 4);
+    load.offer(publisher, &Job::Publish(STREAM_PAYLOAD), 200, rates.link_time(STREAM_PAYLOAD) * 4);
     deliver(&mut load, &peers);
     load.run_for(AFTERMATH);
     let deliveries = load.delivered.values().map(|of| of.len()).sum::<usize>();
-    let needed = (deliveries - load.accepted.len()) * PAYLOAD;
+    let needed = (deliveries - load.accepted.len()) * STREAM_PAYLOAD;
     let mut figures = losses(&load, &peers);
     let goal = Goal::Median(if oldest.is_some() { 500.0 } else { 150.0 });
     figures.push(("p99 in ms", p99(&load, &peers), goal));
@@ -226,7 +226,13 @@ fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
 
 #[test]
 fn a_stream_at_a_quarter_of_the_rate_arrives_in_150_ms_and_about_once() {
-    judge("stream", STREAM_RUNS, |number| stream(number, None));
+    judge("stream", STREAM_RUNS, |number| {
+        let (load, mut figures) = stream(number, None);
+        let sent = load.peers.iter().map(|id| load.world.bytes_sent(*id));
+        let busiest = sent.fold(0.0, f64::max) / (load.accepted.len() * STREAM_PAYLOAD) as f64;
+        figures.push(("copies of the busiest peer", busiest, Goal::Median(3.0)));
+        (load, figures)
+    });
 }
 
 fn large_message_to_slow_member(name: &str, rates: Rates) {

@@ -11,7 +11,7 @@ use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::Plumtree;
-use super::uplink::Traffic;
+use super::uplink::{LARGE, Traffic};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -31,13 +31,38 @@ const MARGIN_MESSAGES: usize = 512;
 const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
 /// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
+/// Number of copies of a stream's message that leave without a rest. Two are enough for a tree that doubles at each hop.
+const PROMPT_COPIES: usize = 2;
+/// Number of transfers between two messages below which a stream can fill the uplink. In the time of this many, the
+/// holders of a message have doubled often enough to serve the other neighbours.
+const FILLING_COPIES: u32 = 6;
 
 impl Plumtree {
     /// The links that need an offer, each with the time before which it gets none.
     pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        let pause =
-            |conn: &Conn| Some((Traffic::Messages, *conn, self.links.get(conn)?.owed.paused_until));
-        self.creditors.iter().filter_map(pause)
+        let rest = if self.creditors.is_empty() { None } else { self.end_of_rest() };
+        self.creditors.iter().filter_map(move |conn| {
+            let link = self.links.get(conn)?;
+            // A neighbour that still lacks the message before may have no other source.
+            let rest = rest.filter(|_| !link.owes(self.list.next_position() - 2));
+            Some((Traffic::Messages, *conn, link.owed.paused_until.max(rest.unwrap_or_default())))
+        })
+    }
+
+    /// The time before which no further copy of the newest message is offered, if it is part of a stream.
+    ///
+    /// A hub that sends copies as fast as it can is still busy when the next message comes. That one then spreads later,
+    /// so even more neighbours need the hub. A rest for the time of one transfer lets them find other sources. It ends
+    /// with the next message, or when that is due.
+    fn end_of_rest(&self) -> Option<Time> {
+        let position = self.list.next_position().checked_sub(1)?;
+        let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
+        let interval =
+            newest.received().since(self.list.entry(position.checked_sub(1)?)?.received());
+        let copies = self.links.values().filter(|link| link.sent.get(position)).count();
+        let (ended, took) = self.uplink.last_transfer();
+        (copies >= PROMPT_COPIES && interval < took.saturating_mul(FILLING_COPIES))
+            .then(|| (ended + took).min(newest.received() + interval))
     }
 
     /// Makes the next offer over a link, which has room for `pipe` bytes because of its length.

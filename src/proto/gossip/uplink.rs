@@ -331,6 +331,8 @@ pub(crate) struct Uplink {
     last_lane: Traffic,
     /// Number of offers that have been served since that of a link which was passed over.
     served_in_order: u32,
+    /// The end of the last transfer of offered payloads, and its duration without the round trip.
+    last_transfer: (Time, Duration),
 }
 
 impl Uplink {
@@ -516,6 +518,9 @@ impl Uplink {
         while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
             let (bytes, since) = (mark.total - link.confirmed, mark.at.max(link.last_receipt));
+            if mark.was_offered {
+                self.last_transfer = (now, now.since(since + link.window.round_trip()));
+            }
             if mark.was_offered && bytes >= WINDOW as u64 {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
@@ -523,6 +528,10 @@ impl Uplink {
             link.marks.pop_front();
             link.window.confirm(now, link.confirmed, was_late);
         }
+    }
+
+    pub fn last_transfer(&self) -> (Time, Duration) {
+        self.last_transfer
     }
 
     /// Records an offer of this many bytes.
