@@ -164,9 +164,10 @@ impl Store {
         self.peer.look(first).await.ok()?
     }
 
-    /// Lets the holder of this store go on without the writes that no member has.
+    /// Lets the holder of this store go on without the writes that no member has. An outer lock keeps refusing, because
+    /// that is its own holder's decision.
     pub(crate) async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
-        for held in self.grants.clone() {
+        if let Some(held) = self.grants.last().cloned() {
             self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token }).await?;
         }
         Ok(())

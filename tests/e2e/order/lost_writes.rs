@@ -75,6 +75,7 @@ fn a_restore_by_the_manual_leaves_no_lock_stuck() {
     assert!(!errors.contains("writer again"), "the writer runs: {errors}");
     let [printed, errors] = read_under("job", "$ATTACH lock inner --fenced -- ");
     assert!(printed.is_empty() && errors.contains(r#"holders of "job" are lost"#), "{errors}");
+    assert_eq!(read_under("job", "$ATTACH lock inner -- $ATTACH give-up; ")[0], "given up\n");
     assert_eq!(read_under("job", "$ATTACH give-up; ")[0], "given up\n1\n");
     assert_eq!(cluster.attach(peer, &["give-up"]).output().unwrap().status.code(), Some(2));
     assert_eq!(read_under("one", "")[0], "", "only one lock was named");
