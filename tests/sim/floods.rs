@@ -1,4 +1,4 @@
-//! One peer publishes small messages for so long that all lists overflow.
+//! One peer publishes small messages until all lists overflow.
 
 use std::time::Duration;
 
