@@ -193,6 +193,7 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("A fingerprint is the first {} bytes", size_of::<Fingerprint>()),
         format!("with 10^{} added", number("", "ANCHOR_OFFSET").ilog10()),
         format!("The {} low bits", number("", "CALL_NUMBERS").ilog2()),
+        format!("rounded down to {} s", number("", "HISTORY_STEP") / 1_000_000),
     ] {
         assert!(page.contains(&phrase), "the page lacks: {phrase}");
     }
