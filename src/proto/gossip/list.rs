@@ -43,6 +43,7 @@ pub(super) const MAX_BYTES: usize = 64 << 20;
 /// publisher evicts only its own messages. Eviction goes by lowest incarnation and number, so all
 /// peers keep the same messages.
 pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
+const _: () = assert!(MAX_MESSAGES_OF_PEER <= 2 * super::runs::MAX_RUNS);
 /// Maximum bytes stored per publisher, overhead included. One flooding publisher costs each
 /// receiver under 20 MB.
 pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;

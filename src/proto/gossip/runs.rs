@@ -6,12 +6,11 @@
 
 use std::collections::VecDeque;
 
-use super::list::MAX_MESSAGES_OF_PEER;
 use crate::proto::message::Runs;
 
 /// Maximum number of runs, so that gaps between numbers cannot grow the set without bound. It allows for every
 /// second message that a peer keeps of one publisher, because a comparison may find them in any order.
-const MAX_RUNS: usize = MAX_MESSAGES_OF_PEER / 2;
+pub(super) const MAX_RUNS: usize = 8_192;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunSet {
