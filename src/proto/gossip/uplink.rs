@@ -33,6 +33,8 @@ const WINDOW: usize = 32 << 10;
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large payload is enough,
 /// and its receiver passes it on before a second copy can fill the uplink.
 const SHARED_WINDOW: usize = LARGE;
+/// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
+const LONG_TRANSFER: u64 = 24 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
@@ -202,11 +204,13 @@ impl Outflow {
             .map(|(bytes, until)| (bytes, until + self.round_trips()))
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
-        let load = if self.window.round_trip() < LOCAL {
-            // On a short link, the pipe shows only the burst that a rate limiter has once let through.
+        let is_fast = duration_of(WINDOW as u64, self.served_rate.0) <= LOCAL;
+        let load = if self.window.round_trip() < LOCAL && !is_fast {
+            // On a short and thin link, the pipe shows only the burst that a rate limiter has once let through.
             bytes.saturating_sub(self.window.needed_for(rate))
         } else {
-            // Long links share a whole `WINDOW`, because their pipes grow by the bytes beyond them.
+            // Long links share a whole `WINDOW`, because their pipes grow by the bytes beyond them. So do fast
+            // ones, which would otherwise stand idle while one receiver answers.
             bytes.saturating_sub(self.pipe()) / (WINDOW / SHARED_WINDOW) as u64
         };
         Some((load, until))
@@ -521,7 +525,7 @@ impl Uplink {
             if mark.was_offered {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
-            if mark.was_offered && bytes >= WINDOW as u64 {
+            if mark.was_offered && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
             (link.confirmed, link.last_receipt) = (mark.total, now);
@@ -643,4 +647,23 @@ impl Uplink {
 
 fn mark_of(link: &Outflow) -> Signal {
     Signal::Mark { serial: link.serial, served: link.served }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_offer_fills_the_shared_window_only_on_a_thin_link() {
+        let now = Time::from_millis(1_000);
+        for (rate, fills) in [(0, true), (ASSUMED_RATE, true), (10 * ASSUMED_RATE, false)] {
+            let link = Outflow {
+                offer: Some((16_000, now)),
+                served_rate: (rate, now),
+                ..Outflow::default()
+            };
+            let (load, _) = link.load(now, rate).unwrap();
+            assert_eq!(load >= SHARED_WINDOW as u64, fills, "{rate} bytes a second");
+        }
+    }
 }
