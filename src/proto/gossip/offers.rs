@@ -100,8 +100,10 @@ impl Plumtree {
     }
 
     pub(super) fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
-        self.uplink.begin_offer(turn, Traffic::Messages, conn, offer.bytes as usize);
-        self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
+        let count: u64 = offer.runs.iter().map(|(_, many)| many).sum();
+        let is_batch = offer.bytes < count * LARGE as u64;
+        self.uplink.begin_offer(turn, Traffic::Messages, conn, offer.bytes as usize, is_batch);
+        self.counters.announced += count;
         turn.send(conn, Signal::Offer(offer));
     }
 

@@ -119,6 +119,8 @@ struct Outflow {
     last_offer: Time,
     /// Whether the link had been passed over before its last offer.
     was_passed_over: bool,
+    /// Whether the last offer was a batch of small messages.
+    is_batch: bool,
     /// The time since which the neighbour has accepted every offer.
     accepts_since: Option<Time>,
     window: Window,
@@ -205,12 +207,13 @@ impl Outflow {
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
         let is_fast = duration_of(WINDOW as u64, self.served_rate.0) <= LOCAL;
-        let load = if self.window.round_trip() < LOCAL && !is_fast {
+        let load = if self.window.round_trip() < LOCAL && !is_fast && !self.is_batch {
             // On a short and thin link, the pipe shows only the burst that a rate limiter has once let through.
             bytes.saturating_sub(self.window.needed_for(rate))
         } else {
             // Long links share a whole `WINDOW`, because their pipes grow by the bytes beyond them. So do fast
-            // ones, which would otherwise stand idle while one receiver answers.
+            // ones, which would otherwise stand idle while one receiver answers. And so do batches, because newer
+            // messages overtake those of a link that has to wait.
             bytes.saturating_sub(self.pipe()) / (WINDOW / SHARED_WINDOW) as u64
         };
         Some((load, until))
@@ -538,13 +541,14 @@ impl Uplink {
         self.last_transfer
     }
 
-    /// Records an offer of this many bytes.
+    /// Records an offer of this many bytes. `is_batch` if they are those of small messages.
     pub fn begin_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         lane: Traffic,
         conn: Conn,
         bytes: usize,
+        is_batch: bool,
     ) {
         let now = turn.now;
         self.last_lane = lane;
@@ -553,6 +557,7 @@ impl Uplink {
                 turn.timed_out("answer to an offer");
             }
             link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
+            link.is_batch = is_batch;
             (link.was_passed_over, link.last_offer) = (link.is_passed_over(now), now);
             self.next_trial
                 .iter_mut()
@@ -654,7 +659,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_offer_fills_the_shared_window_only_on_a_thin_link() {
+    fn one_large_payload_fills_the_shared_window_only_on_a_thin_link() {
         let now = Time::from_millis(1_000);
         for (rate, fills) in [(0, true), (ASSUMED_RATE, true), (10 * ASSUMED_RATE, false)] {
             let link = Outflow {
@@ -664,6 +669,8 @@ mod tests {
             };
             let (load, _) = link.load(now, rate).unwrap();
             assert_eq!(load >= SHARED_WINDOW as u64, fills, "{rate} bytes a second");
+            let (of_batch, _) = Outflow { is_batch: true, ..link }.load(now, rate).unwrap();
+            assert!(of_batch < SHARED_WINDOW as u64);
         }
     }
 }

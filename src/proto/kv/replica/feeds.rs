@@ -277,7 +277,7 @@ impl Replication {
     ) {
         self.feeds.creditors.remove(&conn);
         self.feeds.links.entry(conn).or_default().offered = Some(FRAME + pipe);
-        uplink.begin_offer(turn, Traffic::Writes, conn, FRAME);
+        uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
         turn.send(conn, Exchange::Offer(self.deliverable()));
     }
 
