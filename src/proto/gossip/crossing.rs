@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use super::owed::is_batch;
 use super::plumtree::Plumtree;
-use super::uplink::LARGE;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -60,7 +60,7 @@ impl Plumtree {
         // has dropped. Many small messages could exceed the rate that the receiver allows.
         if offer.dropped_from < offer.held_from
             || positions.iter().any(|position| link.sent.get(*position))
-            || offer.bytes < (positions.len() * LARGE) as u64
+            || is_batch(&offer)
         {
             self.send_offer(turn, conn, offer);
             return false;

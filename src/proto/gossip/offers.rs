@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::MAX_PAYLOAD;
 use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
-use super::owed::{MAX_OFFERED, fits_offer};
+use super::owed::{MAX_OFFERED, count_of, fits_offer, is_batch};
 use super::plumtree::Plumtree;
 use super::uplink::{LARGE, Traffic};
 use crate::proto::base::sorted::SortedMap;
@@ -100,10 +100,9 @@ impl Plumtree {
     }
 
     pub(super) fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
-        let count: u64 = offer.runs.iter().map(|(_, many)| many).sum();
-        let is_batch = offer.bytes < count * LARGE as u64;
-        self.uplink.begin_offer(turn, Traffic::Messages, conn, offer.bytes as usize, is_batch);
-        self.counters.announced += count;
+        let bytes = offer.bytes as usize;
+        self.uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
+        self.counters.announced += count_of(&offer.runs);
         turn.send(conn, Signal::Offer(offer));
     }
 

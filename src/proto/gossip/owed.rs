@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::runs::{BitWindow, gather, is_sane};
+use super::uplink::LARGE;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
@@ -215,7 +216,16 @@ fn first_new_after(list: &MessageList, index: usize, old: u64, since: Time) -> O
     list.held_of(index).rev().find(is_old).map(|message| message.number() + 1)
 }
 
+/// Whether an offer has small messages, which would have been pushed over a link with room.
+pub(super) fn is_batch(offer: &Offer) -> bool {
+    offer.bytes < count_of(&offer.runs) * LARGE as u64
+}
+
+pub(super) fn count_of(runs: &Runs) -> u64 {
+    runs.iter().map(|(_, many)| many).sum()
+}
+
 /// Whether received runs are valid, and name no more messages than an offer has.
 pub(super) fn fits_offer(runs: &Runs) -> bool {
-    is_sane(runs) && runs.iter().map(|(_, many)| *many).sum::<u64>() <= MAX_OFFERED as u64
+    is_sane(runs) && count_of(runs) <= MAX_OFFERED as u64
 }
