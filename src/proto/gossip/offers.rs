@@ -44,25 +44,29 @@ impl Plumtree {
         self.creditors.iter().filter_map(move |conn| {
             let link = self.links.get(conn)?;
             // A neighbour that still lacks the message before may have no other source.
-            let rest = rest.filter(|_| !link.owes(self.list.next_position() - 2));
-            Some((Traffic::Messages, *conn, link.owed.paused_until.max(rest.unwrap_or_default())))
+            let not_before = match rest {
+                Some((end, before)) if !link.owes(before) => link.owed.paused_until.max(end),
+                _ => link.owed.paused_until,
+            };
+            Some((Traffic::Messages, *conn, not_before))
         })
     }
 
-    /// The time before which no further copy of the newest message is offered, if it is part of a stream.
+    /// The time before which no further copy of the newest message is offered, if it is part of a stream. It comes with
+    /// the log position of the message before.
     ///
     /// A hub that sends copies as fast as it can is still busy when the next message comes. That one then spreads later,
     /// so even more neighbours need the hub. A rest for the time of one transfer lets them find other sources. It ends
     /// with the next message, or when that is due.
-    fn end_of_rest(&self) -> Option<Time> {
-        let position = self.list.next_position().checked_sub(1)?;
+    fn end_of_rest(&self) -> Option<(Time, u64)> {
+        let before = self.list.next_position().checked_sub(2)?;
+        let position = before + 1;
         let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
-        let interval =
-            newest.received().since(self.list.entry(position.checked_sub(1)?)?.received());
+        let interval = newest.received().since(self.list.entry(before)?.received());
         let copies = self.links.values().filter(|link| link.sent.get(position)).count();
         let (ended, took) = self.uplink.last_transfer();
         (copies >= PROMPT_COPIES && interval < took.saturating_mul(FILLING_COPIES))
-            .then(|| (ended + took).min(newest.received() + interval))
+            .then(|| ((ended + took).min(newest.received() + interval), before))
     }
 
     /// Makes the next offer over a link, which has room for `pipe` bytes because of its length.
