@@ -73,7 +73,7 @@ async fn publish(
     ((used() - used_before) * 1e6 / delivered as f64, expected - delivered)
 }
 
-async fn round(build: &Launch, publisher: usize) -> [f64; 6] {
+async fn round(build: &Launch, publisher: usize) -> [f64; 7] {
     let launch = Launch { options: &["--log-level", "warn"], ..build.clone() }.with_key();
     let mut cluster = Cluster::start(&launch, 1 + RECEIVERS).await;
     cluster.peers.swap(0, publisher);
@@ -84,10 +84,12 @@ async fn round(build: &Launch, publisher: usize) -> [f64; 6] {
     let (before, _) = publish(&cluster, messages, |accepted| accepted >= FITTING).await;
     let end = Instant::now() + FULL_TIME;
     let (full, lost) = publish(&cluster, messages, |_| Instant::now() > end).await;
+    let incomplete =
+        total(&cluster, r#"rumormill_deliveries_incomplete_total{kind="message"}"#).await;
     let end = Instant::now() + RECORDS_TIME;
     let (packed, _) = publish(&cluster, (100, RECORDS * RECORD), |_| Instant::now() > end).await;
     let record = packed / RECORDS as f64;
-    [before, full, full / before, lost as f64, record, record / full]
+    [before, full, full / before, lost as f64, incomplete as f64, record, record / full]
 }
 
 pub async fn measure(builds: &[Launch]) {
@@ -102,6 +104,7 @@ pub async fn measure(builds: &[Launch]) {
         "µs a delivery, lists full",
         "the ratio; its goal is 1.7",
         "deliveries that were missed",
+        "deliveries that were incomplete",
         "µs a record, 62 in a payload",
         "the ratio to a message",
     ];

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bandwidth::Rates;
-use super::slow_links::{Goal, ZERO, deliver_to_all, judge, ratio};
+use super::slow_links::{Figure, Goal, ZERO, deliver_to_all, judge, ratio};
 use super::workload::{Job, Workload, missed};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -14,6 +14,12 @@ const MESSAGES: u32 = 60_000;
 /// A network without a key, and only with nodes of this release.
 fn network(number: u64, peers: usize) -> Workload {
     Workload::new(8 * number, 3, peers)
+}
+
+fn incomplete(load: &Workload) -> Figure {
+    let peers = load.peers.iter().filter_map(|id| load.world.nodes[*id].peer());
+    let counts = peers.flat_map(|peer| peer.incomplete_deliveries()).map(|(_, count)| count);
+    ("incomplete deliveries", counts.sum::<u64>() as f64, ZERO)
 }
 
 #[test]
@@ -38,7 +44,21 @@ fn peers_that_lag_behind_a_flood_compare_little_and_miss_nothing() {
                 Goal::Always(0.06),
             ),
             ("reported as missed", peers().map(missed).sum::<u64>() as f64, ZERO),
+            incomplete(&load),
         ]);
+        (load, figures)
+    });
+}
+
+#[test]
+fn a_flood_is_delivered_in_order_also_where_it_is_faster_than_a_receiver() {
+    judge("order in a flood", 1, |number| {
+        let mut load = network(number, 3);
+        load.set_all_rates(Rates::mbit(100.0));
+        load.world.set_rates(load.peers[1], Rates::mbit(40.0));
+        load.offer(load.peers[0], &MESSAGE, MESSAGES, Duration::ZERO);
+        let (load, mut figures) = deliver_to_all(load);
+        figures.push(incomplete(&load));
         (load, figures)
     });
 }

@@ -2,20 +2,25 @@
 //!
 //! An offered message is requested unless it is here or on its way (`downlink`). A peer puts an offer off
 //! if it could not pass the messages on (`offers`), or if its downlink is busy (docs/design/slow-links.md).
+//!
+//! Pushes overtake the messages that are offered, and then wait for them (`peer::order`). In a flood so many would wait
+//! that they had to be delivered incomplete. So a peer with many waiting messages asks for offers instead of pushes, and
+//! asks each neighbour that offers later messages to go back to the missing ones.
 
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
 use super::downlink::Fetch;
-use super::owed::fits_offer;
+use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::gather;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
-use crate::proto::message::{Breach, Tag};
+use crate::proto::message::{Breach, Broadcast, Tag};
 
 /// Time after which a fetch counts as long, beyond the round trips.
 const LONG_FETCH: Duration = Duration::from_millis(100);
@@ -24,6 +29,11 @@ const LONG_FETCH: Duration = Duration::from_millis(100);
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
+/// Number of overtaken messages that are requested at a time. They fill several offers.
+const REQUESTED_GAP: usize = 2 * MAX_OFFERED;
+
+/// The origins of which many messages wait for an earlier one, each with the number of that one.
+pub(crate) type Overtaken = SortedMap<Tag, u64>;
 
 impl Plumtree {
     /// Handles a signal. Returns a breach if it is malformed.
@@ -32,6 +42,7 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         signal: Signal,
+        overtaken: &Overtaken,
     ) -> Result<(), Breach> {
         if !self.links.contains_key(&conn) {
             return Ok(());
@@ -43,13 +54,13 @@ impl Plumtree {
             Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
             Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, conn, served);
-                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now)));
+                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, overtaken)));
             }
             Signal::Receipt(serial, intake) => {
                 self.uplink.confirm(turn.now, conn, serial);
                 self.uplink.set_intake(turn.now, conn, intake);
             }
-            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
+            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer, overtaken),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
@@ -74,8 +85,9 @@ impl Plumtree {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
-    fn intake(&self, now: Time) -> Intake {
-        Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged: self.is_backlogged(now) }
+    fn intake(&self, now: Time, overtaken: &Overtaken) -> Intake {
+        let is_backlogged = !overtaken.is_empty() || self.is_backlogged(now);
+        Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
@@ -98,6 +110,7 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         offer: &Offer,
+        overtaken: &Overtaken,
     ) -> Result<(), Breach> {
         let Offer { tag, runs, .. } = offer;
         if !fits_offer(runs) {
@@ -136,9 +149,29 @@ impl Plumtree {
         {
             link.inflow.fetches.push_back(fetch);
         }
-        let (wanted, declined, intake) = (gather(wanted), gather(declined), self.intake(now));
+        let (wanted, declined, intake) =
+            (gather(wanted), gather(declined), self.intake(now, overtaken));
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
+        if let Some(next) = overtaken.get(tag) {
+            self.request_gap(turn, conn, offer, *next);
+        }
         Ok(())
+    }
+
+    /// Requests the missing messages from `next` up to those of an offer. The answer before has asked for offers, so the
+    /// neighbour offers them too, and none is fetched twice.
+    fn request_gap(&self, turn: &mut PeerTurn<'_>, conn: Conn, offer: &Offer, next: u64) {
+        let origin = self.list.by_tag(&offer.tag).and_then(|index| self.list.origin(index));
+        let Some((origin, (offered, _))) = origin.zip(offer.runs.first()) else { return };
+        let first = next.max(offer.held_from);
+        let gaps = origin.seen.gaps(first, offered.saturating_sub(first));
+        let missing = gaps.flat_map(|(low, high)| low..=high).take(REQUESTED_GAP);
+        let runs = gather(
+            missing.filter(|number| self.source_of(turn.now, (offer.tag, *number)).is_none()),
+        );
+        if !runs.is_empty() {
+            turn.send(conn, Broadcast::Want(vec![(offer.tag, runs)]));
+        }
     }
 
     /// Whether a message that is offered over a link is neither here nor on its way over another one.

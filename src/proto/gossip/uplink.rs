@@ -407,6 +407,10 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.is_far)
     }
 
+    pub fn is_short(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.window.round_trip() < LOCAL)
+    }
+
     pub fn longest_round_trip(&self) -> Duration {
         self.links.values().map(|link| link.window.round_trip()).max().unwrap_or_default()
     }

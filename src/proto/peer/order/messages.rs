@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
-use super::{DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting};
+use super::{DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, Sources, Waiting};
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_AGE;
+use crate::proto::gossip::answers::Overtaken;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::list::share_of;
+use crate::proto::gossip::uplink::LARGE;
 use crate::proto::machine::Conn;
 use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::Tag;
@@ -18,6 +20,9 @@ use crate::proto::peer::context::Context;
 
 /// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
 const RISK_CHECK_BYTES: usize = 1 << 20;
+/// Bytes of the list that the waiting messages of a publisher take when its pushes are stopped. Several neighbours may have
+/// twice as many under way by then.
+const OVERTAKING_BYTES: usize = 1 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
 /// Time that the request for new messages may spend on its link. Without it the first of them could count as old.
@@ -54,6 +59,17 @@ impl DeliveryOrder {
             self.unchecked_bytes = 0;
             self.release_at_risk(cx, from);
         }
+    }
+
+    /// The publishers of which many small messages wait for an earlier one. Large messages are always offered in order.
+    pub fn overtaken(&self) -> Overtaken {
+        let awaited = |line: &OriginQueue| {
+            let first = line.messages().next()?;
+            let (bytes, next) = (first.gossip.payload.len(), self.sequences.next(&first.tag)?);
+            let are_many = bytes < LARGE && line.waiting.len() * share_of(bytes) > OVERTAKING_BYTES;
+            (are_many && next < first.gossip.number).then_some((first.tag, next))
+        };
+        self.lines.values().filter_map(awaited).collect()
     }
 
     /// Delivers the messages that the list will drop soon. Streams read them from there, and need some time for that.
