@@ -157,6 +157,10 @@ impl Plumtree {
             self.send_messages(turn, conn, &wanted_positions, true);
             self.uplink.serve_offer(conn, Some(*serial));
         }
+        // A backlog that seems longer than it is would make `has_room` walk the margin for each message.
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.owed.skip_known(&self.list, &link.known, *tag);
+        }
         Ok(())
     }
 

@@ -184,6 +184,17 @@ impl Owed {
         (numbers, bytes)
     }
 
+    /// Moves on to the lowest number of an origin that is still owed.
+    pub fn skip_known(&mut self, list: &MessageList, known: &BitWindow, tag: Tag) {
+        if let Some((index, range)) = list.by_tag(&tag).zip(self.origins.get(&tag).copied())
+            // The next offer has to report the owed messages that were dropped.
+            && list.lowest_held(index) <= range.next
+            && let [next] = self.owed_from(list, known, (index, range.next), 0).0[..]
+        {
+            self.origins.insert(tag, OwedRange { next, ..range });
+        }
+    }
+
     /// Notes that messages of an origin were sent without an offer.
     pub fn mark_moved(&mut self, tag: &Tag) {
         if let Some(range) = self.origins.get_mut(tag) {
