@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use super::MAX_PAYLOAD;
 use super::downlink::Fetch;
-use super::owed::{MAX_OFFERED, fits_offer};
+use super::lazy_push::MAX_SCANNED;
+use super::owed::fits_offer;
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::gather;
 use crate::proto::base::sorted::SortedMap;
@@ -29,8 +30,6 @@ const LONG_FETCH: Duration = Duration::from_millis(100);
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
-/// Number of overtaken messages that are requested at a time. They fill several offers.
-const REQUESTED_GAP: usize = 2 * MAX_OFFERED;
 
 /// The origins of which many messages wait for an earlier one, each with the number of that one.
 pub(crate) type Overtaken = SortedMap<Tag, u64>;
@@ -165,7 +164,7 @@ impl Plumtree {
         let Some((origin, (offered, _))) = origin.zip(offer.runs.first()) else { return };
         let first = next.max(offer.held_from);
         let gaps = origin.seen.gaps(first, offered.saturating_sub(first));
-        let missing = gaps.flat_map(|(low, high)| low..=high).take(REQUESTED_GAP);
+        let missing = gaps.flat_map(|(low, high)| low..=high).take(MAX_SCANNED);
         let runs = gather(
             missing.filter(|number| self.source_of(turn.now, (offer.tag, *number)).is_none()),
         );

@@ -48,7 +48,7 @@ const MAX_ANSWER_MESSAGES: usize = 2_048;
 /// Payload bytes after which one answer ends.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
 /// Maximum number of messages that are looked up for one request, sent or not.
-const MAX_SCANNED: usize = 4_096;
+pub(super) const MAX_SCANNED: usize = 4_096;
 /// Maximum number of message numbers that one frame may announce or request.
 const MAX_NUMBERS: u64 = 1 << 16;
 /// Time without a push after which the parent counts as silent. Requesting a missing message then
