@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::list::{HeldMessage, MessageList};
 use super::runs::{BitWindow, gather, is_sane};
-use super::uplink::LARGE;
+use super::uplink::{GOSSIP_BYTES, LARGE};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
@@ -169,13 +169,14 @@ impl Owed {
         (index, first): (usize, u64),
         most: usize,
     ) -> (Vec<u64>, usize) {
-        let (mut numbers, mut bytes) = (Vec::new(), 0);
+        let (mut numbers, mut bytes, mut length) = (Vec::new(), 0, 0);
         let held = list.positions_in(index, first, u64::MAX);
         let owed = held.filter(|position| self.positions.get(*position) && !known.get(*position));
         for entry in owed.filter_map(|position| list.entry(position)) {
-            if bytes > 0 && bytes + entry.cost() > most
-                || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED)
-            {
+            // Most of a small message's cost is memory, and takes no room on the link.
+            length +=
+                if entry.bytes() < LARGE { GOSSIP_BYTES + entry.bytes() } else { entry.cost() };
+            if bytes > 0 && length > most || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED) {
                 break;
             }
             bytes += entry.cost();

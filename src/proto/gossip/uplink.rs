@@ -24,7 +24,7 @@ use crate::proto::message::signal::{Exchange, Intake, Signal};
 use crate::proto::message::{Envelope, Gossip};
 
 /// Approximate bytes of a gossip message without its payload and its signature.
-const GOSSIP_BYTES: usize = 40;
+pub(super) const GOSSIP_BYTES: usize = 40;
 /// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
 /// bytes.
 pub(crate) const LARGE: usize = 8 << 10;
