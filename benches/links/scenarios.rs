@@ -209,7 +209,7 @@ const FREE_NAME: Scenario = Scenario {
 #[allow(dead_code, reason = "only benches/rivals uses it")]
 pub const FOR_RIVALS: usize = 7;
 
-pub const SCENARIOS: [Scenario; 24] = [
+pub const SCENARIOS: [Scenario; 25] = [
     FLOOD,
     LARGE,
     STREAM,
@@ -276,6 +276,15 @@ pub const SCENARIOS: [Scenario; 24] = [
         peers: 9,
         load: Load::Burst,
         count: 1_000,
+        ..ZONES_STREAM
+    },
+    Scenario {
+        name: "zones-bulk",
+        title: "60,000 messages of 128 bytes, as fast as they are accepted",
+        peers: 4,
+        load: Load::Burst,
+        count: 60_000,
+        bytes: 128,
         ..ZONES_STREAM
     },
     Scenario {
