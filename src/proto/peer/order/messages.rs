@@ -20,9 +20,9 @@ use crate::proto::peer::context::Context;
 
 /// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
 const RISK_CHECK_BYTES: usize = 1 << 20;
-/// Bytes of the list that the waiting messages of a publisher take when its pushes are stopped. Several neighbours may have
-/// twice as many under way by then.
-const OVERTAKING_BYTES: usize = 1 << 20;
+/// Bytes of the list that the waiting messages of a publisher take when its pushes are stopped. That is more than one window
+/// of pushes brings, so a short delay costs no speed. It leaves room for those under way before messages are at risk.
+const OVERTAKING_BYTES: usize = 3 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
 /// Time that the request for new messages may spend on its link. Without it the first of them could count as old.
