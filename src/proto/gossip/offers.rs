@@ -45,7 +45,9 @@ impl Plumtree {
             let link = self.links.get(conn)?;
             // A neighbour that still lacks the message before may have no other source.
             let not_before = match rest {
-                Some((end, before)) if !link.owes(before) => link.owed.paused_until.max(end),
+                Some((end, before)) if !link.owes(before) && link.owes(before + 1) => {
+                    link.owed.paused_until.max(end)
+                }
                 _ => link.owed.paused_until,
             };
             Some((Traffic::Messages, *conn, not_before))
