@@ -102,3 +102,18 @@ impl Shown {
 fn last_write_of(reply: &Reply) -> Option<&Dot> {
     reply.iter().flat_map(|done| &done.edited).rev().find_map(Edited::dot)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortened_past_still_names_the_last_confirmed_write() {
+        let confirmed = Dot { replica: "writer 0".into(), count: 1 };
+        let writes =
+            (0..=SHORT_PAST).map(|writer| (format!("writer {writer}").into(), 1)).collect();
+        let mut shown = Shown { writes, confirmed: Some(confirmed.clone()), ..Shown::default() };
+        let past = shown.writes(&StoreState::new("".into()));
+        assert_eq!((past.len(), past.get(&confirmed.replica)), (1, 1));
+    }
+}
