@@ -1,5 +1,5 @@
-//! The origins of the messages in the list. An origin is a peer in one incarnation. It is found by
-//! address and incarnation, or by its `Tag`.
+//! The origins of the messages in the list. An origin is one run of a peer. It is found by its
+//! address and the incarnation with which that run began, or by its `Tag`.
 //!
 //! The number of origins is bounded, and fake origins cannot crowd out members. For each peer this
 //! file also limits the rate of its messages, and estimates its clock.
@@ -118,7 +118,7 @@ struct ClockEstimate {
     outliers: u8,
 }
 
-/// A peer in one incarnation, as the source of messages.
+/// One run of a peer, as the source of messages.
 #[derive(Clone, Debug)]
 pub struct OriginState {
     pub addr: Addr,
