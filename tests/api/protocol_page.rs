@@ -6,7 +6,8 @@ use std::fs;
 use rumormill::net::codec::{self, MAX_FRAME, VersionRange};
 use rumormill::proto::membership::change::Fingerprint;
 use rumormill::proto::message::burst::Stamp;
-use rumormill::proto::message::gossip::{Print, Salt, Tag};
+use rumormill::proto::message::claims::LEASES;
+use rumormill::proto::message::gossip::{MAX_AGE, Print, Salt, Tag};
 use rumormill::proto::message::{Message, ToSeed};
 
 use crate::reference::Unit::{Bytes, Count};
@@ -194,6 +195,10 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("with 10^{} added", number("", "ANCHOR_OFFSET").ilog10()),
         format!("The {} low bits", number("", "CALL_NUMBERS").ilog2()),
         format!("rounded down to {} s", number("", "HISTORY_STEP") / 1_000_000),
+        format!("history is shorter than {} minutes", MAX_AGE.as_secs() / 60),
+        format!("in units of {} ms", number("", "LIMIT_UNIT")),
+        format!("or 0 for {} s", number("", "REPLY_TIMEOUT") / 1_000_000),
+        format!("a lease of {} and", LEASES.0.as_millis()),
     ] {
         assert!(page.contains(&phrase), "the page lacks: {phrase}");
     }

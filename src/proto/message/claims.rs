@@ -338,3 +338,22 @@ impl ToClaimant {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tickets_and_tokens_have_the_ranges_of_the_protocol() {
+        let is_ticket =
+            |ticket| ToVoter::Wait { name: "job".into(), ticket, stands: true }.is_sane();
+        assert_eq!([(1 << 63) - 1, 1 << 63].map(is_ticket), [true, false]);
+        let is_token = |token| {
+            let (name, token, sent) = ("job".into(), FencingToken(token), Time::default());
+            let request =
+                VoteRequest { name, token, lease: LEASES.0, sent, holds: false, waits: false };
+            ToVoter::Request(request).is_sane()
+        };
+        assert_eq!([0, 1, u64::MAX - 2, u64::MAX - 1].map(is_token), [false, true, true, false]);
+    }
+}
