@@ -11,7 +11,7 @@ use rumormill::proto::message::gossip::{MAX_AGE, Print, Salt, Tag};
 use rumormill::proto::message::{Message, ToSeed};
 
 use crate::reference::Unit::{Bytes, Count};
-use crate::reference::{constants, evaluate, in_plain_units};
+use crate::reference::{constants, constants_of, evaluate, in_plain_units};
 use crate::sources::{files, root};
 use crate::support::fixtures;
 
@@ -168,6 +168,7 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("`{} | {}`", digits[..4].join(" "), digits[4..].join(" "))
     };
     let leave = Message::ToSeed(ToSeed::Leave { request: 2, incarnation: 5 });
+    let compat = include_str!("../../src/compat/version_10.rs");
     let fan = number("", "FAN");
     let page = page().replace('\n', " ");
     for phrase in [
@@ -196,7 +197,7 @@ fn the_numbers_in_the_text_are_those_of_the_code() {
         format!("The {} low bits", number("", "CALL_NUMBERS").ilog2()),
         format!("rounded down to {} s", number("", "HISTORY_STEP") / 1_000_000),
         format!("history is shorter than {} minutes", MAX_AGE.as_secs() / 60),
-        format!("in units of {} ms", number("", "LIMIT_UNIT")),
+        format!("in units of {} ms", evaluate(&constants_of("", compat), "", "LIMIT_UNIT")),
         format!("or 0 for {} s", number("", "REPLY_TIMEOUT") / 1_000_000),
         format!("a lease of {} and", LEASES.0.as_millis()),
     ] {

@@ -127,7 +127,7 @@ pub struct Constant {
 }
 
 /// The constants of a file, outside of its tests.
-fn constants_of(path: &str, text: &str) -> Vec<Constant> {
+pub fn constants_of(path: &str, text: &str) -> Vec<Constant> {
     let (mut found, mut comment) = (Vec::new(), Vec::new());
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut lines = text.lines().map(str::trim);
