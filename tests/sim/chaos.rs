@@ -419,6 +419,12 @@ fn a_starting_peer_does_not_wait_in_the_queue_of_a_seed_that_has_vanished() {
     assert!(run_checked(385, Rule::Changing, Flaw::None, false).violations.is_empty());
 }
 
+/// In this run a peer's request for new messages reaches one neighbour a second late.
+#[test]
+fn a_subscriber_of_new_messages_has_no_gap_after_its_first_one() {
+    assert!(run_checked(427, Rule::Peers, Flaw::None, false).violations.is_empty());
+}
+
 fn check_runs(rule: Rule, quick: u64, deep: u64) {
     let numbers = numbers(quick, deep);
     let must_cover = must_cover(&numbers, quick, deep);

@@ -65,9 +65,14 @@ impl Plumtree {
         number
     }
 
+    /// The lowest number of an origin that is held, and was published after this time.
+    pub(crate) fn lowest_after(&self, tag: &Tag, time: Time) -> Option<u64> {
+        self.list.lowest_compared(self.list.by_tag(tag)?, time)
+    }
+
     /// The lowest number of an origin that a new neighbour gets over this link.
     pub(crate) fn lowest_compared(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
         let history = self.links.get(&conn).map_or(self.history, |link| link.history);
-        self.list.lowest_compared(self.list.by_tag(tag)?, now.saturating_sub(history))
+        self.lowest_after(tag, now.saturating_sub(history))
     }
 }

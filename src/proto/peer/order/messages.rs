@@ -173,6 +173,9 @@ impl DeliveryOrder {
         tag: Tag,
         number: u64,
     ) {
+        // A neighbour that got the request late takes some new messages for old ones. The subscribers may have had the first.
+        let held = self.new.since.and_then(|since| from.gossip.lowest_after(&tag, since));
+        let number = number.min(held.unwrap_or(u64::MAX));
         let origins = &mut self.new.origins;
         if origins.len() >= MAX_HISTORIES {
             origins.retain(|tag, end| {
