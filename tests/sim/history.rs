@@ -142,3 +142,14 @@ fn a_later_neighbour_does_not_count_as_a_holder_of_older_messages() {
     let held = |id: NodeId| load.world.nodes[id].peer().unwrap().rumors().list().len();
     assert_eq!((held(publisher), held(newcomer)), (3, 0));
 }
+
+#[test]
+fn a_newcomer_misses_nothing_of_a_list_that_had_overflowed_before_its_start() {
+    let mut load = network(2);
+    let publisher = load.peers[0];
+    publish(&mut load, publisher, 200, 100_000, Duration::ZERO);
+    load.run_for(3 * HISTORY);
+    let newcomer = load.add_peer();
+    load.run_for(HISTORY);
+    assert_eq!(missed(load.world.nodes[newcomer].peer().unwrap()), 0);
+}

@@ -113,8 +113,12 @@ impl MissedMessages {
             return Ok(None);
         }
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let new = Dropped::new(evicted.held_from.min(first).max(1), evicted.held_from);
-        let dropped = self.origins.entry(tag).or_insert(new);
+        let from = evicted.held_from.min(first).max(1);
+        let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, evicted.held_from));
+        // The messages between two notices are no gap by themselves. Their times show which ones were expected.
+        if dropped.reported_from.is_none() && dropped.from >= dropped.below {
+            dropped.from = dropped.from.max(from);
+        }
         dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some((evicted, now));
         Ok(Some(now + GRACE))
