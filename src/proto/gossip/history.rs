@@ -2,7 +2,8 @@
 //!
 //! Each link has the shorter history of its two peers. Comparisons over it cover only the messages of that time, so they
 //! match although one side keeps more. To the other side, older messages are like those for which the list had no room:
-//! it is told of them, and reports those that it should have got. New messages are passed on whatever their age is.
+//! it is told of them, and reports those that it should have got. Messages that are published while the link is up
+//! are passed on whatever their age is.
 
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::MAX_AGE;
 use super::downlink::Inflow;
 use super::origins::OriginState;
 use super::owed::Owed;
@@ -99,6 +100,11 @@ impl Link {
             self.backpressure.own_push_budget -= bytes;
         }
         !is_pushed
+    }
+
+    /// Whether a message was beyond a short history already when the link came up.
+    pub fn is_before_history(&self, published: Time) -> bool {
+        self.history < MAX_AGE && published + self.history < self.since
     }
 
     /// Whether the other side lacks an owed message.

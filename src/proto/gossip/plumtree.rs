@@ -625,8 +625,13 @@ impl Plumtree {
             return push;
         }
         let origin = self.list.origin(announcement.origin);
+        let published = self.list.entry(position).map_or(now, |entry| entry.published_by_age());
         for (conn, link) in &mut self.links {
-            if Some(*conn) == from || link.known.get(position) || link.guest {
+            if Some(*conn) == from
+                || link.known.get(position)
+                || link.guest
+                || link.is_before_history(published)
+            {
                 continue;
             }
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
