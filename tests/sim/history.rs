@@ -153,3 +153,21 @@ fn a_newcomer_misses_nothing_of_a_list_that_had_overflowed_before_its_start() {
     load.run_for(HISTORY);
     assert_eq!(missed(load.world.nodes[newcomer].peer().unwrap()), 0);
 }
+
+#[test]
+fn newcomers_with_the_full_history_keep_its_order_and_pass_none_of_it_to_a_short_one() {
+    let mut load = network(1);
+    let publisher = load.peers[0];
+    publish(&mut load, publisher, 100, 100, Duration::ZERO);
+    load.run_for(3 * HISTORY);
+    let short = load.add_peer();
+    load.run_for(SECOND);
+    publish(&mut load, publisher, 50, 100, Duration::ZERO);
+    load.configure = Box::new(|_, config| config);
+    for _ in 0..4 {
+        let newcomer = load.add_peer();
+        load.run_for(2 * SECOND);
+        assert_eq!(counts(&load, newcomer), (150, 150, 0));
+    }
+    assert_eq!((counts(&load, short), flagged(&load)), ((50, 50, 0), 0));
+}

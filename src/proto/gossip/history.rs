@@ -40,6 +40,13 @@ impl Plumtree {
         }
     }
 
+    /// The neighbour with the longest history, if that is longer than the one of this link.
+    pub(crate) fn link_with_longer_history(&self, conn: Conn) -> Option<Conn> {
+        let history = self.links.get(&conn)?.history;
+        let longer = self.links.iter().filter(|(_, link)| !link.guest && link.history > history);
+        longer.max_by_key(|(_, link)| link.history).map(|(conn, _)| *conn)
+    }
+
     /// Tells a new neighbour which messages it cannot get from this peer.
     pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(link) = self.links.get(&conn).filter(|link| !link.guest) else { return };

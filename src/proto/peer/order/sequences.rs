@@ -72,7 +72,7 @@ impl Sequences {
         }
         if number == 1 || is_later_run {
             self.start(cx, gossip, tag, 1);
-        } else if !self.ask(cx, tag, from) {
+        } else if !self.ask(cx, tag, gossip.link_with_longer_history(from).unwrap_or(from)) {
             self.start(cx, gossip, tag, number);
         }
     }
