@@ -3,9 +3,9 @@
 //! An offered message is requested unless it is here or on its way (`downlink`). A peer puts an offer off
 //! if it could not pass the messages on (`offers`), or if its downlink is busy (docs/design/slow-links.md).
 //!
-//! Pushes overtake the messages that are offered, and then wait for them (`peer::order`). In a flood so many would wait
-//! that they had to be delivered incomplete. So a peer with many waiting messages asks for offers instead of pushes, and
-//! asks each neighbour that offers later messages to go back to the missing ones.
+//! A pushed message can arrive before earlier ones that are offered. The peer then holds it back (`peer::order`), and has
+//! limited room for that. So a peer with many waiting messages asks for offers instead of pushes. It also requests the
+//! missing messages from each neighbour that offers later ones.
 
 use std::time::Duration;
 
