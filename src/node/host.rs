@@ -200,17 +200,13 @@ impl<M: Hosted> Host<M> {
                 alarm = at;
                 sleep.as_mut().reset(self.clock.instant(at));
             }
-            let mut bulk_end = None;
             // All branches are cancel safe: the messages stay in their inbox, and the timer stays
             // set.
             tokio::select! {
                 biased;
                 _ = self.inbox.recv_many(&mut batch, MAX_TURN_BATCHES) => {}
                 () = &mut sleep, if wake.is_some() => {}
-                Some(request) = self.bulk_inbox.recv() => {
-                    bulk_end = Some(Instant::now() + BULK_TIME);
-                    batch.push(request);
-                }
+                Some(request) = self.bulk_inbox.recv() => batch.push(request),
             }
             if was_busy || has_several_inputs(&batch) {
                 self.gather(&mut batch).await;
@@ -218,7 +214,7 @@ impl<M: Hosted> Host<M> {
             was_busy = has_several_inputs(&batch);
             now = self.clock.now();
             self.follow_clock(now);
-            let has_more_work = self.turn(now, &mut batch, bulk_end);
+            let has_more_work = self.turn(now, &mut batch);
             self.flush(now);
             self.conns.forget_farewells();
             self.machine.end_turn(&mut self.waiters, now);
@@ -326,14 +322,14 @@ impl<M: Hosted> Host<M> {
 
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
     /// queues are flushed or any other effect becomes visible. Returns whether bulk work may be left.
-    fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>, bulk_end: Option<Instant>) -> bool {
+    fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) -> bool {
         let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |writer| writer.room());
         self.handle(now, Input::DiskRoom(room));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
             self.handle_deferred(now);
         }
-        let has_more_work = self.handle_bulk(now, bulk_end);
+        let has_more_work = self.handle_bulk(now);
         self.handle_deferred(now);
         self.watch_disk(now);
         if self.machine.wake_at().is_some_and(|at| at <= now) {
@@ -343,15 +339,18 @@ impl<M: Hosted> Host<M> {
         has_more_work
     }
 
-    /// Handles bulk work for a moment, or until `end` if the turn began with some. Returns whether some may be left.
-    fn handle_bulk(&mut self, now: Time, mut end: Option<Instant>) -> bool {
-        while end.is_none_or(|end| Instant::now() < end) {
-            let Ok(request) = self.bulk_inbox.try_recv() else { return false };
-            end.get_or_insert_with(|| Instant::now() + BULK_TIME);
+    /// Handles bulk work for a moment. Returns whether some may be left.
+    fn handle_bulk(&mut self, now: Time) -> bool {
+        let mut end = None;
+        while let Ok(request) = self.bulk_inbox.try_recv() {
+            let end = *end.get_or_insert_with(|| Instant::now() + BULK_TIME);
             self.on_inbound(now, request);
             self.handle_deferred(now);
+            if Instant::now() >= end {
+                return true;
+            }
         }
-        true
+        false
     }
 
     /// Reports a disk that has not confirmed a batch in time.
