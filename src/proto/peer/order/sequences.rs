@@ -71,8 +71,10 @@ impl Sequences {
             self.origins.insert(tag, Sequence { lowest: number, ..Sequence::default() });
         }
         if number == 1 || is_later_run {
-            self.start(cx, gossip, tag, 1);
-        } else if !self.ask(cx, tag, gossip.link_with_longer_history(from).unwrap_or(from)) {
+            return self.start(cx, gossip, tag, 1);
+        }
+        let mut sources = gossip.link_with_longer_history(from).into_iter().chain([from]);
+        if !sources.any(|conn| self.ask(cx, tag, conn)) {
             self.start(cx, gossip, tag, number);
         }
     }
