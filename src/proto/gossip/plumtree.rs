@@ -546,12 +546,13 @@ impl Plumtree {
         gossip: Gossip,
         position: u64,
     ) {
-        let (origin, tag) = match self.list.entry(position) {
-            Some(entry) => (entry.origin_index(), entry.origin.tag),
-            None => (usize::MAX, Tag::default()),
+        let (origin, tag, published) = match self.list.entry(position) {
+            Some(entry) => (entry.origin_index(), entry.origin.tag, entry.published_by_age()),
+            None => (usize::MAX, Tag::default(), turn.now),
         };
         let announcement = Announcement { origin, number: gossip.number, position };
-        let push = self.choose_links(turn, from, tag, announcement, gossip.payload.len());
+        let push =
+            self.choose_links(turn, from, tag, announcement, published, gossip.payload.len());
         if self.flaw == Flaw::ForwardTwice {
             self.send(turn, push.clone(), position, gossip.clone());
         }
@@ -614,6 +615,7 @@ impl Plumtree {
         from: Option<Conn>,
         tag: Tag,
         announcement: Announcement,
+        published: Time,
         bytes: usize,
     ) -> Vec<Conn> {
         let (now, is_own) = (turn.now, from.is_none());
@@ -625,7 +627,6 @@ impl Plumtree {
             return push;
         }
         let origin = self.list.origin(announcement.origin);
-        let published = self.list.entry(position).map_or(now, |entry| entry.published_by_age());
         for (conn, link) in &mut self.links {
             if Some(*conn) == from
                 || link.known.get(position)
