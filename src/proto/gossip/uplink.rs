@@ -207,7 +207,7 @@ impl Outflow {
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
         let is_fast = duration_of(WINDOW as u64, self.served_rate.0) <= LOCAL;
-        let load = if self.window.round_trip() < LOCAL && !is_fast && !self.is_batch {
+        let load = if self.is_short() && !is_fast && !self.is_batch {
             // On a short and thin link, the pipe shows only the burst that a rate limiter has once let through.
             bytes.saturating_sub(self.window.needed_for(rate))
         } else {
@@ -217,6 +217,10 @@ impl Outflow {
             bytes.saturating_sub(self.pipe()) / (WINDOW / SHARED_WINDOW) as u64
         };
         Some((load, until))
+    }
+
+    fn is_short(&self) -> bool {
+        self.window.round_trip() < LOCAL
     }
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
@@ -408,7 +412,7 @@ impl Uplink {
     }
 
     pub fn is_short(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.window.round_trip() < LOCAL)
+        self.links.get(&conn).is_some_and(Outflow::is_short)
     }
 
     pub fn longest_round_trip(&self) -> Duration {
