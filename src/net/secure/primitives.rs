@@ -81,8 +81,23 @@ mod fast {
         }
 
         fn resolve_cipher(&self, choice: &CipherChoice) -> Option<Box<dyn Cipher>> {
+            // Without full optimisation, snow's cipher is many times slower.
+            if slows_the_processor() && !cfg!(debug_assertions) {
+                return DefaultResolver.resolve_cipher(choice);
+            }
             matches!(choice, CipherChoice::AESGCM).then(|| Box::new(Aes256Gcm::new(&[0; 32])) as _)
         }
+    }
+
+    /// Whether graviola's cipher costs more than it saves, although it has twice the speed of snow's.
+    ///
+    /// Intel's processors with AVX-512 but without VAES lower their clock after any instruction of 512 bits. graviola
+    /// skips its code for AVX-512 there, but a wrongly predicted branch into it is enough to slow the whole process.
+    fn slows_the_processor() -> bool {
+        #[cfg(target_arch = "x86_64")]
+        return is_x86_feature_detected!("avx512f") && !is_x86_feature_detected!("vaes");
+        #[cfg(not(target_arch = "x86_64"))]
+        false
     }
 
     struct Aes256Gcm {
