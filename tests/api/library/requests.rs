@@ -34,9 +34,11 @@ async fn assert_next_is_new(from: &Peer, to: &Peer, requests: &mut rumormill::Re
     tokio::join!(call, serve);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_to_a_stuck_member_block_no_others_and_can_be_cancelled() {
-    let (caller, stuck, healthy) = (start_alone().await, start_alone().await, start_alone().await);
+    let network = TestNetwork::new(1);
+    let caller = ready_peer(&network, 0).await;
+    let (stuck, healthy) = (ready_peer(&network, 1).await, ready_peer(&network, 2).await);
     let (mut held, mut served) =
         (stuck.requests().await.unwrap(), healthy.requests().await.unwrap());
     let mut calls = start_calls(&caller, &stuck, 1_024).await;
