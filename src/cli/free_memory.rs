@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::http::has_heavy_clients;
 use crate::os;
 
 /// Least pause between two checks.
@@ -18,6 +19,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 100;
 /// The part of the resident memory by which the slack has to change. A trim of a larger heap takes longer.
 const CHANGED_PART: u64 = 64;
+/// Number of parts of a pause, after each of which it may end early.
+const PAUSE_PARTS: u32 = 10;
+/// The part by which the resident memory has to grow for that.
+const GROWN_PART: u64 = 8;
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;
 
@@ -83,6 +88,23 @@ fn next_pause(last: Duration, trim_took: Option<Duration>) -> Duration {
     trim_took.map_or(last * 2, |took| took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
+/// Sleeps for `pause`, or until the process grows under the load of clients. Each thread keeps what it has freed for
+/// itself, so within one pause the buffers of one crowd would add to those of the crowd before.
+fn rest(
+    pause: Duration,
+    after_trim: Option<Usage>,
+    mut sleep: impl FnMut(Duration),
+    mut resident_under_load: impl FnMut() -> Option<u64>,
+) {
+    let most = after_trim.map_or(u64::MAX, |usage| usage.resident + usage.resident / GROWN_PART);
+    for _ in 0..PAUSE_PARTS {
+        sleep(pause / PAUSE_PARTS);
+        if resident_under_load() > Some(most) {
+            return;
+        }
+    }
+}
+
 /// Starts a thread that checks the memory again and again. Without the thread the process only stays larger.
 pub(super) fn start() {
     let Some(allocator) = ALLOCATOR.get() else { return };
@@ -90,7 +112,9 @@ pub(super) fn start() {
         thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
             let (mut pause, mut after_trim) = (MIN_PAUSE, None);
             loop {
-                thread::sleep(pause);
+                rest(pause, after_trim, thread::sleep, || {
+                    has_heavy_clients().then(os::resident_bytes)?
+                });
                 let began = Instant::now();
                 let has_trimmed =
                     trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
@@ -140,6 +164,19 @@ mod tests {
             pause.as_secs()
         });
         assert_eq!(pauses, [2, 4, 8, 10, 10, 1, 3]);
+    }
+
+    #[test]
+    fn a_pause_ends_early_if_the_process_grows_under_load() {
+        let seconds_with = |resident: &[u64]| {
+            let (mut slept, mut resident) = (Duration::ZERO, resident.iter().copied());
+            let after_trim = Some(Usage { resident: 400, in_use: 300 });
+            rest(MAX_PAUSE, after_trim, |time| slept += time, || resident.next());
+            slept.as_secs()
+        };
+        assert_eq!(seconds_with(&[]), 10, "without load");
+        assert_eq!(seconds_with(&[440; 10]), 10);
+        assert_eq!(seconds_with(&[410, 440, 470]), 3);
     }
 
     #[test]

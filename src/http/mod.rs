@@ -45,6 +45,7 @@ pub use server::checked_routes::within;
 pub use server::{Source, serve};
 #[cfg(feature = "programs")]
 pub(crate) use {
+    guards::budget::has_heavy_clients,
     server::lanes::Lanes,
     server::serve_stages,
     server::stages::{LOADING, Stages},

@@ -22,6 +22,12 @@ pub const MAX_CLIENT_BYTES: usize = 256 << 20;
 /// The budget of this process. Several nodes in one process share it, as they share the memory.
 pub static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(MAX_CLIENT_BYTES));
 
+/// Whether the clients of this process hold much memory.
+#[cfg(feature = "programs")]
+pub fn has_heavy_clients() -> bool {
+    BUDGET.used() > MAX_CLIENT_BYTES / 4
+}
+
 /// Why a client was refused or disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overload {
