@@ -64,6 +64,24 @@ fn a_flood_is_delivered_in_order_also_where_it_is_faster_than_a_receiver() {
 }
 
 #[test]
+fn a_peer_that_joins_in_a_flood_delivers_the_history_first() {
+    judge("newcomer in a flood", 3, |number| {
+        let mut load = network(number, 3);
+        load.set_all_rates(Rates::mbit(40.0));
+        load.offer(load.peers[0], &MESSAGE, MESSAGES, SECOND / 8_000);
+        load.run_for(SECOND + SECOND / 2);
+        // Machines that are busy with a flood answer this late, so each new link seems long.
+        load.world.conditions.latency = (SECOND / 100, SECOND / 100);
+        load.add_peer();
+        load.set_all_rates(Rates::mbit(40.0));
+        let took = load.run_until(60 * SECOND, |load| load.unaccepted() == 0);
+        load.run_for(10 * SECOND);
+        let figures = vec![incomplete(&load), ("seconds", ratio(took, SECOND), Goal::Always(8.0))];
+        (load, figures)
+    });
+}
+
+#[test]
 fn a_flood_stops_no_repair() {
     judge("repair in a flood", 1, |number| {
         let mut load = network(number, 2);

@@ -61,9 +61,8 @@ impl PeerMachine {
             _ => {}
         }
         let (turn, had_signals) = (&mut self.cx.turn(), self.gossip.uplink.has(conn));
-        // Over a long link, offers alone would be much slower than pushes.
-        let overtaken = self.gossip.uplink.is_short(conn).then(|| self.order.overtaken());
-        let result = self.gossip.on_signal(turn, conn, signal, &overtaken.unwrap_or_default());
+        let overtaken = self.order.overtaken(self.gossip.uplink.is_short(conn));
+        let result = self.gossip.on_signal(turn, conn, signal, &overtaken);
         if !had_signals && self.gossip.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }

@@ -62,12 +62,16 @@ impl DeliveryOrder {
     }
 
     /// The publishers of which many small messages wait for an earlier one. Large messages are always offered in order.
-    pub fn overtaken(&self) -> Overtaken {
+    ///
+    /// Over a long link, offers alone would be much slower than pushes. There only the wait for a history counts: it ends
+    /// soon, and each link that begins in a flood seems long.
+    pub fn overtaken(&self, is_link_short: bool) -> Overtaken {
         let awaited = |line: &OriginQueue| {
             let first = line.messages().next()?;
             let (bytes, next) = (first.gossip.payload.len(), self.sequences.next(&first.tag)?);
             let are_many = bytes < LARGE && line.waiting.len() * share_of(bytes) > OVERTAKING_BYTES;
-            (are_many && next < first.gossip.number).then_some((first.tag, next))
+            let counts = is_link_short || !self.sequences.is_past_history(&first.tag);
+            (are_many && counts && next < first.gossip.number).then_some((first.tag, next))
         };
         self.lines.values().filter_map(awaited).collect()
     }
@@ -126,7 +130,7 @@ impl DeliveryOrder {
                     (Some(mark), "a message of its publisher has not arrived in its turn")
                 }
             };
-        self.sequences.delivered(cx, from.gossip, &arrival);
+        self.sequences.delivered(cx, from.gossip, &arrival, is_owed);
         if mark.is_some() {
             self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
         }
