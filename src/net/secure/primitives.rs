@@ -82,7 +82,7 @@ mod fast {
 
         fn resolve_cipher(&self, choice: &CipherChoice) -> Option<Box<dyn Cipher>> {
             // Without full optimisation, snow's cipher is many times slower.
-            if slows_the_processor() && !cfg!(debug_assertions) {
+            if slows_the_processor() && cfg!(fully_optimised) {
                 return DefaultResolver.resolve_cipher(choice);
             }
             matches!(choice, CipherChoice::AESGCM).then(|| Box::new(Aes256Gcm::new(&[0; 32])) as _)

@@ -1,0 +1,9 @@
+//! The build script. It tells the crate how far it is optimised, which decides on a cipher (`net/secure/primitives.rs`).
+
+fn main() {
+    println!("cargo::rerun-if-changed=src/build.rs");
+    println!("cargo::rustc-check-cfg=cfg(fully_optimised)");
+    if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "3") {
+        println!("cargo::rustc-cfg=fully_optimised");
+    }
+}
