@@ -199,8 +199,8 @@ class Peer:
             is_reusable = not answer.will_close and (answer.status < 300 or answer.status in _ORDINARY_REFUSALS)
             if answer.status >= 300:
                 raise error_of(answer, path, is_write, has_session="causal-metadata" in (body or query))
-            # Only the answer of /health is plain text.
-            data, self._has_served = None if path == "/health" else answer.json(), True
+            is_text = path in ("/health", "/metrics")
+            data, self._has_served = answer.body if is_text else answer.json(), True
             return data
         except Broken as error:
             raise self._unanswered(error, answer, is_write) from error
@@ -227,6 +227,16 @@ class Peer:
         except Error:
             return False
         return True
+
+    def bytes_while_fetching(self) -> Steps[int]:
+        """The bytes that the peer has received so far, if it waits for the writes of a member. Otherwise 0."""
+        try:
+            yield from self.ask("GET", "/ready", {})
+        except Unavailable as error:
+            if "have not arrived" in str(error):
+                metrics = yield from self.ask("GET", "/metrics", {})
+                return sum(map(int, re.findall(rb"\nrumormill_received_bytes_total (\d+)", metrics)))
+        return 0
 
     def events(
         self, path: str, query: Query, last_id: str | None, opened: Callable[[Connection], None]

@@ -23,6 +23,8 @@ _SILENCE = 5.0
 _QUEUE_BYTES = 16 << 20
 # Bytes that are counted for the objects of a change, beside those of its JSON.
 _CHANGE_BYTES = 400
+# Bytes within one time limit that show a fetch under way. An idle peer receives fewer.
+_FETCH_BYTES = 32 << 10
 
 
 def _is_same(one: Change, other: Change) -> bool:
@@ -87,7 +89,7 @@ class KeyFeed(Feed[Change]):
 
     def _read(self, events: Iterator[dict[str, str]]) -> None:
         listed: dict[str, tuple[Change, int]] = {}
-        listing = Silence()
+        listing, fetched = Silence(), 0
         try:
             for event in events:
                 kind, is_first = event.get("event"), not listed
@@ -113,7 +115,10 @@ class KeyFeed(Feed[Change]):
                     # and the changes of its own clients with an id each. Those are no progress.
                     listing.note_progress()
                 elif now() > listing.end:
-                    self._note_lack_of_data()
+                    before, fetched = fetched, run(self._peer.bytes_while_fetching())
+                    if fetched < before + _FETCH_BYTES:
+                        self._note_lack_of_data()
+                    listing.note_progress()
         finally:
             if self._is_synced:
                 self._broken_at, self._is_synced = now(), False

@@ -39,6 +39,26 @@ class RequestTest(PeerCase):
         for watch in [quiet, busy]:
             self.assertRaisesRegex(rumormill.Unavailable, "has not got the data.*/ready", watch.result)
 
+    @mock.patch("rumormill._connection.TIMEOUT", 4)
+    def test_a_watch_waits_for_a_peer_that_fetches_the_data(self) -> None:
+        self.peer.kill()
+        self.peer = Node(self, "peer")
+        proxy, values = Proxy(self), {f"key/{number}": "x" * 10_000 for number in range(100)}
+        writer = self.peer.start("--advertise", proxy.address).connect()
+        for key, value in values.items():
+            writer.put(key, value)
+        proxy.pause = 0.003
+        # A peer refuses new requests while it fetches, so the watch has to begin before.
+        self.seed.freeze()
+        client = Node(self, "peer").start(route="/kvs").connect(retry_for=0)
+        opening = in_thread(lambda: client.watch("key/"))
+        wait([opening], 1)
+        self.seed.thaw()
+        self.assertFalse(wait([opening], 8).done)
+        proxy.pause = 0
+        with opening.result(TIMEOUT) as watch:
+            self.assertEqual(watch.values, values)
+
 
 class ThreadTest(PeerCase):
     def assert_threads_fail_together(self, client: rumormill.Client, threads: int) -> None:
