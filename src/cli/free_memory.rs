@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::http::has_heavy_clients;
+use crate::http::wake_under_load;
 use crate::os;
 
 /// Least pause between two checks.
@@ -19,7 +19,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 100;
 /// The part of the resident memory by which the slack has to change. A trim of a larger heap takes longer.
 const CHANGED_PART: u64 = 64;
-/// Number of parts of a pause, after each of which it may end early.
+/// Number of parts of a pause, after each of which it may end early while clients hold much memory.
 const PAUSE_PARTS: u32 = 10;
 /// The part by which the resident memory has to grow for that.
 const GROWN_PART: u64 = 8;
@@ -88,18 +88,19 @@ fn next_pause(last: Duration, trim_took: Option<Duration>) -> Duration {
     trim_took.map_or(last * 2, |took| took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
-/// Sleeps for `pause`, or until the process grows under the load of clients. Each thread keeps what it has freed for
-/// itself, so within one pause the buffers of one crowd would add to those of the crowd before.
-fn rest(
-    pause: Duration,
-    after_trim: Option<Usage>,
-    mut sleep: impl FnMut(Duration),
-    mut resident_under_load: impl FnMut() -> Option<u64>,
-) {
-    let most = after_trim.map_or(u64::MAX, |usage| usage.resident + usage.resident / GROWN_PART);
-    for _ in 0..PAUSE_PARTS {
-        sleep(pause / PAUSE_PARTS);
-        if resident_under_load() > Some(most) {
+/// Waits for `pause`, or until the process `has_grown`. That is checked one `step` after this thread was unparked.
+///
+/// Each thread keeps what it has freed for itself. So within one pause, the buffers of one crowd of clients would add to
+/// those of the crowd before.
+fn rest(pause: Duration, step: Duration, mut has_grown: impl FnMut() -> bool) {
+    let began = Instant::now();
+    loop {
+        thread::park_timeout(pause.saturating_sub(began.elapsed()));
+        if began.elapsed() >= pause {
+            return;
+        }
+        thread::sleep(step);
+        if has_grown() {
             return;
         }
     }
@@ -110,11 +111,12 @@ pub(super) fn start() {
     let Some(allocator) = ALLOCATOR.get() else { return };
     let _ =
         thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
+            wake_under_load(thread::current());
             let (mut pause, mut after_trim) = (MIN_PAUSE, None);
             loop {
-                rest(pause, after_trim, thread::sleep, || {
-                    has_heavy_clients().then(os::resident_bytes)?
-                });
+                let most =
+                    after_trim.map(|Usage { resident, .. }| resident + resident / GROWN_PART);
+                rest(pause, pause / PAUSE_PARTS, || os::resident_bytes() > most);
                 let began = Instant::now();
                 let has_trimmed =
                     trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
@@ -168,15 +170,14 @@ mod tests {
 
     #[test]
     fn a_pause_ends_early_if_the_process_grows_under_load() {
-        let seconds_with = |resident: &[u64]| {
-            let (mut slept, mut resident) = (Duration::ZERO, resident.iter().copied());
-            let after_trim = Some(Usage { resident: 400, in_use: 300 });
-            rest(MAX_PAUSE, after_trim, |time| slept += time, || resident.next());
-            slept.as_secs()
-        };
-        assert_eq!(seconds_with(&[]), 10, "without load");
-        assert_eq!(seconds_with(&[440; 10]), 10);
-        assert_eq!(seconds_with(&[410, 440, 470]), 3);
+        let mut checks = 0;
+        thread::current().unpark();
+        rest(10 * MAX_PAUSE, Duration::ZERO, || {
+            thread::current().unpark();
+            checks += 1;
+            checks == 3
+        });
+        assert_eq!(checks, 3);
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub use server::checked_routes::within;
 pub use server::{Source, serve};
 #[cfg(feature = "programs")]
 pub(crate) use {
-    guards::budget::has_heavy_clients,
+    guards::budget::wake_under_load,
     server::lanes::Lanes,
     server::serve_stages,
     server::stages::{LOADING, Stages},

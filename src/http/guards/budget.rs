@@ -11,7 +11,8 @@
 use crate::proto::base::mutex::lock;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, Weak};
+use std::thread::Thread;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -22,10 +23,12 @@ pub const MAX_CLIENT_BYTES: usize = 256 << 20;
 /// The budget of this process. Several nodes in one process share it, as they share the memory.
 pub static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(MAX_CLIENT_BYTES));
 
-/// Whether the clients of this process hold much memory.
+static WOKEN_UNDER_LOAD: OnceLock<Thread> = OnceLock::new();
+
+/// Unparks this thread whenever bytes are freed while more than a quarter of the budget is used.
 #[cfg(feature = "programs")]
-pub fn has_heavy_clients() -> bool {
-    BUDGET.used() > MAX_CLIENT_BYTES / 4
+pub fn wake_under_load(thread: Thread) {
+    let _ = WOKEN_UNDER_LOAD.set(thread);
 }
 
 /// Why a client was refused or disconnected.
@@ -215,6 +218,11 @@ impl Drop for Charge {
         debug_assert!(before >= self.bytes, "more bytes are freed than were charged");
         if before >= self.budget.short_from() {
             self.budget.freed.notify_waiters();
+        }
+        if before > self.budget.most / 4
+            && let Some(thread) = WOKEN_UNDER_LOAD.get()
+        {
+            thread.unpark();
         }
     }
 }
