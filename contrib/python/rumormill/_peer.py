@@ -232,7 +232,7 @@ class Peer:
         """The bytes that the peer has received so far, if it waits for the writes of a member. Otherwise 0."""
         try:
             yield from self.ask("GET", "/ready", {})
-        except Unavailable as error:
+        except Error as error:
             if "have not arrived" in str(error):
                 metrics = yield from self.ask("GET", "/metrics", {})
                 return sum(map(int, re.findall(rb"\nrumormill_received_bytes_total (\d+)", metrics)))
