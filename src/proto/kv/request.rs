@@ -390,7 +390,7 @@ impl StoreChange {
     }
 
     /// Upper bound on its bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             StoreChange::Named(name) => name.len(),
             StoreChange::Write(write) => write.size(),

@@ -338,6 +338,25 @@ fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop(
 
 #[test]
 #[ignore = "deep suite"]
+fn a_long_queue_is_written_in_several_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = OpenReplica::open(dir.path()).unwrap();
+    let (mut store, (queue, batches)) = (open.take_store(), std::sync::mpsc::channel());
+    store.rename("127.0.0.1:6000@7".into());
+    let long = Value::new(&json!("x".repeat(1_000_000))).unwrap();
+    for number in 1..=20 {
+        let (write, _) = store.put(NOW, &format!("key {number}"), long.clone(), None);
+        queue.send(vec![(number, applied(&store, write))]).unwrap();
+    }
+    drop(queue);
+    let mut durable = Vec::new();
+    open.writer.run(&batches, |_, batch| durable.extend(batch)).unwrap();
+    assert_eq!(durable, [9, 18, 20]);
+    assert_eq!(keys_in(crashed(dir.path()).path()).len(), 20);
+}
+
+#[test]
+#[ignore = "deep suite"]
 fn a_file_shrinks_when_few_long_values_are_replaced_among_many_short_ones() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());

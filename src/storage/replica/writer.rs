@@ -27,6 +27,9 @@ use crate::storage::journal::Journal;
 use crate::storage::volume::{Volume, is_full};
 use crate::storage::{OpenDatabase, builder, catch_panic};
 
+/// Bytes of changes from which a record of the journal takes no further ones. It is in memory twice while it is written,
+/// and no budget covers that.
+const RECORD_BYTES: usize = 16 << 20;
 /// Journal size in bytes at which a checkpoint begins.
 const MAX_JOURNAL: u64 = 1 << 20;
 /// The same on a volume with `ROOMY` free bytes. The more keys a checkpoint has, the more of them share a page.
@@ -64,6 +67,24 @@ const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
 /// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
 fn is_sparse(content: u64, length: u64) -> bool {
     length.saturating_sub(content) >= MIN_FREED && content.saturating_mul(SPARSE) <= length
+}
+
+/// Adds the waiting batches that share a record with `group`.
+fn with_waiting(
+    mut group: Vec<Batch<StoreChange>>,
+    waiting: &Receiver<Vec<Batch<StoreChange>>>,
+) -> Vec<Batch<StoreChange>> {
+    let size_of = |batches: &[Batch<StoreChange>]| {
+        batches.iter().flat_map(|(_, changes)| changes).map(StoreChange::size).sum::<usize>()
+    };
+    let mut bytes = size_of(&group);
+    while bytes < RECORD_BYTES
+        && let Ok(next) = waiting.try_recv()
+    {
+        bytes += size_of(&next);
+        group.extend(next);
+    }
+    group
 }
 
 /// When to compact the file.
@@ -225,8 +246,8 @@ impl ReplicaWriter {
             let next = batches.recv_timeout(pause);
             (keys, is_idle) = (0, next.is_err() && !pause.is_zero());
             match next {
-                Ok(mut group) => {
-                    group.extend(batches.try_iter().flatten());
+                Ok(first) => {
+                    let group = with_waiting(first, batches);
                     let last = group.last().map(|(number, _)| *number);
                     keys = self.write(group)?;
                     report(self.room(), last);
