@@ -213,6 +213,7 @@ pub const SCENARIOS: [Scenario; 25] = [
     FLOOD,
     LARGE,
     STREAM,
+    // The losses of other libraries in this scenario may be caused by the benchmark itself.
     Scenario {
         name: "regions-flood",
         title: "2,000 messages of 16 kB, as fast as they are accepted",

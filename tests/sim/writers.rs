@@ -1,7 +1,7 @@
 //! Fleets in which every member writes: the cost of a write, a key, an answer and an idle peer must not grow with
 //! the writers, present or former (docs/design/store.md).
 //!
-//! `RUMORMILL_WRITERS=1000` with `--nocapture` prints the simulated figures of docs/benchmarks.md.
+//! `RUMORMILL_WRITERS=1000` with `--nocapture` prints the costs of that many writers. It takes an hour and 18 GiB.
 
 use std::time::{Duration, Instant};
 

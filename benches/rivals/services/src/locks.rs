@@ -1,5 +1,8 @@
 //! Clients that take one lock in turn, and may count under it. They pass no causal metadata along, and each write is on
 //! disk before its answer.
+//!
+//! etcd's figures show a timer, and not its speed. A waiter watches the key before its own from a past revision, and etcd 3.4
+//! serves such a watch only every 100 ms (`syncWatchersLoop` in its `mvcc/watchable_store.go`).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
