@@ -8,7 +8,8 @@
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
 //!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults. [`regions`] has the
 //!   promises over distance.
-//! - [`processors`] lets all nodes share some cores. [`mass_start`] starts a fleet on them.
+//! - [`processors`] lets all nodes share some cores. [`mass_start`] starts a fleet on them, and [`loads`] draws
+//!   floods of messages.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
@@ -91,6 +92,8 @@ mod leaving;
 mod ledger;
 #[cfg(test)]
 mod liveness;
+#[cfg(test)]
+mod loads;
 #[cfg(test)]
 mod locks;
 #[cfg(test)]

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rand::RngExt;
+use rumormill::proto::base::work::take_visits;
+use rumormill::proto::machine::commands::ToHost;
 use rumormill::proto::message::{Envelope, Message, ToPeer};
 
 use super::node::{Effect, Input, NodeId};
@@ -21,6 +23,14 @@ const START: Duration = Duration::from_millis(8);
 const TURN: Duration = Duration::from_micros(50);
 /// One frame that is sent.
 const FRAME: Duration = Duration::from_micros(25);
+/// One published message that is sent or received. Many of them share a system call.
+const GOSSIP: Duration = Duration::from_micros(3);
+/// One delivery of a message, with its check and its log line.
+const DELIVERY: Duration = Duration::from_micros(25);
+/// One byte of a delivery.
+const BYTE: Duration = Duration::from_nanos(5);
+/// One entry that a machine visits in its tables.
+const VISIT: Duration = Duration::from_nanos(30);
 /// One record of a member that is received.
 const RECORD: Duration = Duration::from_micros(3);
 /// One of the four steps of a new connection. Its two ends take turns.
@@ -39,6 +49,10 @@ struct Process {
     work: VecDeque<Work>,
     /// Whether it runs, or waits for a core.
     is_busy: bool,
+    /// The slowness of this process, if it differs from that of the machine.
+    slowness: Option<f64>,
+    /// Time for which it is not scheduled after its next slice.
+    pause: Duration,
 }
 
 /// A machine on which all nodes run.
@@ -65,16 +79,36 @@ impl Processors {
         &mut self.processes[id]
     }
 
+    pub fn slow_down(&mut self, id: NodeId, slowness: f64) {
+        self.process(id).slowness = Some(slowness);
+    }
+
+    pub fn pause(&mut self, id: NodeId, length: Duration) {
+        self.process(id).pause = length;
+    }
+
+    /// Charges for the entries that a machine has visited since its input was charged.
+    pub(super) fn charge_visits(&mut self) {
+        self.work_done += VISIT.mul_f64(take_visits() as f64);
+    }
+
     pub(super) fn charge_effect(&mut self, effect: &Effect) {
+        let frame = |message: &Envelope| if message.gossip().is_some() { GOSSIP } else { FRAME };
         self.work_done += match effect {
-            Effect::Send { .. } | Effect::Answer { .. } => FRAME,
-            Effect::SendMany { conns, .. } => FRAME * conns.len() as u32,
+            Effect::Answer { .. } => FRAME,
+            Effect::Send { message, .. } => frame(message),
+            Effect::SendMany { conns, message } => frame(message) * conns.len() as u32,
+            Effect::Reply(ToHost::Delivered(delivered)) => {
+                DELIVERY + BYTE * delivered.message.gossip.payload.len() as u32
+            }
             _ => Duration::ZERO,
         };
     }
 
     pub(super) fn charge_input(&mut self, input: &Input) {
+        take_visits();
         self.work_done += match input {
+            Input::Received { message, .. } if message.gossip().is_some() => GOSSIP,
             Input::Start => START,
             Input::Incoming { .. } | Input::Opened { .. } => HANDSHAKE_STEP,
             Input::Received {
@@ -148,7 +182,8 @@ impl World {
     fn run_slice(&mut self, id: NodeId) -> Duration {
         assert!(self.nodes[id].backlog.is_empty(), "a process on shared cores cannot be stopped");
         let before = self.processors().work_done;
-        let took = |it: &Processors| (it.work_done - before).mul_f64(it.slowness);
+        let slowness = self.processors().process(id).slowness.unwrap_or(self.processors().slowness);
+        let took = |all: &Processors| (all.work_done - before).mul_f64(slowness);
         // A host sees its timers and its sockets in no fixed order.
         if self.rng.random() {
             self.tick_if_due(id);
@@ -166,6 +201,6 @@ impl World {
         }
         self.tick_if_due(id);
         self.rearm(id);
-        took(self.processors())
+        took(self.processors()) + std::mem::take(&mut self.processors().process(id).pause)
     }
 }

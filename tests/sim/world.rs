@@ -536,6 +536,9 @@ impl World {
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
         body.handle(clock, input, &mut effects);
+        if let Some(processors) = &mut self.processors {
+            processors.charge_visits();
+        }
         if let Some(checks) = &mut self.checks {
             let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
             checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);

@@ -3,6 +3,7 @@
 
 pub mod cpu;
 pub mod depth;
+pub mod drawn_load;
 pub mod fixtures;
 pub mod history;
 pub mod http;

@@ -25,3 +25,7 @@ pub mod sorted;
 pub mod time;
 pub mod timers;
 pub mod version_vector;
+#[cfg(feature = "planted")]
+pub mod work;
+#[cfg(not(feature = "planted"))]
+pub(super) mod work;

@@ -13,6 +13,7 @@
 use sha2::{Digest, Sha256};
 
 pub use crate::compat::proto::gossip_index::*;
+use crate::proto::base::work::count_hashes;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{FANOUT, Prefix, Print, Salt};
 
@@ -144,6 +145,7 @@ impl IdIndex {
 
     /// Adds a stored identity to the set. Returns false if it is already there.
     pub(super) fn include(&mut self, key: IdSlot) -> bool {
+        count_hashes(1);
         self.root.insert(&self.slab, 0, key)
     }
 
@@ -420,6 +422,7 @@ fn leaf_hash(kept: &IdSlab, items: &[IdSlot]) -> [u8; 32] {
     if items.is_empty() {
         return EMPTY;
     }
+    count_hashes(items.len());
     let mut hash = Sha256::new();
     for key in items {
         hash.update(kept.get(*key).0.0);
@@ -436,6 +439,7 @@ fn range_print(salt: Salt, hash: [u8; 32]) -> Print {
 /// random salt, so collisions cannot be precomputed. A chance collision disappears in the next
 /// round.
 pub fn print(salt: Salt, of: &[u8; 32]) -> Print {
+    count_hashes(1);
     let mut hash = Sha256::new();
     hash.update(salt);
     hash.update(of);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::index::IdSlot;
 use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::time::Time;
+use crate::proto::base::work::count_visits;
 use crate::proto::message::Gossip;
 
 /// Number of log positions in one segment.
@@ -236,6 +237,7 @@ impl MessageLog {
     }
 
     pub fn get(&self, position: u64) -> Option<LoggedMessage<'_>> {
+        count_visits(1);
         let segment = self.segments.get(self.segment_of(position)?)?;
         let at = segment.find(position_in_segment(position))?;
         Some(LoggedMessage { header: segment.headers.get(at)?, segment, at })
