@@ -75,7 +75,7 @@ pub use self::{
     node::{
         Claim, Found, Handle, Member, Members, Messages, Metric, MetricKind, Node, Peer,
         PeerHandle, Publisher, Received, Request, RequestError, Requests, Seed, SeedHandle,
-        StartError, Stopped, Store, Values, Written,
+        StartError, Stopped, Store, TopicMessages, Values, Written,
     },
     proto::base::address::Addr,
     proto::kv::request::StoreError,

@@ -15,7 +15,7 @@ use crate::proto::membership::change::Decision;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::topic_of;
+use crate::proto::message::topic::{TopicFilter, topic_of};
 use crate::proto::peer::{PeerMachine, Readiness};
 use crate::proto::seed::{Held, SeedMachine};
 
@@ -109,19 +109,17 @@ pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
     marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
 }
 
-/// The last messages in the order of their delivery, each with its flag `incomplete`. With a `topic`,
+/// The last messages in the order of their delivery, each with its flag `incomplete`. With a `filter`,
 /// only its messages count.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,
-    topic: Option<&str>,
+    filter: Option<&TopicFilter>,
     most: usize,
 ) -> Vec<(MessageView, Option<Incomplete>)> {
     let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
     let newest = deliveries.with_history(list).rev();
     let mut messages: Vec<_> = newest
-        .filter(|(entry, _)| {
-            topic.is_none() || topic_of(&entry.payload()).map(|(name, _)| name) == topic
-        })
+        .filter(|(entry, _)| filter.is_none_or(|filter| filter.matches(&entry.payload())))
         .take(most)
         .map(|(entry, mark)| (MessageView::of(machine, entry), mark))
         .collect();

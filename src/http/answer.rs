@@ -258,8 +258,14 @@ pub fn is_of_key(path: &str) -> bool {
     path.starts_with("/kvs/") && path != "/kvs/sync"
 }
 
-/// The only query parameter that may be given several times.
+/// The query parameter that selects members by a tag.
 pub const TAG: &str = "tag";
+/// The query parameter that selects messages by their topic.
+pub const TOPIC: &str = "topic";
+/// The query parameter that selects messages by the start of their topic.
+pub const TOPIC_PREFIX: &str = "topic-prefix";
+/// The query parameters that may be given several times.
+const REPEATABLE: [&str; 3] = [TAG, TOPIC, TOPIC_PREFIX];
 
 /// Returns the query parameters in their order.
 ///
@@ -281,7 +287,7 @@ pub fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
 pub fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
     let mut parameters = SortedMap::new();
     for (name, value) in pairs_of(uri)? {
-        if parameters.contains_key(&name) && name != TAG {
+        if parameters.contains_key(&name) && !REPEATABLE.contains(&name.as_str()) {
             return Err(bad(format!("query parameter {name:?} is there twice")));
         }
         parameters.insert(name, value);

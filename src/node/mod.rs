@@ -52,6 +52,7 @@ pub use library::reconfigure::ChangeError;
 pub use library::requests::{Request, RequestError, Requests};
 pub use library::seed::{Seed, SeedHandle, SeedStatus};
 pub use library::store::{Found, Store, Written};
+pub use library::topic_messages::TopicMessages;
 pub use library::typed::Values;
 
 /// Maximum number of connections that wait to be accepted.

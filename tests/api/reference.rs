@@ -35,6 +35,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("seeds of a network", Count, "MAX_SEEDS", ""),
     ("payload of a message", Bytes, "MAX_PAYLOAD", ""),
     ("topic", Bytes, "MAX_TOPIC", ""),
+    ("topics and prefixes of one HTTP request", Count, "MAX_FILTERS", "topics and prefixes"),
     ("messages of a publisher in a second", Rate, "MESSAGE_COST", ""),
     ("checks of a publisher's signatures in a second", Rate, "CHECK_COST", ""),
     ("age of a message", Time, "MAX_AGE", "age of a message"),

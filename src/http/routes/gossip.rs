@@ -16,11 +16,12 @@ use tokio::time::timeout;
 use super::event_stream::{last_id_of, missed_event_of};
 use super::routing::{get, post};
 use crate::http::answer::sse::{Event, Form, KEEP_ALIVE};
+use crate::http::answer::text::Text;
 use crate::http::answer::{
-    ApiError, Served, bad, flag_of, json_of, ordered_as_asked, out_of_memory, parameters_of,
-    reserve,
+    ApiError, Served, TOPIC, TOPIC_PREFIX, bad, flag_of, json_of, ordered_as_asked, out_of_memory,
+    pairs_of, parameters_of, reserve,
 };
-use crate::http::guards::budget::BUDGET;
+use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
 use crate::http::store::dump::{in_pieces, joined, plain};
@@ -33,7 +34,7 @@ use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::{PublishError, TopicError};
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::topic::{MAX_TOPIC, with_topic};
+use crate::proto::message::topic::{MAX_TOPIC, TopicFilter, with_topic};
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MessageView};
 
@@ -43,6 +44,10 @@ const MAX_PAYLOADS: usize = 10_000;
 const PAYLOAD_BYTES: usize = 256;
 /// Time for which a list waits for room for its next payload.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
+/// Maximum number of topics and prefixes in one request. A stream checks each of them whenever it wakes.
+const MAX_FILTERS: usize = 256;
+/// Bytes that a stream keeps for each topic or prefix, beside its text.
+const FILTER_BYTES: usize = 256;
 
 /// The streams that may read messages at a time. Their text is charged only once it is made.
 static READING: Semaphore = Semaphore::const_new(32);
@@ -64,10 +69,8 @@ async fn messages(
     let (is_watch, has_old) =
         (flag_of(&mut parameters, "watch")?, flag_of(&mut parameters, "old")?);
     let may_repeat = flag_of(&mut parameters, "repeats")?;
-    let topic = parameters.remove("topic");
-    if topic.as_ref().is_some_and(|topic| !(1..=MAX_TOPIC).contains(&topic.len())) {
-        return Err(bad(TopicError::Length.to_string()));
-    }
+    let has_clock = flag_of(&mut parameters, "clock")?;
+    let (filter, filter_bytes) = filter_of(&uri)?;
     let most = match parameters.remove("last") {
         None => usize::MAX,
         Some(_) if is_watch => return Err(bad("last does not go with watch=true; old=true does")),
@@ -82,16 +85,17 @@ async fn messages(
             None if has_old => Start::Oldest,
             None => Start::Now,
         };
-        return watch(
-            &long_requests,
-            Form::of(&headers),
-            MessageFeed::open(peer, start, topic.map(Arc::from)).await?,
-        );
+        let charge = match filter_bytes {
+            0 => None,
+            bytes => Some(reserve(bytes).await?),
+        };
+        let feed = MessageFeed::open(peer, start, filter).await?;
+        return watch(&long_requests, Form::of(&headers), feed, has_clock, charge);
     }
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
     let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
     let mut newest =
-        peer.look(move |machine| views::marked_messages(machine, topic.as_deref(), most)).await?;
+        peer.look(move |machine| views::marked_messages(machine, filter.as_deref(), most)).await?;
     drop(copies);
     // The peer may drop the messages while the client reads. All readers share the long payloads.
     let mut copied = newest.len() * size_of::<MessageView>();
@@ -103,7 +107,7 @@ async fn messages(
     }
     let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
     let newest = joined(newest.into_iter(), |text, (message, mark)| {
-        text.json(&with_mark(json::message(message), *mark));
+        write_message(text, message, *mark, None);
     });
     Ok(in_pieces(
         "application/json",
@@ -112,11 +116,38 @@ async fn messages(
     ))
 }
 
-fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Served {
+/// The topics that a request selects, if any. Also returns the bytes that it takes beyond a request for one topic.
+fn filter_of(uri: &Uri) -> Result<(Option<Arc<TopicFilter>>, usize), ApiError> {
+    let pairs = pairs_of(uri)?;
+    let [names, prefixes] = [TOPIC, TOPIC_PREFIX].map(|wanted| {
+        let given = pairs.iter().filter(|(name, _)| name == wanted);
+        given.map(|(_, value)| value.as_str()).collect::<Vec<_>>()
+    });
+    let (all, count) = (names.iter().chain(&prefixes), names.len() + prefixes.len());
+    if names.contains(&"") || all.clone().any(|text| text.len() > MAX_TOPIC) {
+        return Err(bad(TopicError::Length.to_string()));
+    }
+    if count > MAX_FILTERS {
+        return Err(bad(format!(
+            "too many topics and prefixes: {count}, at most {MAX_FILTERS}; use a {TOPIC_PREFIX} that they share"
+        )));
+    }
+    let bytes = all.skip(1).map(|text| FILTER_BYTES + text.len()).sum();
+    Ok(((count > 0).then(|| Arc::new(TopicFilter::new(&names, &prefixes))), bytes))
+}
+
+fn watch(
+    long_requests: &LongRequests,
+    form: Form,
+    mut feed: MessageFeed,
+    has_clock: bool,
+    charge: Option<Charge>,
+) -> Served {
     let copy = |machine: &PeerMachine, message: HeldMessage<'_>, mark| {
-        (MessageView::of(machine, message), message.published(), mark)
+        (MessageView::of(machine, message), message.published(), message.published_by_age(), mark)
     };
-    long_requests.stream(form, |client| async move {
+    long_requests.stream(form, move |client| async move {
+        let _charge = charge;
         let position = |cursor: &Cursor| client.position(cursor);
         // With this id a client can resume even if it disconnects before the first message.
         client.send_all(feed.cursor().map(position)).await?;
@@ -143,9 +174,14 @@ fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Ser
             {
                 events = events.then(position(cursor));
             }
-            for (cursor, (message, published, mark)) in messages {
-                let message = with_mark(whole(&message, published), mark);
-                events = events.then(Event::default().id(&cursor).data(&message));
+            for (cursor, (message, by_origin, by_age, mark)) in messages {
+                let (mut text, by_age) = (Text::default(), has_clock.then_some(by_age));
+                write_message(&mut text, &message, mark, Some(Published { by_origin, by_age }));
+                events = events.then(Event::default().id(&cursor).text(text));
+            }
+            if has_clock && let Some(opened) = feed.take_synced() {
+                let data = json!({ "clock": opened.micros() });
+                events = events.then(Event::default().event("synced").data(&data));
             }
             room.send(events);
         }
@@ -153,27 +189,51 @@ fn watch(long_requests: &LongRequests, form: Form, mut feed: MessageFeed) -> Ser
     })
 }
 
-/// Adds the flag of an incomplete message, and its reason.
-fn with_mark(message: Value, mark: Option<Incomplete>) -> Value {
-    let Some(mark) = mark else { return message };
-    let mut message = json::marked(message, true);
-    message["reason"] = match mark {
-        Incomplete::Writes => "writes",
-        Incomplete::OutOfTurn => "turn",
-        Incomplete::Old => "old",
-    }
-    .into();
-    message
+/// The times of a message's publication, which only a stream shows.
+#[derive(Clone, Copy)]
+struct Published {
+    by_origin: Time,
+    /// By this peer's clock, if the client has requested it.
+    by_age: Option<Time>,
 }
 
-/// Formats a message for the stream. A payload that is no text is also given in Base64.
-fn whole(message: &MessageView, published: Time) -> Value {
-    let mut shown = json::message(message);
-    shown["published"] = json::rfc3339(published.micros()).into();
-    if str::from_utf8(&message.payload).is_err() {
-        shown["base64"] = BASE64_STANDARD.encode(&message.payload).into();
+/// Appends a message as JSON, with its fields in alphabetical order. In a stream, a payload that is no text is also
+/// given in Base64.
+fn write_message(
+    text: &mut Text,
+    message: &MessageView,
+    mark: Option<Incomplete>,
+    published: Option<Published>,
+) {
+    let payload = str::from_utf8(&message.payload);
+    text.push("{");
+    if published.is_some() && payload.is_err() {
+        text.name("base64").json(&BASE64_STANDARD.encode(&message.payload));
     }
-    shown
+    if let Some(time) = published.and_then(|published| published.by_age) {
+        text.name("clock").json(&time.micros());
+    }
+    text.name("id").json(&message.id.to_string());
+    if mark.is_some() {
+        text.name("incomplete").push("true");
+    }
+    let payload = payload.map_or_else(|_| String::from_utf8_lossy(&message.payload), Into::into);
+    text.name("message").json(&*payload).name("origin").json(&message.origin);
+    if let Some(published) = published {
+        text.name("published").json(&json::rfc3339(published.by_origin.micros()));
+    }
+    if let Some(mark) = mark {
+        text.name("reason").json(match mark {
+            Incomplete::Writes => "writes",
+            Incomplete::OutOfTurn => "turn",
+            Incomplete::Old => "old",
+        });
+    }
+    text.name("received").json(&json::rfc3339(message.received.micros()));
+    if let Some(topic) = &message.topic {
+        text.name("topic").json(topic);
+    }
+    text.push("}");
 }
 
 async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
@@ -250,4 +310,33 @@ async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -
         ),
     };
     Err(error.with("accepted", accepted).with("ids", ids))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_has_the_bytes_of_its_json_value() {
+        let message = MessageView {
+            id: MessageId([7; 32]),
+            topic: Some("a\"{".into()),
+            payload: Bytes::from_static(b"line\n\xff"),
+            origin: ([127, 0, 0, 1], 6000).into(),
+            received: Time::from_micros(2),
+        };
+        let written = |mark, published| {
+            let mut text = Text::default();
+            write_message(&mut text, &message, mark, published);
+            String::from_utf8(text.finish().flatten().collect()).unwrap()
+        };
+        let mut value = json::message(&message);
+        assert_eq!(written(None, None), value.to_string());
+        value["incomplete"] = true.into();
+        value["reason"] = "turn".into();
+        value["base64"] = "bGluZQr/".into();
+        value["published"] = "1970-01-01T00:00:00.000001Z".into();
+        let published = Published { by_origin: Time::from_micros(1), by_age: None };
+        assert_eq!(written(Some(Incomplete::OutOfTurn), Some(published)), value.to_string());
+    }
 }

@@ -13,6 +13,7 @@ use crate::proto::machine::delivery::{Audience, Delivered, Incomplete};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
 use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::TopicFilter;
 
 /// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
 const MAX_UNTAKEN: usize = 65_536;
@@ -53,6 +54,8 @@ pub struct MessageBacklog {
     bytes: usize,
     /// If set, messages that were published before this time are left out.
     since: Option<(Time, Arc<()>)>,
+    /// If set, messages of other topics are left out.
+    pub(crate) filter: Option<TopicFilter>,
     /// The last messages that were incomplete with their reasons, and the same in their order.
     incomplete: (HashMap<MessageId, Incomplete>, VecDeque<MessageId>),
 }
@@ -95,6 +98,7 @@ impl Backlog for MessageBacklog {
         let began = self.since.as_ref().map_or(Audience::WITH_HISTORY, |(since, _)| *since);
         if !audience.has(began)
             || at.saturating_sub(Duration::from_millis(delivery.gossip.age)) < began
+            || self.filter.as_ref().is_some_and(|filter| !filter.matches(&delivery.gossip.payload))
         {
             return;
         }

@@ -16,7 +16,7 @@ use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::machine::delivery::{Audience, Incomplete};
-use crate::proto::message::topic::topic_of;
+use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
 use std::ops::Range;
 
@@ -103,7 +103,7 @@ pub struct Batch<T> {
 #[derive(Clone)]
 struct Reader {
     cursor: Cursor,
-    topic: Option<Arc<str>>,
+    filter: Option<Arc<TopicFilter>>,
     /// Gaps before this position are older than the reader.
     counts_from: u64,
 }
@@ -114,7 +114,7 @@ impl Reader {
         machine: &PeerMachine,
         now: Time,
         start: Start,
-        topic: Option<Arc<str>>,
+        filter: Option<Arc<TopicFilter>>,
     ) -> (Self, bool) {
         let run = machine.started().micros();
         let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
@@ -138,7 +138,7 @@ impl Reader {
             }
             Start::After(None) => (fresh, next, true),
         };
-        (Self { cursor, topic, counts_from }, is_lost)
+        (Self { cursor, filter, counts_from }, is_lost)
     }
 
     /// Whether the reader wants this message. Its age alone does not show that it is new, because a copy
@@ -150,9 +150,7 @@ impl Reader {
             WasRead::Yes => false,
             WasRead::Unknown => message.published_by_age() >= *reached,
         };
-        let has_topic =
-            |wanted: &str| topic_of(&message.payload()).is_some_and(|(topic, _)| topic == wanted);
-        is_new && self.topic.as_deref().is_none_or(has_topic)
+        is_new && self.filter.as_ref().is_none_or(|filter| filter.matches(&message.payload()))
     }
 
     /// Reads on. Also returns whether the end of the list is reached.
@@ -203,34 +201,46 @@ pub struct MessageFeed {
     /// Whether the list has to be read, whatever has arrived.
     is_behind: bool,
     is_lost: bool,
+    /// The time of the opening and the number of the next delivery then, until the reader has come that far.
+    opening: Option<(Time, u64)>,
     /// Set if it wants only new messages. The host counts it meanwhile.
     _entry: Option<Arc<()>>,
 }
 
 impl MessageFeed {
-    /// Begins to read the messages with this topic, or all.
+    /// Begins to read the messages that match the filter, or all.
     pub async fn open(
         peer: PeerHandle,
         start: Start,
-        topic: Option<Arc<str>>,
+        filter: Option<Arc<TopicFilter>>,
     ) -> Result<Self, Stopped> {
         let opened = peer.with_machine(move |machine, waiting, now| {
-            let filter = topic.clone().unwrap_or_default();
-            let wakeup = waiting.message_streams.add_stream(filter, waiting.deliveries);
-            let (reader, is_lost) = Reader::new(machine, now, start, topic);
+            let (streams, end) = (&mut waiting.message_streams, waiting.deliveries);
+            let wakeup = match &filter {
+                Some(filter) => streams.add_filtered_stream(filter, end),
+                None => streams.add_stream(Arc::default(), end),
+            };
+            let opening = Some((now, machine.rumors().deliveries().numbers().end));
+            let (reader, is_lost) = Reader::new(machine, now, start, filter);
             let began = reader.cursor.began;
             let entry =
                 (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
-            (reader, is_lost, wakeup, entry)
+            (reader, is_lost, wakeup, opening, entry)
         });
-        let (reader, is_lost, wakeup, _entry) = opened.await?;
-        Ok(Self { peer, reader, wakeup, is_behind: true, is_lost, _entry })
+        let (reader, is_lost, wakeup, opening, _entry) = opened.await?;
+        Ok(Self { peer, reader, wakeup, is_behind: true, is_lost, opening, _entry })
     }
 
     /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its
     /// position.
     pub fn cursor(&self) -> Option<&Cursor> {
         (!self.is_lost).then_some(&self.reader.cursor)
+    }
+
+    /// Returns the time of the opening, once: when all that was delivered before it has been taken.
+    pub fn take_synced(&mut self) -> Option<Time> {
+        let position = self.cursor()?.position;
+        self.opening.take_if(|(_, end)| *end <= position).map(|(time, _)| time)
     }
 
     /// Waits until there may be something to [take](Self::take). Cancel safe.

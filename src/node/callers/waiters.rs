@@ -78,6 +78,8 @@ pub struct PeerWaiters {
     pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
+    /// The subscribers to several topics. They get each payload with its topic in front.
+    pub filtered_subscribers: Subscribers<MessageBacklog>,
     pub(in crate::node) history: History,
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
@@ -259,12 +261,17 @@ impl Hosted for PeerMachine {
                 #[cfg(feature = "http")]
                 waiting.message_streams.add_gap(waiting.deliveries);
                 waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
+                waiting.filtered_subscribers.update_all(|backlog| backlog.add_missed(count));
             }
         }
     }
 }
 
 fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
+    if !waiting.filtered_subscribers.is_empty() {
+        log.flush();
+        waiting.filtered_subscribers.send(None, &delivered);
+    }
     let gossip = &mut delivered.message.gossip;
     let whole = gossip.payload.clone();
     let topic = topic_of(&whole).map(|(topic, payload)| {

@@ -2,11 +2,14 @@
 //!
 //! Items are numbered. A stream that was not woken can move its position past them without reading any.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 
 use super::latest;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::message::topic::TopicFilter;
 
 /// Number of items after which all streams are woken, so that each sends its position. It is a sixteenth of the
 /// items that are kept, so a client that resumes at once has missed nothing.
@@ -14,11 +17,20 @@ pub const MAX_PASSED_ITEMS: u64 = 1_024;
 /// Bytes of items after which all streams are woken: a sixteenth of the bytes that are kept.
 pub const MAX_PASSED_BYTES: usize = 1 << 20;
 
+/// For each filter, the number after that of the last item which it has matched.
+type Filters = SortedMap<Arc<str>, latest::Sender<u64>>;
+
+fn follow(filters: &mut Filters, filter: &Arc<str>, end: u64) -> latest::Receiver<u64> {
+    filters.entry(Arc::clone(filter)).or_insert_with(|| latest::Sender::new(end)).subscribe()
+}
+
 /// The streams of one list of items.
 #[derive(Debug, Default)]
 pub struct Wakers {
-    /// For each filter, the number after that of the last item which it has matched. The empty filter matches all.
-    filters: SortedMap<Arc<str>, latest::Sender<u64>>,
+    /// Prefixes of keys or topics. The empty one matches all items.
+    prefixes: Filters,
+    /// Whole topics.
+    names: Filters,
     /// The number after that of the last item.
     end: Arc<AtomicU64>,
     /// Number and bytes of the items since all streams were last woken.
@@ -26,26 +38,32 @@ pub struct Wakers {
 }
 
 impl Wakers {
-    /// Adds a stream. `end` is the number of the next item.
-    pub fn add_stream(&mut self, filter: Arc<str>, end: u64) -> Wakeup {
-        self.filters.retain(|_, streams| streams.has_receivers());
-        let matched = self.filters.entry(filter).or_insert_with(|| latest::Sender::new(end));
+    /// Adds a stream of the items with a prefix. `end` is the number of the next item.
+    pub fn add_stream(&mut self, prefix: Arc<str>, end: u64) -> Wakeup {
+        self.add_filtered_stream(&TopicFilter::new(&[], &[&prefix]), end)
+    }
+
+    /// Adds a stream of the messages that match a filter, which must not be empty.
+    pub(crate) fn add_filtered_stream(&mut self, filter: &TopicFilter, end: u64) -> Wakeup {
+        self.remove_unused();
+        let names = filter.names.iter().map(|name| follow(&mut self.names, name, end));
+        let prefixes = filter.prefixes.keys().map(|prefix| follow(&mut self.prefixes, prefix, end));
         self.end.fetch_max(end, Ordering::SeqCst);
-        Wakeup { matched: matched.subscribe(), end: Arc::clone(&self.end) }
+        Wakeup { matched: names.chain(prefixes).collect(), end: Arc::clone(&self.end) }
     }
 
     /// Wakes the streams of a message's topic. `end` is the number after that of the message.
     pub fn add_message(&mut self, topic: Option<&str>, end: u64, bytes: usize) {
-        let filters = [""].into_iter().chain(topic);
-        for streams in filters.filter_map(|filter| self.filters.get(filter)) {
+        let topic = topic.unwrap_or_default();
+        if let Some(streams) = self.names.get(topic) {
             streams.set(end);
         }
-        self.pass(end, bytes);
+        self.add_change(topic, end, bytes);
     }
 
     /// Wakes the streams of each prefix of a changed key.
     pub fn add_change(&mut self, key: &str, end: u64, bytes: usize) {
-        for streams in self.filters.at_prefixes_of(key) {
+        for streams in self.prefixes.at_prefixes_of(key) {
             streams.set(end);
         }
         self.pass(end, bytes);
@@ -53,10 +71,20 @@ impl Wakers {
 
     /// Wakes all streams, because unknown items before `end` are missing.
     pub fn add_gap(&mut self, end: u64) {
-        for streams in self.filters.values() {
+        for streams in self.all() {
             streams.set(end);
         }
         self.pass(end, 0);
+    }
+
+    fn all(&self) -> impl Iterator<Item = &latest::Sender<u64>> {
+        self.prefixes.values().chain(self.names.values())
+    }
+
+    fn remove_unused(&mut self) {
+        for filters in [&mut self.prefixes, &mut self.names] {
+            filters.retain(|_, streams| streams.has_receivers());
+        }
     }
 
     fn pass(&mut self, end: u64, bytes: usize) {
@@ -65,8 +93,8 @@ impl Wakers {
         self.passed = (self.passed.0 + 1, self.passed.1 + bytes);
         if self.passed.0 >= MAX_PASSED_ITEMS || self.passed.1 >= MAX_PASSED_BYTES {
             self.passed = (0, 0);
-            self.filters.retain(|_, streams| streams.has_receivers());
-            for streams in self.filters.values() {
+            self.remove_unused();
+            for streams in self.all() {
                 streams.update(|_| true);
             }
         }
@@ -76,20 +104,30 @@ impl Wakers {
 /// One stream's end of [`Wakers`].
 #[derive(Debug)]
 pub struct Wakeup {
-    matched: latest::Receiver<u64>,
+    matched: Vec<latest::Receiver<u64>>,
     end: Arc<AtomicU64>,
 }
 
 impl Wakeup {
     /// Waits for a matching item or a gap, or for many other items. False once the node has stopped. Cancel safe.
     pub async fn wait(&mut self) -> bool {
-        self.matched.next().await.is_some()
+        poll_fn(|cx| {
+            // All filters are polled, so that one gap wakes the stream only once.
+            let mut result = Poll::Pending;
+            for filter in &mut self.matched {
+                if let Poll::Ready(matched) = filter.poll_next(cx) {
+                    result = Poll::Ready(matched.is_some());
+                }
+            }
+            result
+        })
+        .await
     }
 
     /// The position to which a stream can move without reading. None if a matching item may come before it.
     pub fn skip_from(&self, position: u64) -> Option<u64> {
         let end = self.end.load(Ordering::SeqCst);
-        (self.matched.get() <= position).then_some(end.max(position))
+        self.matched.iter().all(|filter| filter.get() <= position).then_some(end.max(position))
     }
 }
 
@@ -116,8 +154,12 @@ mod tests {
             [None, None, None, Some(6), Some(6)]
         );
         assert_eq!(streams[4].skip_from(4), None, "a stream that resumes has to read");
+        let mut of_topics = [["a", "b"], ["a", "a/b"]]
+            .map(|names| wakers.add_filtered_stream(&TopicFilter::new(&names, &["c"]), 6));
         wakers.add_message(Some("a/b"), 7, 0);
-        assert_eq!(streams.each_mut().map(is_woken), [true, false, false, true, false]);
+        assert_eq!(of_topics.each_mut().map(is_woken), [false, true]);
+        assert_eq!(of_topics.each_ref().map(|stream| stream.skip_from(6)), [Some(7), None]);
+        assert_eq!(streams.each_mut().map(is_woken), [true, true, true, true, false]);
         wakers.add_message(None, 8, MAX_PASSED_BYTES);
         assert!(streams.iter_mut().all(is_woken));
         assert_eq!(streams[4].skip_from(6), Some(8));

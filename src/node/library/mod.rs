@@ -16,4 +16,5 @@ pub(super) mod publisher;
 pub(super) mod reconfigure;
 pub(super) mod requests;
 pub(super) mod store;
+pub(super) mod topic_messages;
 pub(super) mod typed;

@@ -4,7 +4,11 @@
 //! The topic is a prefix of the payload, so peers of earlier releases relay such messages as well.
 //! Programs at these peers get the payload with the topic in front.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// Longest topic in bytes.
 pub const MAX_TOPIC: usize = 255;
@@ -29,6 +33,29 @@ pub fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
     let topic = str::from_utf8(rest.get(..usize::from(*length))?).ok()?;
     let payload = whole.slice(MARK.len() + 1 + topic.len()..);
     (!topic.is_empty()).then_some((topic, payload))
+}
+
+/// The topics that a subscriber wants: some by their names, and all that begin with one of the prefixes.
+#[derive(Debug)]
+pub(crate) struct TopicFilter {
+    pub names: SortedSet<Arc<str>>,
+    pub prefixes: SortedMap<Arc<str>, ()>,
+}
+
+impl TopicFilter {
+    pub fn new(names: &[&str], prefixes: &[&str]) -> Self {
+        Self {
+            names: names.iter().map(|name| Arc::from(*name)).collect(),
+            prefixes: prefixes.iter().map(|prefix| (Arc::from(*prefix), ())).collect(),
+        }
+    }
+
+    /// Whether a payload has a wanted topic in front.
+    pub fn matches(&self, whole: &Bytes) -> bool {
+        topic_of(whole).is_some_and(|(topic, _)| {
+            self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()
+        })
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ fn methods() -> Vec<Method> {
         peer.messages_of("t").await.unwrap().next_many(&mut Vec::new(), 0).await,
         peer.new_messages().await.unwrap(),
         peer.new_messages_of("t").await.unwrap(),
+        peer.new_messages_matching(&["t"], &["p"]).await.unwrap(),
         peer.publish("m").await.unwrap(),
         peer.publish_to("t", "m").await.unwrap(),
         peer.publisher().publish_waiting("m").await.unwrap(),

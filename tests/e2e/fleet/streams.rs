@@ -85,6 +85,38 @@ fn a_stream_has_whole_new_messages_also_at_a_peer_that_fetches_old_ones() {
 }
 
 #[test]
+fn topics_and_prefixes_select_each_message_once() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let filter = "topic=news&topic=room/1&topic=job/*&topic-prefix=room/&topic-prefix=x";
+    let mut stream = peer.follow(&format!("/gossip?watch=true&{filter}"), None);
+    for (other, wanted) in [("newsletter", "room/1"), ("room", "room/2"), ("job/1", "news")] {
+        peer.publish(other, "text");
+        peer.publish(wanted, "text");
+        assert_eq!(stream.event().1["topic"], wanted);
+    }
+    assert_eq!(peer.get(&format!("/gossip?{filter}"))["messages"].as_array().unwrap().len(), 3);
+}
+
+#[test]
+fn synced_separates_the_messages_before_a_resumption_from_later_ones() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut first = peer.follow("/gossip?watch=true&topic=a", None);
+    peer.publish("a", "text");
+    assert_eq!(first.event().1.get("clock"), None);
+    // Each of these fills a batch.
+    peer.publish("b", &"x".repeat(100_000));
+    peer.publish("b", &"y".repeat(100_000));
+    let mut resumed = peer.follow("/gossip?watch=true&topic=b&clock=true", Some(&first.last_id));
+    let mut events = vec![resumed.event(), resumed.event(), resumed.event()];
+    peer.publish("b", "later");
+    events.push(resumed.event());
+    assert_eq!(events[2].0, "synced");
+    assert!(events.is_sorted_by_key(|(_, data)| data["clock"].as_u64().unwrap()));
+}
+
+#[test]
 fn a_client_that_does_not_read_delays_nobody_and_learns_how_many_it_missed() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
