@@ -5,7 +5,7 @@ docs/python.md is the manual. Times are in seconds, and values are anything that
 """
 
 from ._client import Client, connect
-from ._data import Change, Entry, Member, Message
+from ._data import Change, Entry, Gap, Member, Message
 from ._errors import Conflict, Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess
 from ._held import Held
 from ._store import Store
@@ -18,6 +18,7 @@ __all__ = [
     "Conflict",
     "Entry",
     "Error",
+    "Gap",
     "Held",
     "LockLost",
     "LockTaken",

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Literal, overload
 
 from . import _calls
 from ._connection import Limit
-from ._data import Member
+from ._data import Gap, Member, Message
 from ._errors import Error
 from ._held import Held
+from ._hub import Hub
 from ._lock import take
 from ._peer import Peer, Query, retry
+from ._process import PerProcess
 from ._registration import Registration
 from ._steps import Steps, run
 from ._store import Store
-from ._subscription import Subscription
+from ._subscription import MessageFeed, Subscription
+from ._topics import Topics
 from ._turns import Turns
 from ._watch import Watch
 
@@ -41,6 +44,7 @@ class Client(Store):
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         self._peer, self._retry_for, self._turns = Peer(address, token), retry_for, Turns()
         self._ask_plainly = _calls.plainly(self._peer, retry_for)
+        self._hub = PerProcess(partial(Hub, self._peer))
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         # Each request needs the metadata of the last answer. Between two attempts, other threads have their turn.
@@ -84,9 +88,24 @@ class Client(Store):
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
         return run(_calls.publish(self._ask_plainly, topic, payload))
 
-    def subscribe(self, topic: str) -> Subscription:
-        """Follows the messages of a topic that are published once this has returned."""
-        return Subscription(self._peer, topic, self._retry_for)
+    @overload
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
+    ) -> Subscription[Message]: ...
+
+    @overload
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool
+    ) -> Subscription[Message | Gap]: ...
+
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
+    ) -> Subscription[Any]:
+        """Follows the messages that are published once this has returned, with one of these topics or prefixes.
+
+        With `gaps`, it also yields a `Gap` as soon as messages may have been missed.
+        """
+        return Subscription(MessageFeed(self._hub.get(), Topics.of(topic, prefix), gaps, self._retry_for))
 
     @contextlib.contextmanager
     def register(self, key: str, value: Any, *, ttl: float = 10) -> Iterator[None]:

@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from ._gevent import for_caller
 from ._steps import Called, Ready, Result, Steps
 from ._waiting import FOR_EVER, now
 
@@ -83,14 +84,15 @@ def _system_call() -> Iterator[None]:
 
 
 def _addresses_of(host: bytes, port: int) -> Steps[list[Any]]:
+    resolve: Callable[..., list[Any]] = for_caller(socket, "getaddrinfo")
     with contextlib.suppress(Broken), _system_call():
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        return resolve(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     results: list[list[Any] | Broken] = []
 
     def look_up() -> None:
         try:
             with _system_call():
-                results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+                results.append(resolve(host, port, type=socket.SOCK_STREAM))
         except Broken as error:
             results.append(error)
 
@@ -111,7 +113,7 @@ class Connection:
         self.limit = limit
         self.last_used = now()
         self._process = os.getpid()
-        self._socket = socket.socket(family)
+        self._socket: socket.socket = for_caller(socket, "socket")(family)
 
     @classmethod
     def open(cls, host: bytes, port: int, limit: Limit) -> Steps[Connection]:
@@ -147,13 +149,9 @@ class Connection:
             self.close()
             raise
 
-    @property
-    def is_stale(self) -> bool:
-        return self._process != os.getpid() or now() - self.last_used > _IDLE
-
     def is_reusable(self) -> bool:
         """Whether an idle connection still leads to the peer. A write over a closed one would be uncertain."""
-        if self.is_stale:
+        if self._process != os.getpid() or now() - self.last_used > _IDLE:
             return False
         try:
             with _system_call():

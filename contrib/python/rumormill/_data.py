@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -42,3 +42,10 @@ class Message:
     origin: str
     incomplete: bool
     after_gap: bool
+    # The id covers the topic, so a message that a program has made without one still compares equal.
+    topic: str = field(default="", compare=False)
+
+
+@dataclass(frozen=True)
+class Gap:
+    """Messages may have been missed at this point. Only a subscription with `gaps=True` yields it."""

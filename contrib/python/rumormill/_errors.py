@@ -12,6 +12,7 @@ log = logging.getLogger("rumormill")
 
 WITHOUT_SESSION = "use rumormill.connect(), which has no session"
 _UNKNOWN_PARAMETER = "unknown query parameter"
+_SEVERAL_TOPICS = 'query parameter "topic'
 _WRITERS_BACK = "although the writer runs again"
 
 
@@ -22,6 +23,8 @@ class Error(Exception):
     """
 
     may_have_taken_effect = False
+    # Seconds for which the request has waited behind others that the peer served. They do not count as an outage.
+    _queued = 0.0
 
     def __init__(self, text: str, status: int | None = None, body: Mapping[str, Any] | None = None) -> None:
         super().__init__(text)
@@ -64,7 +67,7 @@ class WrongProcess(Refused):
 
 
 def is_from_earlier_release(error: Error) -> bool:
-    return str(error).startswith(_UNKNOWN_PARAMETER)
+    return str(error).startswith((_UNKNOWN_PARAMETER, _SEVERAL_TOPICS))
 
 
 def error_of(answer: Answer, path: str, is_write: bool, has_session: bool) -> Error:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
 from ._connection import Limit, Silence
-from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, WrongProcess, log
+from ._errors import Error, LockLost, LockTaken, Refused, Unavailable, Uncertain, WritesLost, log
+from ._line import Place, Waiters
 from ._owner import Owner
-from ._peer import FAREWELL, Peer, Query, duration_text, ttl_text
-from ._steps import Cancelled, Steps, pause, run, until
-from ._waiting import FIRST_PAUSE, LONGEST_PAUSE, Wakeup, backoff, deadline, now
+from ._peer import FAREWELL, Peer, Query, Undo, duration_text, ttl_text
+from ._process import file_limit
+from ._renewals import Lease
+from ._steps import Cancelled, Steps, run, until
+from ._waiting import FIRST_PAUSE, FOR_EVER, Wakeup, backoff, deadline, now
 
 # Share of a lock's ttl on which its holder relies, because the peer's clock may be 5 % faster.
 _SAFE_SHARE = 0.95
@@ -29,6 +32,14 @@ _PROBE_INTERVAL = 1.0
 _PROBE_TIMEOUT = 2.0
 # Time for the answer to the request of `_keep_refusal`, in seconds. The peer holds it back while a member is silent.
 _FIRST_REFUSAL = 0.5
+# Time in which a free lock is normally granted, in seconds. A cancelled task does not hang up before that.
+_PROMPT_GRANT = 0.25
+# Number of locks for which a client waits at the peer, with a connection each: one for so many files of the process,
+# and at most a quarter of the waits that a peer admits.
+_FILES_PER_WAIT = 8
+_MOST_WAITS = 256
+# Requests a second with which a client tries all further locks.
+_TRIES_A_SECOND = 200
 
 
 def _path_of(name: str) -> str:
@@ -38,21 +49,20 @@ def _path_of(name: str) -> str:
     return "/claims/" + quote(name, safe="")
 
 
-class Grant:
+class Grant(Lease):
     """A lock that this process has got.
 
     Its client calls `begin`, and runs the program's block inside `block`. Whatever happens in those, it then sets
     `is_over` and calls `release`.
     """
 
-    def __init__(self, peer: Peer, lent: Peer, name: str, answer: Mapping[str, Any], ttl: float, sent: float) -> None:
+    def __init__(self, peer: Peer, name: str, answer: Mapping[str, Any], ttl: float, sent: float) -> None:
+        super().__init__(f"the lock {name!r}", ttl)
         self.name = name
         self.token: int = answer["token"]
         self.last_holder: str | None = answer.get("last_holder")
         self.incomplete: bool = answer.get("incomplete", False)
-        self.is_over = False
-        self._owner, self._wakeup = Owner(f"the lock {name!r}"), Wakeup()
-        self._peer, self._lent, self._ttl = peer, lent, ttl
+        self._peer, self._owner, self._wakeup = peer, Owner(self.what), Wakeup()
         self._valid_until, self._has_written = sent + _SAFE_SHARE * ttl, False
         # What the release reports. A grant that was not used gives up no lost writes.
         self._outcome = {"used": False}
@@ -75,7 +85,7 @@ class Grant:
         query = {**query, "claim": self.name, "token": self.token}
         while not self.is_lost():
             try:
-                limit = Silence(self._ttl) if method == "GET" else Silence()
+                limit = Silence(self.ttl) if method == "GET" else Silence()
                 answer = yield from self._peer.ask(method, path, query, body or None, limit)
                 if method != "GET":
                     self._has_written = True
@@ -83,6 +93,7 @@ class Grant:
             except LockLost:
                 self._lose()
             except Unavailable as error:
+                end += error._queued
                 if isinstance(error, WritesLost) or now() > end:
                     raise
                 log.info("the store of the lock %r waits: %s", self.name, error)
@@ -98,9 +109,10 @@ class Grant:
         return self.ask("DELETE", "/lost-writes", {}, {})
 
     def begin(self, keeps_refusal: bool) -> Steps[None]:
-        self._owner.start_thread(self._keep)
+        self._peer.pool.locks.add(self)
         if self.incomplete and keeps_refusal:
-            yield from self._keep_refusal()
+            # This request has to be sent, however long those before it take.
+            yield from self._peer.pool.tries.run(self._keep_refusal(), Limit(FOR_EVER))
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
@@ -122,17 +134,20 @@ class Grant:
     def release(self) -> Steps[None]:
         self._lose()
         if self._owner.is_here:
+            pool, limit, query = self._peer.pool, Limit(FAREWELL), {"token": self.token, **self._outcome}
+            pool.locks.remove(self)
             try:
-                query = {"token": self.token, **self._outcome}
-                yield from self._lent.ask("DELETE", _path_of(self.name), query, limit=Limit(FAREWELL))
+                request = self._peer.send("DELETE", _path_of(self.name), query, limit=limit, is_urgent=True)
+                yield from pool.releases.run(request, limit)
             except Error as error:
                 log.info("the lock %r ends with its ttl: %s", self.name, error)
-            self._peer.take_back(self._lent)
+            if waiters := pool.waiters.get(self.name):
+                waiters.note_release()
 
     def renew(self, timeout: float) -> Steps[None]:
-        sent, query = now(), {"ttl": ttl_text(self._ttl), "token": self.token}
-        yield from self._lent.ask("PUT", _path_of(self.name), query, limit=Limit(timeout))
-        self._valid_until = sent + _SAFE_SHARE * self._ttl
+        sent, query = now(), {"ttl": ttl_text(self.ttl), "token": self.token}
+        yield from self._peer.send("PUT", _path_of(self.name), query, limit=Limit(timeout), is_urgent=True)
+        self._valid_until = sent + _SAFE_SHARE * self.ttl
 
     def _lose(self) -> None:
         self.is_over = True
@@ -141,24 +156,19 @@ class Grant:
     def _error(self) -> LockLost:
         return LockLost(f"the lock {self.name!r} is lost")
 
-    def _keep(self) -> None:
-        seconds = self._ttl / 3
-        with contextlib.suppress(WrongProcess):
-            while not run(self.wait(seconds)):
-                try:
-                    run(self.renew(max(self._valid_until - now(), FIRST_PAUSE)))
-                    seconds = self._ttl / 3
-                except Refused:
-                    self._lose()
-                except Error as error:
-                    log.info("the lock %r is not renewed yet: %s", self.name, error)
-                    seconds = min(self._ttl / 10, LONGEST_PAUSE)
+    def renew_with(self, others: Sequence[Grant]) -> None:
+        try:
+            if not self.is_lost():
+                run(self.renew(max(self._valid_until - now(), FIRST_PAUSE)))
+                self.plan()
+        except Refused:
+            self._lose()
 
     def _keep_refusal(self) -> Steps[None]:
         """Lets the store refuse one request. Otherwise a block that never uses it would give missing writes up."""
         with contextlib.suppress(Error):
             query = {"claim": self.name, "token": self.token}
-            yield from self._peer.ask("GET", "/kvs/-", query, limit=Limit(_FIRST_REFUSAL))
+            yield from self._peer.send("GET", "/kvs/-", query, limit=Limit(_FIRST_REFUSAL))
 
 
 class _WhileAlive(Limit):
@@ -174,38 +184,56 @@ class _WhileAlive(Limit):
         return self.end - now()
 
 
-def _claim(peer: Peer, name: str, ttl: float, end: float) -> Steps[Grant]:
-    """Waits in line once. If the task is cancelled, it leaves the line or releases the grant."""
-    sent, lent = now(), peer.lend()
-    wait = min(max(end - sent, 0), _LONGEST_WAIT)
-
-    def release(answer: Any) -> Steps[None]:
-        return Grant(peer, lent, name, answer, ttl, sent).release()
-
-    query = {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
-    grant = None
+def _claim(peer: Peer, name: str, ttl: float, wait: float, limit: Limit) -> Steps[Grant]:
+    """Waits in the peer's line once. If the task is cancelled, it leaves the line or releases the grant."""
+    sent, query = now(), {"ttl": ttl_text(ttl), "wait": duration_text(wait)}
+    undo = Undo(lambda answer: Grant(peer, name, answer, ttl, sent).release())
+    if wait > 0:
+        undo.hang_up_at = sent + _PROMPT_GRANT
+    answer = yield from peer.send("PUT", _path_of(name), query, limit=limit, undo=undo)
+    grant = Grant(peer, name, answer, ttl, sent)
     try:
-        answer = yield from lent.ask("PUT", _path_of(name), query, limit=_WhileAlive(peer, wait), undo=release)
-        grant = Grant(peer, lent, name, answer, ttl, sent)
         # After a wait, the time of the grant is unknown. That of a renewal is known.
         if now() - sent > ttl / 10:
-            yield from grant.renew(min(ttl, max(end - now(), 0) + _PROBE_INTERVAL + _PROBE_TIMEOUT))
-        return grant
-    except BaseException as error:
-        if grant and isinstance(error, Cancelled):
-            yield from grant.release()
-        peer.take_back(lent)
+            yield from grant.renew(min(ttl, max(sent + wait - now(), 0) + _PROBE_INTERVAL + _PROBE_TIMEOUT))
+    except Cancelled:
+        yield from grant.release()
+        raise
+    return grant
+
+
+def _most_waits() -> int:
+    return min(file_limit() // _FILES_PER_WAIT, _MOST_WAITS)
+
+
+def _attempt(peer: Peer, name: str, ttl: float, wait: float) -> Steps[Grant]:
+    """Waits at the peer if the client has a connection to spare. Otherwise it only tries the lock."""
+    pool, limit = peer.pool, _WhileAlive(peer, wait)
+    try:
+        pool.waits.add(limit)
+        if len(pool.waits) <= _most_waits():
+            return (yield from _claim(peer, name, ttl, wait, limit))
+    finally:
+        pool.waits.discard(limit)
+    limit = _WhileAlive(peer, 0)
+    try:
+        return (yield from pool.tries.run(_claim(peer, name, ttl, 0, limit), limit))
+    except LockTaken:
+        if wait > 0 and not pool.has_warned_of_waits:
+            pool.has_warned_of_waits = True
+            text = "this client waits for more than %d locks, so it only polls further ones such as %r; "
+            log.warning(text + "wait for fewer, or raise ulimit -n", _most_waits(), name)
         raise
 
 
-def take(peer: Peer, name: str, ttl: float, wait: float | None) -> Steps[Grant]:
-    end, pauses, level = deadline(wait), backoff(), logging.WARNING
+def _take_in_turn(peer: Peer, name: str, ttl: float, end: float, waiters: Waiters) -> Steps[Grant]:
+    pauses, level = backoff(), logging.WARNING
     while True:
-        is_last = end - now() <= _LONGEST_WAIT
+        waiters.is_released = False
         try:
-            return (yield from _claim(peer, name, ttl, end))
+            return (yield from _attempt(peer, name, ttl, min(max(end - now(), 0), _LONGEST_WAIT)))
         except LockTaken:
-            if is_last:
+            if now() >= end:
                 raise
         except (Unavailable, Uncertain, LockLost) as error:
             # A grant that this process does not use ends with its ttl.
@@ -215,4 +243,25 @@ def take(peer: Peer, name: str, ttl: float, wait: float | None) -> Steps[Grant]:
             # Without a warning, a wrong address would look like a wait in line.
             log.log(level, "the lock %r is requested again: %s", name, error)
             level = logging.INFO
-            yield from pause(min(next(pauses), end - now()))
+        seconds = max(next(pauses), len(peer.pool.waiters) / _TRIES_A_SECOND)
+        yield from until(waiters.wakeup, lambda: waiters.is_released, min(now() + seconds, end))
+
+
+def take(peer: Peer, name: str, ttl: float, wait: float | None) -> Steps[Grant]:
+    """Only the first of a client's waiters for a lock stands in the peer's line. The next follows at its grant."""
+    # A mistake is raised before the wait.
+    ttl_text(ttl)
+    end, own, lines = deadline(wait), Place(), peer.pool.waiters
+    waiters = lines.setdefault(name, Waiters())
+    try:
+        # A signal handler must not wait behind the call that it has interrupted.
+        if own.loop or all(place.thread != own.thread for place in waiters.places.copy()):
+            # If the time ends here, one try follows, whose refusal names the holder.
+            yield from waiters.wait(own, end)
+        return (yield from _take_in_turn(peer, name, ttl, end, waiters))
+    finally:
+        own.has_left = True
+        waiters.leave(own)
+        # A caller that enters just now keeps this line for itself, and the peer orders it with later ones.
+        if not waiters.places and lines.get(name) is waiters:
+            lines.pop(name, None)

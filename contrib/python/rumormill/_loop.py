@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
+from collections import deque
 from collections.abc import Callable
 
-from . import _steps
+from ._process import PerProcess, Worker
 from ._steps import Called, Cancelled, Notified, Ready, Result, Steps, Wait
-from ._waiting import LONGEST_SLEEP, now
+from ._waiting import CALM_SLEEP, now
 
-# Longest timer of a task that waits for its socket, in seconds. With `LONGEST_SLEEP`, hundreds of tasks in the line of
-# a lock would keep the loop busy.
-_LONGEST_TIMER = 60.0
+# Pause between two rounds over the ends of cancelled calls, in seconds.
+_ROUND_PAUSE = 0.002
 
 
 async def run(steps: Steps[Result]) -> Result:
@@ -38,8 +39,35 @@ async def finish(steps: Steps[None]) -> None:
     try:
         await _drive(steps)
     except asyncio.CancelledError:
-        threading.Thread(target=_steps.run, args=[steps], name="rumormill: the end of a cancelled call").start()
+        _finisher.get().add(steps)
         raise
+
+
+class _Finisher:
+    """One thread for the ends of all cancelled calls. The process waits for it before it exits.
+
+    It resumes them in turns and blocks for none, because one may wait in a lane behind another.
+    """
+
+    def __init__(self) -> None:
+        self._calls: deque[Steps[None]] = deque()
+        self._worker = Worker("the ends of cancelled calls", is_daemon=False)
+
+    def add(self, steps: Steps[None]) -> None:
+        self._calls.append(steps)
+        self._worker.ensure(self._calls, self._round)
+
+    def _round(self) -> None:
+        for _ in range(len(self._calls)):
+            steps = self._calls.popleft()
+            if wait := next(steps, None):
+                self._calls.append(steps)
+                if isinstance(wait, Called):
+                    wait.block()
+        time.sleep(_ROUND_PAUSE)
+
+
+_finisher = PerProcess(_Finisher)
 
 
 def _undo(steps: Steps[object]) -> Steps[None]:
@@ -82,7 +110,7 @@ class _Alarm:
         self.loop.call_soon_threadsafe(self.ring)
 
     async def wait(self, seconds: float) -> None:
-        timer = self.loop.call_later(min(max(seconds, 0), _LONGEST_TIMER), self.ring)
+        timer = self.loop.call_later(min(max(seconds, 0), CALM_SLEEP), self.ring)
         try:
             await self._rung.wait()
         finally:
@@ -93,7 +121,7 @@ async def _until_notified(wait: Notified, alarm: _Alarm) -> None:
     try:
         wait.wakeup.waiters.add(alarm)
         if not wait.is_done():
-            await alarm.wait(min(wait.end - now(), LONGEST_SLEEP))
+            await alarm.wait(min(wait.end - now(), wait.wakeup.longest_sleep))
     finally:
         wait.wakeup.waiters.discard(alarm)
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
-from collections.abc import Callable
 from typing import NoReturn
 
 from ._errors import WrongProcess
@@ -34,6 +32,3 @@ class Owner:
                 f"{self.what} belongs to the process {self._process}, and this is its child {os.getpid()}; "
                 "make a new one after the fork, under gunicorn at a worker's first request"
             )
-
-    def start_thread(self, run: Callable[[], None]) -> None:
-        threading.Thread(target=run, name=f"rumormill: {self.what}", daemon=True).start()

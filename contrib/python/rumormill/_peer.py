@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import json
 import re
 import socket
-from collections import deque
 from collections.abc import Callable, Generator, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._answer import Answer, Garbled
 from ._connection import Broken, Connection, Limit, Shortage, Silence, TimedOut
 from ._errors import Error, Unavailable, Uncertain, error_of
+from ._pool import Pool
+from ._process import PerProcess
 from ._steps import Cancelled, Result, Steps, pause, run
-from ._waiting import backoff, now
+from ._waiting import FOR_EVER, backoff, now
 
 # Time for the answer to a release, or to the delete of a registration. Both end with their ttl anyway.
 FAREWELL = 2.0
@@ -53,7 +54,8 @@ def retry(attempt: Callable[[], Steps[Result]], retry_for: float) -> Steps[Resul
     while True:
         try:
             return (yield from attempt())
-        except Unavailable:
+        except Unavailable as error:
+            end += error._queued
             seconds = next(pauses)
             if now() + seconds > end:
                 raise
@@ -79,6 +81,31 @@ def _lines(connection: Connection, answer: Answer) -> Iterator[str]:
         answer.add(run(connection.receive()))
 
 
+@dataclass
+class Undo:
+    """What a cancelled task does about its request."""
+
+    #: Gets the JSON of the answer, if the request succeeds all the same.
+    revert: Callable[[Any], Steps[None]]
+    #: The time at which the task ends its side of the connection, which makes the peer end a wait in line. A proxy
+    #: such as nginx then drops the answer.
+    hang_up_at: float = FOR_EVER
+
+    def run(self, connection: Connection, answer: Answer) -> Steps[None]:
+        whole = Limit(FAREWELL)
+        with contextlib.suppress(Broken):
+            try:
+                connection.limit = Limit(min(self.hang_up_at - now(), FAREWELL))
+                yield from _read(connection, answer)
+            except TimedOut:
+                connection.hang_up(socket.SHUT_WR)
+                connection.limit = whole
+                yield from _read(connection, answer)
+            connection.close()
+            if answer.status < 300:
+                yield from self.revert(answer.json())
+
+
 class Peer:
     """The connections to one peer. Any thread may use them, and a forked child opens its own."""
 
@@ -101,51 +128,20 @@ class Peer:
             if "\n" in token or "\r" in token:
                 raise ValueError("the token has several lines; give the content of the peer's --http-token-file")
             self._headers["Authorization"] = f"Bearer {token}"
-        # The last one was used last.
-        self._idle: deque[Connection] = deque()
+        self._pool = PerProcess(Pool)
         # Once a request has succeeded, a broken connection is not the fault of the address.
         self._has_served = False
 
-    def __getstate__(self) -> dict[str, Any]:
-        """A copy, as for `multiprocessing`, opens its own connections."""
-        return {**self.__dict__, "_idle": deque()}
+    @property
+    def pool(self) -> Pool:
+        return self._pool.get()
 
     def close(self) -> None:
-        while connection := self._take_idle():
+        while connection := self.pool.take():
             connection.close()
 
-    def lend(self) -> Peer:
-        """A copy with a connection of its own, for renewals.
-
-        A burst of other requests would take each idle connection. A new one would have to wait behind theirs at the
-        peer, and would fail once they have used up the files of this process.
-        """
-        lent = copy.copy(self)
-        if connection := self._take_idle():
-            lent._idle.append(connection)
-        return lent
-
-    def take_back(self, lent: Peer) -> None:
-        idle, lent._idle = lent._idle, self._idle
-        if idle is not self._idle:
-            self._idle.extend(idle)
-
-    def _take_idle(self) -> Connection | None:
-        try:
-            return self._idle.pop()
-        except IndexError:
-            return None
-
-    def _keep_idle(self, connection: Connection) -> None:
-        connection.last_used = now()
-        self._idle.append(connection)
-        # After a burst, no request would reach the oldest connections again. Other threads may take any at any time.
-        with contextlib.suppress(IndexError):
-            while self._idle[0].is_stale:
-                self._idle.popleft().close()
-
-    def _connect(self, limit: Limit) -> Steps[Connection]:
-        while connection := self._take_idle():
+    def _connect(self, limit: Limit, is_urgent: bool = False) -> Steps[Connection]:
+        while connection := self.pool.take(is_urgent):
             if connection.is_reusable():
                 connection.limit = limit
                 return connection
@@ -178,21 +174,33 @@ class Peer:
             advice = "the peer may have stopped, or does not run with this address as its --http"
         return (Uncertain if is_write else Unavailable)(f"{self.address} has not answered: {error}; {advice}")
 
-    def ask(
+    def ask(self, method: str, path: str, query: Query, body: Any = None, limit: Limit | None = None) -> Steps[Any]:
+        """As `send`, once it is the turn of this request of the program."""
+        pool, limit = self.pool, limit or Silence()
+        if "claim" in query:
+            lane = pool.fenced
+        elif method == "GET":
+            lane = pool.reads
+        else:
+            lane = pool.writes if query.get("copies", 1) == 1 else pool.copied_writes
+        return lane.run(self.send(method, path, query, body, limit), limit)
+
+    def send(
         self,
         method: str,
         path: str,
         query: Query,
         body: Any = None,
         limit: Limit | None = None,
-        undo: Callable[[Any], Steps[None]] | None = None,
+        undo: Undo | None = None,
+        is_urgent: bool = False,
     ) -> Steps[Any]:
         """Sends a request once, and returns the JSON of its answer. By default it waits until the peer is silent.
 
-        If the task is cancelled and the request succeeds all the same, `undo` gets that JSON.
+        The caller bounds the number of such requests. An urgent one may use the connections kept for renewals.
         """
         request, answer, is_write = self._request(method, path, query, body, {}), Answer(), method != "GET"
-        connection, is_reusable = (yield from self._connect(limit or Silence())), False
+        connection, is_reusable = (yield from self._connect(limit or Silence(), is_urgent)), False
         try:
             yield from connection.send(request)
             yield from _read(connection, answer)
@@ -206,24 +214,18 @@ class Peer:
             raise self._unanswered(error, answer, is_write) from error
         except Cancelled:
             if undo:
-                # This makes the peer end a wait in line. Its answer shows whether a grant was faster.
-                connection.hang_up(socket.SHUT_WR)
-                connection.limit = Limit(FAREWELL)
-                with contextlib.suppress(Broken):
-                    yield from _read(connection, answer)
-                    if answer.status < 300:
-                        yield from undo(answer.json())
+                yield from undo.run(connection, answer)
             raise
         finally:
             if is_reusable:
-                self._keep_idle(connection)
+                self.pool.keep(connection)
             else:
                 connection.close()
 
     def is_alive(self, limit: Limit) -> Steps[bool]:
         """Whether the peer answers. No load of other clients delays this request."""
         try:
-            yield from self.ask("GET", "/health", {}, limit=limit)
+            yield from self.pool.releases.run(self.send("GET", "/health", {}, limit=limit), limit)
         except Error:
             return False
         return True

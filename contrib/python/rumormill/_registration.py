@@ -3,59 +3,88 @@
 from __future__ import annotations
 
 import contextlib
+import json
+from collections.abc import Sequence
 from typing import Any
 
-from ._connection import Limit
-from ._errors import Error, log
+from ._connection import Limit, Silence
+from ._errors import Error, Unavailable, Uncertain
 from ._owner import Owner
-from ._peer import FAREWELL, Peer, key_path, retry, ttl_text
+from ._peer import FAREWELL, Peer, Undo, key_path, retry, ttl_text
+from ._renewals import Lease
 from ._steps import Steps, run, until
-from ._waiting import LONGEST_PAUSE, Wakeup, now
+from ._waiting import Wakeup, now
+
+# Most registrations that one request renews, and the bytes of their values. Both are a quarter of the peer's limits,
+# so that the end of a block does not wait long for that request.
+_BATCH = 250
+_BATCH_BYTES = 256 << 10
 
 
-class Registration:
+class Registration(Lease):
     """A key that a thread writes again and again. It sends no metadata, so each write replaces all values."""
 
     def __init__(self, peer: Peer, key: str, value: Any, ttl: float) -> None:
-        self._peer, self._lent, self._ttl = peer, peer, ttl
+        super().__init__(f"the registration {key!r}", ttl)
+        self._peer, self._key = peer, key
         self._path, self._body = key_path(key), {"value": value, "ttl": ttl_text(ttl)}
-        self._owner, self._wakeup = Owner(f"the registration {key!r}"), Wakeup()
-        self.is_over = self._is_renewing = False
+        self._bytes = len(key) + len(json.dumps(value))
+        self._owner, self._wakeup = Owner(self.what), Wakeup()
+        self._is_renewing = False
 
     def begin(self, retry_for: float) -> Steps[None]:
-        yield from retry(self._write, retry_for)
+        def write() -> Steps[Any]:
+            limit, undo = Silence(), Undo(lambda _: self._delete())
+            return self._peer.pool.writes.run(self._peer.send("PUT", self._path, {}, self._body, limit, undo), limit)
+
+        yield from retry(write, retry_for)
 
     def start_renewals(self) -> None:
-        self._lent = self._peer.lend()
-        self._owner.start_thread(self._keep)
+        self._peer.pool.registrations.add(self)
 
     def end(self) -> Steps[None]:
         """Deletes the key. The caller sets `is_over` first."""
-        self._wakeup.notify()
+        self._peer.pool.registrations.remove(self)
         # A renewal that is still under way could follow the delete.
         if self._owner.is_here and (yield from until(self._wakeup, lambda: not self._is_renewing, now() + FAREWELL)):
             yield from self._delete()
-        self._peer.take_back(self._lent)
-
-    def _write(self) -> Steps[Any]:
-        return self._lent.ask("PUT", self._path, {}, self._body, undo=lambda _: self._delete())
 
     def _delete(self) -> Steps[None]:
+        limit = Limit(FAREWELL)
+        request = self._peer.send("DELETE", self._path, {}, limit=limit, is_urgent=True)
         with contextlib.suppress(Error):
-            yield from self._lent.ask("DELETE", self._path, {}, limit=Limit(FAREWELL))
+            yield from self._peer.pool.unregistrations.run(request, limit)
 
-    def _keep(self) -> None:
-        pause = self._ttl / 3
-        while not self._wakeup.wait_for(lambda: self.is_over or not self._owner.is_here, now() + pause):
-            try:
-                self._is_renewing = True
-                # The end of the block may have missed that flag.
-                if not self.is_over:
-                    run(self._write())
-                pause = self._ttl / 3
-            except Error as error:
-                log.info("%s is not renewed yet: %s", self._owner.what, error)
-                pause = min(self._ttl / 10, LONGEST_PAUSE)
-            finally:
-                self._is_renewing = False
-                self._wakeup.notify()
+    def renew_with(self, others: Sequence[Registration]) -> None:
+        batch, size = [self], self._bytes
+        for other in others[: _BATCH - 1]:
+            if size + other._bytes <= _BATCH_BYTES:
+                batch.append(other)
+                size += other._bytes
+        try:
+            for each in batch:
+                each._is_renewing = True
+            # The end of a block may have missed that flag.
+            self._renew([each for each in batch if not each.is_over])
+        finally:
+            for each in batch:
+                each._is_renewing = False
+                each._wakeup.notify()
+
+    def _renew(self, batch: list[Registration]) -> None:
+        failure = None
+        try:
+            if len(batch) == 1:
+                run(self._peer.send("PUT", batch[0]._path, {}, batch[0]._body, is_urgent=True))
+            elif batch:
+                writes = [{"key": each._key, **each._body} for each in batch]
+                run(self._peer.send("POST", "/kvs", {}, {"writes": writes}, is_urgent=True))
+        except Exception as error:
+            if len(batch) > 1 and not isinstance(error, Unavailable | Uncertain):
+                # One key fails the whole request, as when it is registered twice, or the program has spoilt its value.
+                self._renew(batch[::2])
+                self._renew(batch[1::2])
+                return
+            failure = error
+        for each in batch:
+            each.plan(failure)

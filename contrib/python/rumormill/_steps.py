@@ -17,6 +17,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import TypeVar
 
+from ._gevent import for_caller
 from ._waiting import FOR_EVER, LONGEST_SLEEP, Wakeup, now
 
 Result = TypeVar("Result")
@@ -39,7 +40,7 @@ class Ready:
         seconds = min(max(self.seconds, 0), LONGEST_SLEEP)
         # `select` fails for descriptors from 1,024 on, except on Windows, which has no `poll`.
         if hasattr(select, "poll"):
-            poll = select.poll()
+            poll = for_caller(select, "poll")()
             poll.register(self.socket, select.POLLOUT if self.to_write else select.POLLIN)
             return bool(poll.poll(1000 * seconds))
         own = [self.socket]

@@ -1,44 +1,47 @@
 """What watches and subscriptions share.
 
-A stream has two halves. The `Feed` has a thread, which reads the peer's events, connects again after a failure, and
-puts items into a queue. The program has the `Stream`, which only takes items from that queue. So an exception that
+A stream has two halves. A thread reads the peer's events, connects again after a failure, and puts items into the
+queue of the `Feed`. The program has the `Stream`, which only takes items from that queue. So an exception that
 interrupts the program, such as KeyboardInterrupt, leaves no event half read.
 """
 
 from __future__ import annotations
 
-import contextlib
 import weakref
 from collections import deque
 from collections.abc import Iterator
 from typing import Generic, TypeVar, overload
 
-from ._connection import Connection
-from ._errors import Error, Refused, Unavailable, is_from_earlier_release, log
+from ._errors import Error, Refused, Unavailable, is_from_earlier_release
 from ._owner import Owner
-from ._peer import Peer, Query
+from ._peer import Peer
 from ._steps import Steps, run, until
-from ._waiting import Wakeup, backoff, deadline, now
+from ._waiting import Wakeup, deadline, now
 
 _Item = TypeVar("_Item")
 
 
+def failure_of(error: Exception, peer: Peer) -> Error:
+    """The thread of a stream must outlast any answer, such as that of another program at the peer's port."""
+    return error if isinstance(error, Error) else Unavailable(f"the stream of {peer.address} cannot be read: {error!r}")
+
+
 class Feed(Generic[_Item]):
-    def __init__(self, peer: Peer, what: str, path: str, query: Query, retry_for: float) -> None:
-        self.owner, self.wakeup = Owner(what), Wakeup()
+    def __init__(self, what: str, retry_for: float) -> None:
+        self.owner, self.wakeup = Owner(what), Wakeup(is_calm=True)
         self.items: deque[_Item] = deque()
-        self.is_closed = False
+        self.has_begun = self.is_closed = False
         #: Why the last connection has failed. It is None once a new one works.
         self.failure: Error | None = None
         #: The same, if the program has to correct something, and until `Stream.next` has raised it.
         self.refusal: Refused | None = None
-        self._peer, self._path, self._query, self._retry_for = peer, path, query, retry_for
-        self._last_id: str | None = None
-        self._connection: Connection | None = None
-        self._has_begun, self._pauses = False, backoff()
+        self._retry_for, self._first_end = retry_for, 0.0
 
-    def _read(self, events: Iterator[dict[str, str]]) -> None:
-        """Turns the events of one connection into items. Calls `_mark_working` once the connection is of use."""
+    def _connect(self) -> None:
+        """Lets a thread fill this feed. It calls `mark_working` or `fail` for each connection."""
+        raise NotImplementedError
+
+    def _disconnect(self) -> None:
         raise NotImplementedError
 
     def prepare_item(self) -> bool:
@@ -59,9 +62,10 @@ class Feed(Generic[_Item]):
     def start(self) -> Steps[None]:
         """Returns once the first connection works."""
         try:
-            self.owner.start_thread(self._run)
-            yield from until(self.wakeup, lambda: self._has_begun or not self._is_wanted())
-            if not self._has_begun:
+            self._first_end = deadline(self._retry_for)
+            self._connect()
+            yield from until(self.wakeup, lambda: self.has_begun or not self._is_wanted())
+            if not self.has_begun:
                 raise self.failure or Unavailable(f"{self.owner.what} has not begun")
         except BaseException:
             self.close()
@@ -71,45 +75,24 @@ class Feed(Generic[_Item]):
         if self.owner.is_here:
             self.is_closed = True
             self.wakeup.notify()
-            if connection := self._connection:
-                connection.hang_up()
+            self._disconnect()
 
     def _is_wanted(self) -> bool:
         return not self.is_closed and self.owner.is_here
 
-    def _mark_working(self) -> None:
+    def mark_working(self) -> None:
         self.failure = self.refusal = None
-        self._has_begun, self._pauses = True, backoff()
+        self.has_begun = True
         self.wakeup.notify()
 
-    def _opened(self, connection: Connection) -> None:
-        self._connection = connection
-        if self.is_closed:
-            connection.hang_up()
-
-    def _run(self) -> None:
-        end = deadline(self._retry_for)
-        while self._is_wanted():
-            try:
-                events = self._peer.events(self._path, self._query, self._last_id, self._opened)
-                with contextlib.closing(events):
-                    self._read(events)
-            except Error as error:
-                self._fail(error, end)
-            except Exception as error:
-                # This thread must outlast any answer, such as that of another program at the peer's port.
-                self._fail(Unavailable(f"the stream of {self._peer.address} cannot be read: {error!r}"), end)
-
-    def _fail(self, error: Error, first_end: float) -> None:
+    def fail(self, error: Error) -> None:
         self.failure = error
         # An earlier release at the peer's port is an outage, as during an upgrade that is taken back.
         self.refusal = error if isinstance(error, Refused) and not is_from_earlier_release(error) else None
-        if not self._has_begun and (isinstance(error, Refused) or now() > first_end):
+        if not self.has_begun and (isinstance(error, Refused) or now() > self._first_end):
             self.close()
-        if self._is_wanted():
-            log.info("%s has broken, and connects again: %s", self.owner.what, error)
+        if self.refusal:
             self.wakeup.notify()
-            self.wakeup.wait_for(lambda: self.is_closed, now() + next(self._pauses))
 
 
 class FeedOwner(Generic[_Item]):

@@ -1,62 +1,82 @@
-"""The messages of a topic."""
+"""The messages of some topics, for one reader."""
 
 from __future__ import annotations
 
-import json
-from collections import OrderedDict
-from collections.abc import Iterator
+import contextlib
+import dataclasses
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._data import Message
-from ._peer import Peer
+from ._data import Gap, Message
 from ._stream import Feed, Stream
+from ._topics import Topics
 
-# Number of messages whose ids a subscription keeps. A restarted peer may send its messages again.
-_KEPT_IDS = 200_000
-# Number of messages that are read ahead of the program. Each may have 1 MiB. The peer keeps the later ones.
-_READ_AHEAD = 64
+if TYPE_CHECKING:
+    import typing_extensions
+
+    from ._hub import Hub
+
+    # With the default, a plain `Subscription` is one of messages. Python has that only from 3.13 on.
+    Item = typing_extensions.TypeVar("Item", default=Message)
+else:
+    Item = TypeVar("Item")
+
+# Number of unread items that a subscription keeps however old they are, so a busy topic costs a quiet one nothing.
+_ALWAYS_KEPT = 64
 
 
-class MessageFeed(Feed[Message]):
-    def __init__(self, peer: Peer, topic: str, retry_for: float) -> None:
-        query = {"watch": True, "repeats": True, "topic": topic}
-        super().__init__(peer, f"the subscription to {topic!r}", "/gossip", query, retry_for)
-        self._had: OrderedDict[str, None] = OrderedDict()
+class MessageFeed(Feed[Any]):
+    """The thread of its hub changes only the end of `items`, and the program only the front."""
+
+    def __init__(self, hub: Hub, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
+        super().__init__(f"the subscription to {topics}", retry_for)
+        self.hub, self.topics, self._wants_gaps = hub, topics, wants_gaps
+        #: The time of its start by the peer's clock. Earlier messages are not for it.
+        self.since = 0
         self._after_gap = False
+        # Number of items since the last `drop_old`.
+        self._recent = 0
 
-    def prepare_item(self) -> bool:
-        if len(self.items) == _READ_AHEAD // 2:
-            self.wakeup.notify()
-        return bool(self.items)
+    def _connect(self) -> None:
+        self.topics.check()
+        self.hub.join(self)
 
-    def _read(self, events: Iterator[dict[str, str]]) -> None:
-        # The first event has the position from which the stream resumes.
-        for event in filter(None, events):
-            self._after_gap |= event.get("event") == "missed"
-            if "data" in event and "event" not in event:
-                self._add(event["data"])
-            self._last_id = event.get("id", self._last_id)
-            self._mark_working()
-            if len(self.items) >= _READ_AHEAD:
-                self.wakeup.wait_for(lambda: len(self.items) <= _READ_AHEAD // 2 or not self._is_wanted())
-            if not self._is_wanted():
+    def _disconnect(self) -> None:
+        self.hub.leave(self)
+
+    def add(self, item: Message | Gap) -> None:
+        if isinstance(item, Gap):
+            self._after_gap = True
+            if not self._wants_gaps or self._ends_with_gap():
                 return
+        elif self._after_gap:
+            item, self._after_gap = dataclasses.replace(item, after_gap=True), False
+        self.items.append(item)
+        self._recent += 1
+        self.wakeup.notify()
 
-    def _add(self, text: str) -> None:
-        data = json.loads(text)
-        if data["id"] in self._had:
-            return
-        incomplete = data.get("incomplete", False)
-        self.items.append(Message(data["id"], data["message"], data["origin"], incomplete, self._after_gap))
-        self._had[data["id"]], self._after_gap = None, False
-        if len(self._had) > _KEPT_IDS:
-            self._had.popitem(last=False)
+    def drop_old(self) -> None:
+        """Replaces the items that were already unread at the last call by a gap."""
+        if len(self.items) > _ALWAYS_KEPT + self._recent:
+            newest_first, after_gap = [], self._after_gap
+            with contextlib.suppress(IndexError):
+                while len(self.items) > _ALWAYS_KEPT:
+                    newest_first.append(self.items.pop())
+            recent = newest_first[: self._recent]
+            self.add(Gap())
+            for item in reversed(recent):
+                self.add(item)
+            self._after_gap |= after_gap
+        self._recent = 0
+
+    def _ends_with_gap(self) -> bool:
+        try:
+            return isinstance(self.items[-1], Gap)
+        except IndexError:
+            return False
 
 
-class Subscription(Stream[Message]):
-    """Yields each message of a topic that is published after its start, once."""
+class Subscription(Stream[Item]):
+    """Yields each message of its topics that is published after its start, once."""
 
-    def __init__(self, peer: Peer, topic: str, retry_for: float) -> None:
-        super().__init__(MessageFeed(peer, topic, retry_for))
-
-    def __enter__(self) -> Subscription:
+    def __enter__(self) -> Subscription[Item]:
         return self

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
 from typing import Any
 
 from ._connection import Limit, Silence
 from ._errors import Unavailable
+from ._gevent import thread_id
 from ._steps import Steps, until
 from ._waiting import Wakeup, now
 
@@ -22,7 +22,7 @@ class _Place(Silence):
 
     def __init__(self, line: dict[_Place, None]) -> None:
         super().__init__()
-        self.process, self.thread, self.wakeup = os.getpid(), threading.get_ident(), Wakeup()
+        self.process, self.thread, self.wakeup = os.getpid(), thread_id(), Wakeup()
         self._line = line
 
     @property

@@ -10,10 +10,11 @@ Names such as `threading.Lock` are looked up at each use, because gevent may rep
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Protocol
+
+from ._gevent import is_main_thread, taken_lock
 
 FOR_EVER = float("inf")
 # First and longest pause between two attempts, in seconds.
@@ -22,6 +23,8 @@ LONGEST_PAUSE = 1.0
 # Longest wait in one system call, in seconds. The system's timers stop while the machine sleeps. On Windows they also
 # delay Ctrl-C, and overflow after 24.8 days.
 LONGEST_SLEEP = 1.0
+# The same for the waits of which a program may have thousands. With `LONGEST_SLEEP` they would keep it busy.
+CALM_SLEEP = 60.0
 
 
 def now() -> float:
@@ -50,7 +53,8 @@ class Waiter(Protocol):
 class Wakeup:
     """A condition variable without a mutex. Change the state first, and then call `notify`."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_calm: bool = False) -> None:
+        self.longest_sleep = CALM_SLEEP if is_calm else LONGEST_SLEEP
         self.waiters: set[Waiter] = set()
 
     def notify(self) -> None:
@@ -61,14 +65,14 @@ class Wakeup:
 
     def wait_for(self, is_done: Callable[[], object], end: float = FOR_EVER) -> bool:
         """Waits until `is_done` or the time `end`, and returns whether it is done."""
-        waiter = threading.Lock()
-        waiter.acquire()
+        # Only the main thread runs signal handlers, and it may have to wake up for them.
+        waiter, longest = taken_lock(), LONGEST_SLEEP if is_main_thread() else self.longest_sleep
         try:
             self.waiters.add(waiter)
             while not is_done():
                 if (left := end - now()) <= 0:
                     return False
-                waiter.acquire(timeout=min(left, LONGEST_SLEEP))
+                waiter.acquire(timeout=min(left, longest))
             return True
         finally:
             self.waiters.discard(waiter)

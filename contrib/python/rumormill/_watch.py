@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 import threading
@@ -9,13 +10,14 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
-from ._connection import Silence
+from ._connection import Connection, Silence
 from ._data import Change
 from ._errors import Refused, Unavailable, log
 from ._peer import Peer
+from ._process import PerProcess, file_limit
 from ._steps import Steps, run, until
-from ._stream import Feed, Stream
-from ._waiting import now
+from ._stream import Feed, Stream, failure_of
+from ._waiting import backoff, now
 
 # Silence in seconds after which the values are no longer taken for current. A quiet stream has a comment every 3 s.
 _SILENCE = 5.0
@@ -25,6 +27,11 @@ _QUEUE_BYTES = 16 << 20
 _CHANGE_BYTES = 400
 # Bytes within one time limit that show a fetch under way. An idle peer receives fewer.
 _FETCH_BYTES = 32 << 10
+# Number of files that watches leave to the program and its requests. They may always take a quarter of the files.
+_OTHER_FILES = 192
+
+# The open watches of all clients.
+_open: PerProcess[set[KeyFeed]] = PerProcess(set)
 
 
 def _is_same(one: Change, other: Change) -> bool:
@@ -36,8 +43,10 @@ class KeyFeed(Feed[Change]):
     """Each connection begins with all keys. A resumed stream would not show from when on the copy is current again."""
 
     def __init__(self, peer: Peer, prefix: str, retry_for: float, keeps_last_values: bool) -> None:
-        query = {"watch": True, "initial": True, "changed": True, "prefix": prefix}
-        super().__init__(peer, f"the watch of {prefix!r}", "/kvs", query, retry_for)
+        super().__init__(f"the watch of {prefix!r}", retry_for)
+        self._peer, self._query = peer, {"watch": True, "initial": True, "changed": True, "prefix": prefix}
+        self._connection: Connection | None = None
+        self._pauses = backoff()
         self._keeps_last_values, self._has_warned = keeps_last_values, False
         self._is_synced, self._heard_at, self._broken_at = False, now(), now()
         # It guards the fields below. A signal handler may enter it again, and no holder waits for anything.
@@ -51,6 +60,37 @@ class KeyFeed(Feed[Change]):
         self._queued_bytes = 0
         # The keys that have changed since the queue was full, each with its last state before that.
         self._merged: dict[str, Change] = {}
+
+    def _connect(self) -> None:
+        files, watches = file_limit(), _open.get()
+        watches.add(self)
+        if len(watches) > (most := max(files - _OTHER_FILES, files // 4)):
+            raise Refused(
+                f"too many watches: at most {most} in a process that may open {files} files; "
+                "watch a prefix that they share, or raise ulimit -n"
+            )
+        threading.Thread(target=self._run, name=f"rumormill: {self.owner.what}", daemon=True).start()
+
+    def _disconnect(self) -> None:
+        _open.get().discard(self)
+        if connection := self._connection:
+            connection.hang_up()
+
+    def _opened(self, connection: Connection) -> None:
+        self._connection = connection
+        if self.is_closed:
+            connection.hang_up()
+
+    def _run(self) -> None:
+        while self._is_wanted():
+            try:
+                with contextlib.closing(self._peer.events("/kvs", self._query, None, self._opened)) as events:
+                    self._read(events)
+            except Exception as error:
+                self.fail(failure_of(error, self._peer))
+                if self._is_wanted():
+                    log.info("%s has broken, and connects again: %s", self.owner.what, self.failure)
+                    self.wakeup.wait_for(lambda: self.is_closed, now() + next(self._pauses))
 
     def values(self) -> Steps[dict[str, Any]]:
         yield from self._wait_until_current()
@@ -98,7 +138,8 @@ class KeyFeed(Feed[Change]):
                 if kind == "synced":
                     self._replace_all(listed)
                     listed, self._heard_at, self._is_synced = {}, now(), True
-                    self._mark_working()
+                    self._pauses = backoff()
+                    self.mark_working()
                 elif kind is None and "data" in event:
                     data, size = json.loads(event["data"]), len(event["data"]) + _CHANGE_BYTES
                     change = Change(data["key"], data["value"], data.get("siblings", []))
@@ -106,7 +147,7 @@ class KeyFeed(Feed[Change]):
                         self._apply(change, size)
                     else:
                         # The program gets each of the first keys, however many there are.
-                        listed[change.key] = change, size if self._has_begun else 0
+                        listed[change.key] = change, size if self.has_begun else 0
                 if self._is_synced:
                     self._heard_at = now()
                     self.wakeup.notify()
@@ -127,7 +168,7 @@ class KeyFeed(Feed[Change]):
         self.failure = Unavailable(
             f"the peer at {self._peer.address} has not got the data of the network yet; its /ready gives the reason"
         )
-        if not self._has_begun:
+        if not self.has_begun:
             raise self.failure
 
     def _replace_all(self, listed: dict[str, tuple[Change, int]]) -> None:

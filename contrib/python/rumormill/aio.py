@@ -7,19 +7,23 @@ threads of their own, so they go on while the loop is busy.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Generator, Mapping
-from typing import Any, Generic, TypeVar, overload
+from collections.abc import AsyncIterator, Generator, Iterable, Mapping
+from functools import partial
+from typing import Any, Generic, Literal, TypeVar, overload
 
 from . import _calls
-from ._data import Change, Entry, Member, Message
+from ._data import Change, Entry, Gap, Member, Message
 from ._held import HeldFacts
+from ._hub import Hub
 from ._lock import Grant, take
 from ._loop import finish, run
 from ._peer import Peer
+from ._process import PerProcess
 from ._registration import Registration
 from ._steps import until
 from ._stream import FeedOwner
-from ._subscription import MessageFeed
+from ._subscription import Item, MessageFeed
+from ._topics import Topics
 from ._waiting import deadline
 from ._watch import KeyFeed
 
@@ -117,8 +121,8 @@ class Watch(_Stream[Change]):
         return await run(self._feed.values())
 
 
-class Subscription(_Stream[Message]):
-    """Yields each message of a topic that is published after its start, once."""
+class Subscription(_Stream[Item]):
+    """Yields each message of its topics that is published after its start, once."""
 
 
 class _Opening(Generic[_AnyStream]):
@@ -147,6 +151,7 @@ class Client(Store):
     def __init__(self, peer: Peer, retry_for: float) -> None:
         super().__init__(_calls.plainly(peer, retry_for))
         self._peer, self._retry_for = peer, retry_for
+        self._hub = PerProcess(partial(Hub, self._peer))
 
     def close(self) -> None:
         """Closes the idle connections. A later request opens a new one."""
@@ -170,9 +175,21 @@ class Client(Store):
         """Sends a text to the subscribers of a topic at all peers. Returns the id of the message."""
         return await run(_calls.publish(self._ask, topic, payload))
 
-    def subscribe(self, topic: str) -> _Opening[Subscription]:
-        """Follows the messages of a topic that are published once `await` or `async with` has given the stream."""
-        return _Opening(Subscription(MessageFeed(self._peer, topic, self._retry_for)))
+    @overload
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
+    ) -> _Opening[Subscription[Message]]: ...
+
+    @overload
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool
+    ) -> _Opening[Subscription[Message | Gap]]: ...
+
+    def subscribe(
+        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
+    ) -> _Opening[Subscription[Any]]:
+        """Follows messages as `rumormill.Client.subscribe` does, once `await` or `async with` has given the stream."""
+        return _Opening(Subscription(MessageFeed(self._hub.get(), Topics.of(topic, prefix), gaps, self._retry_for)))
 
     @contextlib.asynccontextmanager
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> AsyncIterator[None]:

@@ -1,0 +1,183 @@
+"""One stream of messages for all subscriptions of a client.
+
+The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
+resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
+`synced`. The new subscription begins there. A connection is never replaced before that event, so the older ones make
+progress however many come and go.
+
+A peer before 0.1.7 has neither that event nor a filter of several topics. There each subscription gets its own hub.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import json
+from collections import deque
+
+from ._connection import Connection
+from ._data import Gap
+from ._errors import Refused, is_from_earlier_release, log
+from ._fanout import Fanout
+from ._peer import Peer, Query
+from ._process import Worker
+from ._stream import failure_of
+from ._subscription import MessageFeed
+from ._topics import Topics
+from ._waiting import FOR_EVER, Wakeup, backoff, now
+
+# Time in seconds after which the topics of closed subscriptions are taken out of the filter, all at once.
+_NARROW_AFTER = 1.0
+
+
+class Hub:
+    """The part that the program's threads share with the thread of the stream."""
+
+    def __init__(self, peer: Peer) -> None:
+        self.peer, self.worker, self.wakeup = peer, Worker("subscriptions"), Wakeup()
+        self.feeds: set[MessageFeed] = set()
+        #: The changes of `feeds` that the thread has yet to take.
+        self.joined: deque[MessageFeed] = deque()
+        self.left: deque[MessageFeed] = deque()
+        self.connection: Connection | None = None
+        #: The last connection that has had `synced`, and the last one that was ended on purpose.
+        self.synced: Connection | None = None
+        self.interrupted: Connection | None = None
+
+    def join(self, feed: MessageFeed) -> None:
+        feed.hub = self
+        self.feeds.add(feed)
+        self.joined.append(feed)
+        self._interrupt(self.synced)
+        self.worker.ensure(self.feeds, lambda: _Reader(self).run())
+        # A subscription may be closed while it moves between two hubs.
+        if feed.is_closed:
+            self.leave(feed)
+
+    def leave(self, feed: MessageFeed) -> None:
+        if feed in self.feeds:
+            self.left.append(feed)
+            self.feeds.discard(feed)
+        if not self.feeds:
+            self._interrupt(self.connection)
+
+    def _interrupt(self, connection: Connection | None) -> None:
+        self.wakeup.notify()
+        if connection and connection is self.connection:
+            self.interrupted = connection
+            connection.hang_up()
+
+
+class _Reader:
+    """The state of the stream, from the first subscription until none is left."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub, self._fanout, self._pauses = hub, Fanout(), backoff()
+        self._filter, self._narrow_at = Topics(), FOR_EVER
+        self._last_id: str | None = None
+
+    def run(self) -> None:
+        hub = self._hub
+        while self._take_changes():
+            try:
+                self._follow()
+            except Exception as error:
+                if not hub.connection or hub.connection is not hub.interrupted:
+                    self._fail(error)
+            hub.connection = None
+
+    def _take_changes(self) -> bool:
+        """Returns whether any subscription is left."""
+        is_covered = True
+        while self._hub.joined:
+            if (feed := self._hub.joined.popleft()).is_closed:
+                self._hub.feeds.discard(feed)
+            else:
+                self._fanout.add(feed)
+                is_covered = is_covered and self._filter.covers(feed.topics)
+        self._remove_closed()
+        if not is_covered:
+            self._update_filter()
+        return bool(self._fanout.feeds) and self._hub.worker.is_here
+
+    def _remove_closed(self) -> None:
+        while self._hub.left:
+            feed = self._hub.left.popleft()
+            # An exception may have interrupted `leave`.
+            self._hub.feeds.discard(feed)
+            self._fanout.remove(feed)
+            self._narrow_at = min(self._narrow_at, now() + _NARROW_AFTER)
+
+    def _update_filter(self) -> bool:
+        """Returns whether it has changed."""
+        before, self._filter, self._narrow_at = self._filter, self._fanout.topics().shortened(), FOR_EVER
+        return self._filter != before
+
+    def _follow(self) -> None:
+        try:
+            self._read({"clock": True, **self._filter.query()})
+        except Refused as error:
+            if not is_from_earlier_release(error):
+                raise
+            self._follow_earlier_release()
+
+    def _follow_earlier_release(self) -> None:
+        new = [feed for feed in self._fanout.feeds if not feed.has_begun]
+        if len(new) == len(self._fanout.feeds):
+            new, self._last_id = new[1:], None
+        for feed in new:
+            self._hub.leave(feed)
+            Hub(self._hub.peer).join(feed)
+        self._remove_closed()
+        self._update_filter()
+        is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes
+        self._read(self._filter.query() if is_one_topic else {})
+
+    def _read(self, query: Query) -> None:
+        """Reads one connection, until it fails or has to be replaced."""
+        hub = self._hub
+        events = hub.peer.events("/gossip", {"watch": True, "repeats": True, **query}, self._last_id, self._opened)
+        with contextlib.closing(events):
+            for event in events:
+                self._handle(event)
+                if event and "clock" not in query and hub.synced is not hub.connection:
+                    self._begin(0)
+                self._remove_closed()
+                if not self._fanout.feeds:
+                    return
+                if hub.synced is hub.connection and (hub.joined or (now() > self._narrow_at and self._update_filter())):
+                    return
+
+    def _opened(self, connection: Connection) -> None:
+        self._hub.connection = connection
+
+    def _handle(self, event: dict[str, str]) -> None:
+        kind = event.get("event")
+        if kind == "missed":
+            for feed in self._fanout.feeds:
+                if feed.has_begun:
+                    feed.add(Gap())
+        elif kind == "synced":
+            self._begin(json.loads(event["data"])["clock"])
+        elif kind is None and "data" in event:
+            self._fanout.deliver(event["data"])
+        self._last_id = event.get("id", self._last_id)
+
+    def _begin(self, clock: int) -> None:
+        self._hub.synced, self._pauses = self._hub.connection, backoff()
+        for feed in self._fanout.feeds:
+            # The peer's clock may have been set back at a restart.
+            if not feed.has_begun or clock < feed.since:
+                feed.since = clock
+            if not feed.has_begun or feed.failure:
+                feed.mark_working()
+
+    def _fail(self, error: Exception) -> None:
+        hub, failure = self._hub, failure_of(error, self._hub.peer)
+        if self._take_changes():
+            for feed in self._fanout.feeds:
+                # Each reader that raises a shared exception would add to its traceback.
+                feed.fail(copy.copy(failure))
+            if hub.feeds:
+                log.info("the stream of the subscriptions has broken, and connects again: %s", failure)
+            hub.wakeup.wait_for(lambda: hub.joined or not hub.feeds, now() + next(self._pauses))

@@ -1,0 +1,129 @@
+"""Subscriptions that share one stream."""
+
+import asyncio
+import itertools
+import unittest
+import uuid
+from typing import Any
+from unittest import mock
+
+import rumormill
+from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
+from proxy import Proxy
+from rumormill import Gap, aio
+from rumormill._fanout import _Ids
+from rumormill._peer import Peer
+from rumormill._topics import Topics
+
+
+def unread(subscription: rumormill.Subscription[Any]) -> list[str]:
+    return ["gap" if item == Gap() else item.payload for item in iter(lambda: subscription.next(0), None)]
+
+
+class TopicTest(PeerCase):
+    def assert_each_gets_its_topics(self, client: rumormill.Client) -> None:
+        with client.subscribe(["news", "room/1"], prefix="room/") as many, client.subscribe("room/*") as plain:
+            for mistake in ["", "ü" * 128]:
+                self.assertRaisesRegex(rumormill.Refused, "1 to 255 bytes", client.subscribe, mistake)
+            for topic in ["newsletter", "room", "room/1", "news", "room/*"]:
+                client.publish(topic, "text")
+            self.assertEqual([next(many).topic for _ in range(3)], ["room/1", "news", "room/*"])
+            self.assertEqual(next(plain).topic, "room/*")
+
+    def test_a_subscription_has_several_topics_and_prefixes(self) -> None:
+        self.assert_each_gets_its_topics(self.peer.connect())
+        self.assertRaisesRegex(ValueError, "needs a topic or a prefix", self.peer.connect().subscribe, [])
+
+    def test_a_peer_without_filters_is_enough(self) -> None:
+        def events(peer: Peer, path: str, query: dict[str, Any], *rest: Any) -> Any:
+            # The answers of 0.1.6.
+            if len(query.get("topic", [])) > 1:
+                raise rumormill.Refused('query parameter "topic" is there twice')
+            if "clock" in query or query.get("topic-prefix"):
+                raise rumormill.Refused('unknown query parameter "clock"')
+            return real_events(peer, path, query, *rest)
+
+        client, real_events = self.peer.connect(), Peer.events
+        with client.subscribe("news") as news, client.subscribe("room") as room:
+            with mock.patch.object(Peer, "events", events):
+                self.assert_each_gets_its_topics(client)
+                self.assertEqual([next(news).topic, next(room).topic], ["news", "room"])
+
+    def test_subscriptions_that_come_and_go_cost_another_no_message(self) -> None:
+        client = self.peer.connect()
+        with client.subscribe("news", gaps=True) as news:
+            sent = in_thread(lambda: [client.publish("news", "text") for _ in range(300)])
+            for number in itertools.takewhile(lambda _: not sent.done(), itertools.count()):
+                client.publish(str(number), "before")
+                with client.subscribe(str(number)) as room:
+                    self.assertEqual(client.publish(str(number), "after"), next(room).id)
+            self.assertEqual([getattr(next(news), "id", "gap") for _ in range(300)], sent.result())
+
+    @mock.patch("rumormill._waiting.LONGEST_SLEEP", 0.001)
+    def test_a_reader_that_waits_does_not_poll(self) -> None:
+        async def wait() -> None:
+            await (await aio.connect(self.peer.address).subscribe("quiet")).next(0.3)
+
+        with mock.patch("rumormill._stream.Feed.has_news", return_value=False) as checks:
+            asyncio.run(wait())
+            in_thread(lambda: self.peer.connect().subscribe("quiet").next(0.3)).result()
+        self.assertIn(checks.call_count, range(2, 12))
+
+    def test_the_topic_of_a_closed_subscription_leaves_the_filter(self) -> None:
+        proxy, publisher = Proxy(self), self.peer.connect()
+        client = rumormill.connect(proxy.address)
+        with client.subscribe("quiet"):
+            with client.subscribe("busy"):
+                self.assertIn("topic=busy&topic=quiet", proxy.requests[-1])
+            until("it has left", lambda: publisher.publish("busy", "text") and "busy" not in proxy.requests[-1])
+
+    @mock.patch("rumormill._fanout._KEPT_BYTES", 20_000)
+    def test_an_unread_subscription_holds_up_nobody_and_gets_a_gap(self) -> None:
+        client, payloads = self.peer.connect(), [str(number) for number in range(200)]
+        with client.subscribe("busy", gaps=True) as slow, client.subscribe("quiet") as quiet:
+            with client.subscribe("busy") as reader:
+                client.publish("quiet", "kept")
+                for payload in payloads:
+                    self.assertEqual(client.publish("busy", payload), next(reader).id)
+            # Once this has begun, the thread is done with all earlier messages.
+            client.subscribe("other").close()
+            kept = unread(slow)
+            self.assertEqual([kept, unread(quiet)], [[*payloads[:64], "gap", *payloads[65 - len(kept) :]], ["kept"]])
+            self.assertLess(len(kept), 150)
+
+
+class RestartTest(NetworkCase):
+    def test_a_gap_comes_at_once_and_no_message_from_before_a_subscription_follows(self) -> None:
+        client, publisher = self.peer.connect(), self.other.connect()
+        with client.subscribe("quiet", gaps=True) as quiet, client.subscribe("news") as news:
+            publisher.publish("room", "before")
+            self.assertEqual(publisher.publish("news", "before"), next(news).id)
+            # The age of a fetched message lacks its time on the link, so this one has to be clearly older.
+            self.assertIsNone(quiet.next(3))
+            with client.subscribe("room") as room:
+                self.peer.kill()
+                publisher.publish("room", "while away")
+                self.peer.start()
+                self.assertEqual(quiet.next(TIMEOUT), Gap())
+                message = next(room)
+                self.assertEqual([message.payload, message.after_gap, unread(news)], ["while away", True, []])
+
+
+class PartTest(unittest.TestCase):
+    def test_a_shortened_filter_covers_its_topics_and_fits_a_request(self) -> None:
+        for names in [
+            [f"room/{number}" for number in range(5000)],
+            [f"user/{uuid.uuid5(uuid.NAMESPACE_URL, str(number))}" for number in range(200)],
+            [chr(0x4E00 + number) for number in range(300)],
+        ]:
+            topics = Topics.of([*names, "a"], "job/")
+            short = topics.shortened()
+            self.assertEqual([short.covers(topics), short._is_too_long()], [True, False])
+            self.assertEqual(short.covers(Topics.of("other", ())), len(names[0]) == 1)
+
+    @mock.patch("rumormill._fanout._KEPT_IDS", 50)
+    def test_a_busy_origin_displaces_only_its_own_ids(self) -> None:
+        ids = _Ids()
+        messages = [rumormill.Message(str(n), "", "busy" if n else "quiet", False, False) for n in range(200)]
+        self.assertTrue(all(map(ids.add, messages)))
+        self.assertEqual([ids.add(messages[number]) for number in [0, 199, 1]], [False, False, True])
