@@ -89,7 +89,7 @@ class _Closer:
             self._pools.discard(reference)
             if pool := reference():
                 pool.close_unused()
-                if pool.spare() > 0:
+                if pool.spare() > 1:
                     self._pools.add(reference)
 
 

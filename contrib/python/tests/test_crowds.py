@@ -124,6 +124,16 @@ class LineTest(PeerCase):
         self.assertGreater(proxy.connections, 1)
         until("they are closed", lambda: len(proxy.clients) <= 1)
 
+    def test_the_last_connection_keeps_no_thread(self) -> None:
+        script = """
+            rumormill._pool._SPARE = 600
+            with client.lock("job", ttl=60): client.get("key")
+            client._peer.pool.take().close()
+            for thread in set(threading.enumerate()) - {threading.main_thread()}: thread.join(30)
+            print(client._peer.pool.spare(), threading.active_count())
+        """
+        self.assertEqual(self.output_of(script), ["1 1"])
+
     @mock.patch("rumormill._connection.TIMEOUT", 2)
     @in_loop
     async def test_a_line_fails_as_a_whole_at_a_frozen_peer(self, _: aio.Client) -> None:
