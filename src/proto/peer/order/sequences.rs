@@ -85,8 +85,16 @@ impl Sequences {
         }
     }
 
-    /// Asks a neighbour where to start, unless a message was delivered. Returns false if it cannot answer.
+    /// Asks a neighbour where to start, unless a message was delivered. Returns false if its release cannot answer.
+    ///
+    /// If that link has ended, any other one is asked. Without one the start stays unknown, and the wait asks again.
     pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
+        let open = if cx.connections.get(conn).is_some() {
+            Some(conn)
+        } else {
+            cx.links().first().copied()
+        };
+        let Some(conn) = open else { return true };
         let can_answer = match cx.connections.get(conn) {
             Some(Session::Neighbour(_)) => cx.connections.has(conn, Ability::KeepsOrder),
             Some(Session::Sync { .. }) => cx.connections.has(conn, Ability::AnswersGuests),

@@ -210,6 +210,24 @@ fn a_message_of_an_unknown_member_waits_for_its_record() {
 }
 
 #[test]
+fn a_message_whose_link_has_ended_before_its_record_still_waits_for_earlier_ones() {
+    let mut stage = Stage::with(4, |config| config);
+    let seed = stage.dialled(seed_addr()).expect("it is connected to its seed");
+    let [lost, other] = [1, 2].map(|number| stage.link_in(VERSION_13, number));
+    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
+    let network = stage.peer.cx.config.network.clone();
+    stage.peer.cx.members.remove(&addr(0));
+    stage.hear(lost, Broadcast::Gossip(said(&network, 6, 1)));
+    stage.give(Input::Closed { conn: lost });
+    let record = alive(0).with(|facts| facts.identity = OWNER);
+    stage.hear(seed, Message::ToPeer(ToPeer::Update([(addr(0), record)].into())));
+    for number in 1..=5 {
+        stage.hear(other, Broadcast::Gossip(said(&network, number, 1)));
+    }
+    assert_eq!(spread(&stage).0, [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
 fn a_moved_member_is_not_suspected_at_its_old_address() {
     for has_moved in [true, false] {
         let mut stage = stage();
