@@ -33,7 +33,7 @@ use crate::compat::version_10;
 use crate::proto::base::address::Addr;
 pub use crate::proto::base::protocol_version::{
     HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
-    VERSION_14, VERSION_15,
+    VERSION_14, VERSION_15, VERSION_16,
 };
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rumormill::net::codec::{
     self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
-    VERSION_12, VERSION_13, VERSION_14, VERSION_15, VersionRange,
+    VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VersionRange,
 };
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::Signature;
@@ -478,8 +478,10 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_15() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15] {
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_16() {
+    for version in
+        [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16]
+    {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
     }
 }
@@ -515,7 +517,7 @@ fn an_earlier_version_gets_its_own_form_of_a_message() {
 #[test]
 fn the_released_type_of_messages_has_the_form_of_version_10_for_each_later_message() {
     for (later, _) in [with_pasts(), narrowed(), with_unconfirmed()].concat() {
-        let [newest, in_10] = [VERSION_15, VERSION_10].map(|version| {
+        let [newest, in_10] = [VERSION_16, VERSION_10].map(|version| {
             let mut frame = Vec::new();
             codec::encode_envelope(&later, version, &mut frame).unwrap();
             codec::decode(&frame[HEADER..], version).unwrap()

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use rumormill::net::codec::{
     self, DecodeError, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
-    VERSION_14, VERSION_15, VersionRange,
+    VERSION_14, VERSION_15, VERSION_16, VersionRange,
 };
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
@@ -431,8 +431,10 @@ pub fn assert_recorded(file: &str, said: &[(&str, Vec<u8>)]) {
 }
 
 #[test]
-fn versions_10_to_15_keep_the_bytes_of_the_released_messages() {
-    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15] {
+fn versions_10_to_16_keep_the_bytes_of_the_released_messages() {
+    for version in
+        [VERSION_10, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16]
+    {
         let mut said = openings(version);
         for message in golden() {
             let mut encoded = Vec::new();

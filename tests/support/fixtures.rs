@@ -6,7 +6,7 @@
 //! version.
 
 /// The files in `tests/fixtures`. `version` has the released messages, and `envelopes` the others.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 15] = [
     ("version-9.txt", include_str!("../fixtures/version-9.txt")),
     ("version-10.txt", include_str!("../fixtures/version-10.txt")),
     ("version-11.txt", include_str!("../fixtures/version-11.txt")),
@@ -14,12 +14,14 @@ const FILES: [(&str, &str); 13] = [
     ("version-13.txt", include_str!("../fixtures/version-13.txt")),
     ("version-14.txt", include_str!("../fixtures/version-14.txt")),
     ("version-15.txt", include_str!("../fixtures/version-15.txt")),
+    ("version-16.txt", include_str!("../fixtures/version-16.txt")),
     ("envelopes-10.txt", include_str!("../fixtures/envelopes-10.txt")),
     ("envelopes-11.txt", include_str!("../fixtures/envelopes-11.txt")),
     ("envelopes-12.txt", include_str!("../fixtures/envelopes-12.txt")),
     ("envelopes-13.txt", include_str!("../fixtures/envelopes-13.txt")),
     ("envelopes-14.txt", include_str!("../fixtures/envelopes-14.txt")),
     ("envelopes-15.txt", include_str!("../fixtures/envelopes-15.txt")),
+    ("envelopes-16.txt", include_str!("../fixtures/envelopes-16.txt")),
 ];
 
 /// The recorded opening and released messages of this version.

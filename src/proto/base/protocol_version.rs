@@ -15,11 +15,13 @@ pub const VERSION_13: ProtocolVersion = ProtocolVersion(13);
 pub const VERSION_14: ProtocolVersion = ProtocolVersion(14);
 /// Adds the unconfirmed writes of a release, and the report of a disk that takes no writes.
 pub const VERSION_15: ProtocolVersion = ProtocolVersion(15);
+/// Allows more messages in one offer.
+pub const VERSION_16: ProtocolVersion = ProtocolVersion(16);
 
 /// Lowest version that this build speaks.
 pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_15;
+pub const HIGHEST: ProtocolVersion = VERSION_16;
 
 /// A feature that the other end of a connection has from some protocol version on. The machines check abilities, and
 /// compare no versions.
@@ -55,6 +57,8 @@ pub(crate) enum Ability {
     OffersNewFirst,
     /// Says where the messages of an origin start also over a connection for one comparison.
     AnswersGuests,
+    /// Takes offers of so many small messages that they fill a long link.
+    TakesLongOffers,
 }
 
 /// A protocol version that this process speaks.
@@ -79,6 +83,7 @@ impl ProtocolVersion {
             ReportsNeeds | KeepsOrder | AnswersListLookup => VERSION_13,
             OffersNewFirst => VERSION_14,
             AnswersGuests => VERSION_15,
+            TakesLongOffers => VERSION_16,
         }
     }
 
