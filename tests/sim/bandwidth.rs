@@ -1,5 +1,5 @@
 //! Limited bandwidth: an uplink and a downlink for each node, and the send queue of the real host
-//! (src/node/connection.rs, src/node/queue.rs) for each direction of a connection.
+//! (src/node/host/connection.rs, src/node/host/queue.rs) for each direction of a connection.
 //!
 //! Bytes flow like a fluid. The flows share the uplinks and downlinks max-min fairly, so a flow to a
 //! slow receiver leaves the rest of the uplink to the others. A frame whose last byte has left

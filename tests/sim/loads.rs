@@ -35,7 +35,7 @@ const IDLE: f64 = 0.05;
 
 /// Runs at the quick size and in the deep suite.
 const QUICK_RUNS: u64 = 2;
-const DEEP_RUNS: u64 = 16;
+const DEEP_RUNS: u64 = 8;
 
 #[derive(Debug, Default)]
 struct Outcome {

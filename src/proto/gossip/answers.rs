@@ -1,38 +1,28 @@
 //! Handles the signals of neighbours, and answers their offers so that each message is fetched once.
 //!
-//! An offered message is requested unless it is here or on its way (`downlink`). A peer puts an offer off
-//! if it could not pass the messages on (`offers`), or if its downlink is busy (docs/design/slow-links.md).
-//!
-//! A pushed message can arrive before earlier ones that are offered. The peer then holds it back (`peer::order`), and has
-//! limited room for that. So a peer with many waiting messages asks for offers instead of pushes. It also requests the
-//! missing messages from each neighbour that offers later ones.
-
-use std::time::Duration;
+//! An offered message is requested unless it is here or on its way (`downlink`). A peer defers an offer if it has no room
+//! for the messages (`room`), or if its downlink is busy (docs/design/slow-links.md).
 
 use super::MAX_PAYLOAD;
 use super::downlink::Fetch;
-use super::lazy_push::MAX_SCANNED;
+use super::list::{cost_of, share_of};
+use super::missing::RECHECK;
 use super::owed::fits_offer;
 use super::plumtree::{Plumtree, PlumtreeTimer};
-use super::runs::gather;
-use crate::proto::base::sorted::SortedMap;
+use super::runs::{count_of, lowest, without};
+use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
-use crate::proto::message::{Breach, Broadcast, Tag};
+use crate::proto::message::{Breach, Runs, Tag};
 
-/// Time after which a fetch counts as long, beyond the round trips.
-const LONG_FETCH: Duration = Duration::from_millis(100);
-/// Number of links with long fetches at which offers are put off. Many transfers over a slow downlink
+/// Number of links with long fetches at which offers are deferred. Many transfers over a slow downlink
 /// would lose most of their packets. One alone may be limited by its sender.
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
-
-/// The origins of which many messages wait for an earlier one, each with the number of that one.
-pub(crate) type Overtaken = SortedMap<Tag, u64>;
 
 impl Plumtree {
     /// Handles a signal. Returns a breach if it is malformed.
@@ -41,7 +31,6 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         signal: Signal,
-        overtaken: &Overtaken,
     ) -> Result<(), Breach> {
         if !self.links.contains_key(&conn) {
             return Ok(());
@@ -53,13 +42,13 @@ impl Plumtree {
             Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
             Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, conn, served);
-                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, overtaken)));
+                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, conn)));
             }
             Signal::Receipt(serial, intake) => {
                 self.uplink.confirm(turn.now, conn, serial);
                 self.uplink.set_intake(turn.now, conn, intake);
             }
-            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer, overtaken),
+            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
@@ -84,16 +73,22 @@ impl Plumtree {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
-    fn intake(&self, now: Time, overtaken: &Overtaken) -> Intake {
-        let is_backlogged = !overtaken.is_empty() || self.is_backlogged(now);
+    fn intake(&self, now: Time, conn: Conn) -> Intake {
+        let is_backlogged = self.is_backlogged(now, conn);
         Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
         let firsts = self.links.values().filter(|link| link.is_fetching(now));
         let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        while let Some(fetch) = link.inflow.end_fetch(now, served) {
+        while let Some(fetch) =
+            self.links.get_mut(&conn).and_then(|link| link.inflow.end_fetch(now, served))
+        {
+            if fetch.is_bulk {
+                // The batch is whole, and can be passed on.
+                let onward = self.links.values_mut().filter(|link| link.takes_long_offers);
+                onward.for_each(|link| link.owed.pause(&fetch.tag, now));
+            }
             // The time of a fetch from another region shows the distance, and not the downlink.
             if !self.uplink.is_far(conn) {
                 self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
@@ -109,7 +104,6 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         offer: &Offer,
-        overtaken: &Overtaken,
     ) -> Result<(), Breach> {
         let Offer { tag, runs, .. } = offer;
         if !fits_offer(runs) {
@@ -124,82 +118,91 @@ impl Plumtree {
         }
         link.inflow.answers += 1;
         let serial = link.inflow.answers;
-        let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-        let (mut wanted, declined): (Vec<u64>, Vec<u64>) =
-            numbers.partition(|number| self.needs(now, conn, *tag, *number));
-        if let Some(at) = self.missed.note_offer(now, &self.list, offer, wanted.first().copied()) {
+        let lacking =
+            if *tag == self.author.tag() { Runs::new() } else { self.list.seen(tag).lacking(runs) };
+        let needed = without(&lacking, &self.under_way(now, tag, Some(conn)));
+        let first = needed.first().map(|(first, _)| *first);
+        if let Some(at) = self.missed.note_offer(now, &self.list, offer, first) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
-        if let Some(first) = wanted.first() {
-            self.list.note_offered(now, tag, *first);
+        let cost = (offer.bytes / count_of(runs).max(1)).min(cost_of(MAX_PAYLOAD) as u64) as usize;
+        let is_left_to_tree = self.leaves_to_tree(now, conn, *tag, &needed);
+        let mut wanted = Runs::new();
+        if let Some(first) = first {
+            self.list.note_offered(now, tag, first);
+            if !is_left_to_tree && !self.is_downlink_busy(now, conn) {
+                wanted = lowest(&needed, self.count_fetchable(now, tag, first, cost));
+            }
         }
-        let all = usize::try_from(offer.bytes).unwrap_or(usize::MAX).min(2 * MAX_PAYLOAD);
-        let (count, offered) = (wanted.len(), wanted.len() + declined.len());
-        let fetch = Fetch { serial, since: now, count, bytes: all * count / offered.max(1) };
-        if self.leaves_to_tree(now, conn, *tag, &wanted)
-            || wanted.first().is_some_and(|first| !self.can_fetch(conn, (*tag, *first), fetch))
-        {
-            wanted.clear();
-        }
-        wanted.retain(|number| self.record_fetch(turn, conn, (*tag, *number), serial));
-        declined.iter().for_each(|number| self.add_announcer(conn, (*tag, *number)));
+        // This neighbour is the next source of the messages that are on their way from others.
+        self.add_source(turn, conn, *tag, without(&lacking, &needed), RECHECK);
+        let count = count_of(&wanted) as usize;
         if let Some(link) = self.links.get_mut(&conn)
-            && !wanted.is_empty()
+            && count > 0
         {
-            link.inflow.fetches.push_back(fetch);
+            let length = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
+            let (bytes, is_bulk) = (count * cost, count > 1 && count * length >= LARGE);
+            link.inflow.fetches.push_back(Fetch {
+                serial,
+                since: now,
+                tag: *tag,
+                runs: wanted.clone(),
+                bytes,
+                is_bulk,
+            });
+            self.counters.wants += count as u64;
         }
-        let (wanted, declined, intake) =
-            (gather(wanted), gather(declined), self.intake(now, overtaken));
+        let (declined, intake) = (without(runs, &needed), self.intake(now, conn));
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
-        if let Some(next) = overtaken.get(tag) {
-            self.request_gap(turn, conn, offer, *next);
-        }
         Ok(())
     }
 
-    /// Requests the missing messages from `next` up to those of an offer. The answer before has asked for offers, so the
-    /// neighbour offers them too, and none is fetched twice.
-    fn request_gap(&self, turn: &mut PeerTurn<'_>, conn: Conn, offer: &Offer, next: u64) {
-        let origin = self.list.by_tag(&offer.tag).and_then(|index| self.list.origin(index));
-        let Some((origin, (offered, _))) = origin.zip(offer.runs.first()) else { return };
-        let first = next.max(offer.held_from);
-        let gaps = origin.seen.gaps(first, offered.saturating_sub(first));
-        let missing = gaps.flat_map(|(low, high)| low..=high).take(MAX_SCANNED);
-        let runs = gather(
-            missing.filter(|number| self.source_of(turn.now, (offer.tag, *number)).is_none()),
-        );
-        if !runs.is_empty() {
-            turn.send(conn, Broadcast::Want(vec![(offer.tag, runs)]));
-        }
+    /// The fetches of an origin's messages that are under way, each with its link.
+    fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
+        let links = self.links.iter().filter(move |(_, link)| link.is_fetching(now));
+        let fetches =
+            links.flat_map(|(conn, link)| link.inflow.fetches.iter().map(|fetch| (*conn, fetch)));
+        fetches.filter(move |(_, fetch)| fetch.tag == *tag)
     }
 
-    /// Whether a message that is offered over a link is neither here nor on its way over another one.
-    fn needs(&self, now: Time, conn: Conn, tag: Tag, number: u64) -> bool {
-        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
-        let is_here = origin.is_some_and(|origin| origin.seen.contains(number));
-        let source = self.source_of(now, (tag, number));
-        !is_here && tag != self.author.tag() && source.is_none_or(|source| source == conn)
+    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.
+    pub(super) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
+        let requested = self
+            .missing
+            .requested(tag)
+            .filter(|(conn, _)| self.links.get(conn).is_some_and(|link| link.is_answering(now)));
+        let all =
+            self.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs)).chain(requested);
+        let mut runs: Runs = all
+            .filter(|(conn, _)| Some(*conn) != except)
+            .flat_map(|(_, runs)| runs)
+            .copied()
+            .collect();
+        runs.sort_unstable();
+        runs
     }
 
-    fn can_fetch(&self, conn: Conn, first: (Tag, u64), fetch: Fetch) -> bool {
-        let Some(offering) = self.links.get(&conn) else { return false };
-        let (now, mut long, mut size) = (fetch.since, 0, (fetch.count, fetch.bytes));
-        for (other, link) in self.links.iter().filter(|(_, link)| link.is_fetching(now)) {
-            let fetches = &link.inflow.fetches;
-            let limit = LONG_FETCH + self.uplink.round_trips(*other);
-            let is_long = fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
-            long += usize::from(is_long && !link.inflow.is_much_slower_than(&offering.inflow));
-            size = fetches
-                .iter()
-                .fold(size, |(count, bytes), fetch| (count + fetch.count, bytes + fetch.bytes));
-            if *other == conn && fetches.len() >= MAX_FETCHES_OF_LINK {
-                return false;
-            }
+    /// Whether a further fetch over this link would only slow down those that are under way.
+    fn is_downlink_busy(&self, now: Time, conn: Conn) -> bool {
+        let Some(offering) = self.links.get(&conn) else { return true };
+        let long = self.links.iter().filter(|(other, link)| {
+            let limit = MAX_DELAY + self.uplink.round_trips(**other);
+            link.is_fetching(now)
+                && link.inflow.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit)
+                && !link.inflow.is_much_slower_than(&offering.inflow)
+        });
+        offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
+    }
+
+    /// Number of messages from `first` on that fit the room and the rate of their origin. Each has this cost in bytes.
+    fn count_fetchable(&self, now: Time, tag: &Tag, first: u64, cost: usize) -> u64 {
+        let (mut room, mut within_rate) =
+            (self.room_for(now, tag, first), self.list.within_rate(now, tag));
+        for (_, fetch) in self.fetches_of(now, tag) {
+            let count = count_of(&fetch.runs);
+            room = room.saturating_sub(fetch.bytes.max(count as usize * share_of(0)));
+            within_rate = within_rate.saturating_sub(count);
         }
-        // The messages would be refused if their origin went over its rate here.
-        let origin = self.list.by_tag(&first.0).and_then(|index| self.list.origin(index));
-        let is_over_rate = origin
-            .is_some_and(|origin| self.list.is_over_publish_rate(now, &(origin.addr, origin.life)));
-        long < MAX_LONG_FETCHES && !is_over_rate && self.has_room(now, first, size)
+        within_rate.min(room.div_ceil(cost.max(share_of(0))) as u64)
     }
 }

@@ -14,9 +14,9 @@
 //! it again. A neighbour that has never received it would differ in each round, and no round could mend that. So the
 //! digests over a link leave out the placeholders that its last round has found missing at the other side.
 //!
-//! During a *flood* the lists overflow, and no two of them match: a peer that lags lacks the newest messages, and still
-//! holds those that its neighbours have dropped. Offers already take care of that. So the regular rounds go on, but they mend
-//! only what was lost on the link and the messages of other publishers. Follow-ups wait for the end of the flood.
+//! Full lists rarely match: a peer that lags lacks the newest messages, and still holds those that its neighbours have
+//! dropped. So comparisons have a budget of processor time, and a peer declines to search the same difference again and
+//! again. While the messages of an origin turn over, a comparison mends only those that were lost on the link.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ use super::MAX_AGE;
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::index::IdIndex;
 use super::list::{MAX_MESSAGES, MessageList};
-use super::owed::MAX_OFFERED;
-use super::plumtree::{Plumtree, PlumtreeTimer};
+use super::owed::{Debt, MAX_OFFERED_EARLIER};
+use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::uplink::LARGE;
 use crate::proto::base::sorted::sort;
@@ -51,6 +51,8 @@ const MAX_CONFIRMATIONS: u8 = 6;
 /// Maximum number of back-to-back rounds, enough to transfer a full message list. More would be
 /// useless if the other side refuses the messages.
 const MAX_CONSECUTIVE_ROUNDS: u8 = 64;
+/// Time without a regular round for each identity that was compared. That is about a hundred times what it takes.
+const PAUSE_OF_ID: Duration = Duration::from_micros(100);
 /// Bytes of a digest on the wire, and of the answer if it matches.
 const DIGEST_BYTES: u64 = 40;
 /// Bytes of a `Ranges` message without its parts: round numbers, salt, age limit and three lengths.
@@ -68,7 +70,10 @@ impl Plumtree {
     /// gossip is still spreading.
     pub(crate) fn begin_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.comparison.consecutive_rounds = 0;
+            (link.comparison.consecutive_rounds, link.comparison.confirmations) = (0, 0);
+        }
+        if !all && self.postpone_sync(turn.now, conn) {
+            return;
         }
         self.next_round(turn, conn, all);
     }
@@ -81,21 +86,22 @@ impl Plumtree {
         self.send_digest(turn, conn, all);
     }
 
-    /// Whether a flood is under way over a link with offers, and has replaced its messages from before that link.
-    fn is_flooded(&self, now: Time, conn: Conn) -> bool {
-        let since = self.links.get(&conn).map(|link| link.since);
-        self.list.is_overflowing(now)
-            && self.uplink.has(conn)
-            && since < self.list.cutoff_with_quotas()
+    /// Postpones a round if comparisons have used up their budget. Returns whether they have.
+    fn postpone_sync(&mut self, now: Time, conn: Conn) -> bool {
+        let is_used_up = self.compared_until > now + CONFIRM_AFTER;
+        if is_used_up {
+            self.timers.set_if_unset(PlumtreeTimer::Confirm(conn), self.compared_until);
+        }
+        is_used_up
     }
 
     /// Sends another digest, because one round may not have sent all missing messages.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if self.is_flooded(turn.now, conn) {
-            return self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
+        if self.postpone_sync(turn.now, conn) {
+            return;
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let is_busy = self.uplink.is_congested(conn) || self.creditors.contains(&conn);
+        let is_busy = self.uplink.is_congested(conn) || self.owing.contains(&conn);
         if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
             link.comparison.confirmations += 1;
             if link.comparison.awaits_answer_to_digest() {
@@ -152,10 +158,13 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
+        let is_full = self.list.cutoff_with_quotas().is_some();
         let opening = self.list.with_index(turn.now, link.history, |index| {
             let (own_count, own_digest) = index.digest_without(&link.comparison.unshared);
             let salt = (count != own_count as u64 || digest != own_digest).then(|| rng.random())?;
-            Some((salt, reconcile::open(index, salt)))
+            let is_known = is_full && link.comparison.is_known_difference([own_digest, digest]);
+            // A step without ranges ends the round.
+            Some((salt, if is_known { Parts::default() } else { reconcile::open(index, salt) }))
         });
         let Some((salt, parts)) = opening else {
             self.counters.sync.matched += 1;
@@ -219,6 +228,9 @@ impl Plumtree {
             });
         link.comparison.compared += compared as u64;
         self.counters.sync.compared += compared as u64;
+        let listed: usize = reply.lists.iter().map(|(_, names)| names.len()).sum();
+        let paid = self.compared_until.max(turn.now) + PAUSE_OF_ID * (compared + listed) as u32;
+        self.compared_until = paid.min(turn.now + EXPIRE_INTERVAL);
         // Skip the IDs that are indexed without a stored message (placeholders).
         let held = common.into_iter().filter(|position| self.list.entry(*position).is_some());
         held.for_each(|position| link.known.set(position));
@@ -239,10 +251,11 @@ impl Plumtree {
         // that it got before.
         let is_offered = self.uplink.has(conn)
             && (bytes.sum::<usize>() >= LARGE
-                || lacking.len() > MAX_OFFERED
+                || lacking.len() > MAX_OFFERED_EARLIER
+                || !lacking.is_empty() && self.owing.contains(&conn)
                 || lacking.iter().any(was_sent));
         let sent = if is_offered {
-            self.owe_lacking(conn, &lacking, cut);
+            self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
             lacking.len()
         } else {
             self.send_messages(turn, conn, &lacking, true)
@@ -250,6 +263,7 @@ impl Plumtree {
         self.counters.sync.sent += sent as u64;
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.sent += sent as u64;
+            link.owed.resumes_sync |= is_offered && cut;
         }
         if is_over {
             self.log_comparison(turn, conn);
@@ -281,7 +295,7 @@ impl Plumtree {
         oldest: Option<Duration>,
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
-        let (mut resent, is_flooded) = (0, self.is_flooded(now, conn));
+        let (mut resent, lately) = (0, now.saturating_sub(SETTLE_TIME));
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
@@ -289,7 +303,7 @@ impl Plumtree {
             let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
             let is_unoffered = link.guest && entry.bytes() >= LARGE;
             // Neighbours that wait for offers need the uplink first.
-            let has_to_wait = is_unoffered && !self.creditors.is_empty();
+            let has_to_wait = is_unoffered && !self.owing.is_empty();
             if is_old
                 || has_to_wait
                 || !self.uplink.has(conn)
@@ -307,8 +321,10 @@ impl Plumtree {
                     settled(question.asked) && question.accounts_for(*position) && !is_unoffered;
                 resent += u64::from(lost);
                 lost
-            } else if is_flooded && received > link.since && self.list.is_at_quota(&entry) {
-                // Owing it would keep this peer from taking new messages, until the neighbour has declined it.
+            } else if (link.guest || self.uplink.has(conn) && received > link.since)
+                && self.list.is_turning_over(entry.origin_index(), lately)
+            {
+                // The other side has dropped it, or it is on its way. Otherwise the next message shows the gap.
                 false
             } else {
                 // A message that arrived while this link was up was pushed or announced over it.

@@ -1,18 +1,17 @@
 //! Large payloads enter a region once: over the link of the tree (docs/design/distance.md).
 //!
 //! A peer asks for a *stream* over each far link of the tree. The other side then sends large messages
-//! and writes without offers, as fast as the link's window allows. Offers over the other far links are put
-//! off for as long as the tree may bring the same payloads.
+//! and writes without offers, as fast as the link's window allows. Offers over the other far links are
+//! deferred for as long as the tree may bring the same payloads.
 
 use std::time::Duration;
 
-use super::owed::is_batch;
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::Tag;
 use crate::proto::message::signal::Signal;
+use crate::proto::message::{Runs, Tag};
 
 /// Time for which the tree may take longer than another far link.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -20,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
-/// Maximum number of origins whose offers over one link are put off at a time.
+/// Maximum number of origins whose offers over one link are deferred at a time.
 const MAX_AWAITED: usize = 256;
 
 impl Plumtree {
@@ -35,43 +34,7 @@ impl Plumtree {
         }
     }
 
-    /// Sends the large messages that are owed over streams with room.
-    pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>) {
-        let streams = self.creditors.iter().filter(|conn| self.uplink.is_stream(**conn));
-        for conn in streams.copied().collect::<Vec<_>>() {
-            while self.uplink.can_stream(conn)
-                && !self.uplink.needs_offers(conn)
-                && self.send_part(turn, conn)
-            {}
-        }
-    }
-
-    /// Sends the next owed messages of a stream. Returns whether more may follow now.
-    fn send_part(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
-        if self.links.get(&conn).is_none_or(|link| turn.now < link.owed.paused_until) {
-            return false;
-        }
-        let Some(offer) = self.next_offer(turn, conn, STREAM_BYTES) else {
-            return false;
-        };
-        let positions = self.positions_of(&offer.tag, &offer.runs);
-        let Some(link) = self.links.get_mut(&conn) else { return false };
-        // Only an offer reports a gap, and can be declined if a comparison has found a message that the receiver
-        // has dropped. Many small messages could exceed the rate that the receiver allows.
-        if offer.dropped_from < offer.held_from
-            || positions.iter().any(|position| link.sent.get(*position))
-            || is_batch(&offer)
-        {
-            self.send_offer(turn, conn, offer);
-            return false;
-        }
-        link.owed.mark_moved(&offer.tag);
-        let sent = self.send_messages(turn, conn, &positions, false);
-        self.uplink.end_part(turn, &mut self.sent);
-        sent > 0
-    }
-
-    /// How long offers over a link are put off in favour of the tree. None if they are not.
+    /// How long offers over a link are deferred in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, conn: Conn) -> Option<Duration> {
         if !self.uplink.is_far(conn) {
             return None;
@@ -89,12 +52,13 @@ impl Plumtree {
         now: Time,
         conn: Conn,
         tag: Tag,
-        wanted: &[u64],
+        wanted: &Runs,
     ) -> bool {
         let patience = self.patience(conn);
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let awaited = &mut link.inflow.awaited;
-        let (Some(patience), Some(first), Some(last)) = (patience, wanted.first(), wanted.last())
+        let (Some(patience), Some((first, _)), Some(last)) =
+            (patience, wanted.first(), wanted.last().map(|(first, many)| first + many - 1))
         else {
             awaited.remove(&tag);
             return false;
@@ -103,9 +67,9 @@ impl Plumtree {
             awaited.retain(|_, (_, since)| now.since(*since) < 2 * patience);
             return false;
         }
-        let (until, since) = awaited.entry(tag).or_insert((*last, now));
+        let (until, since) = awaited.entry(tag).or_insert((last, now));
         if *first > *until {
-            (*until, *since) = (*last, now);
+            (*until, *since) = (last, now);
         }
         now.since(*since) < patience
     }

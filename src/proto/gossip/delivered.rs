@@ -36,6 +36,14 @@ impl Arrival {
     }
 }
 
+/// The messages of one origin that wait for their delivery.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Undelivered {
+    pub first: u64,
+    /// Whether its earlier messages are still being delivered. Only then the senders wait too.
+    pub makes_progress: bool,
+}
+
 /// A held message, with its flag `incomplete`.
 pub type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
 

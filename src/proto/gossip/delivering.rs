@@ -49,14 +49,24 @@ impl Plumtree {
 
     /// Whether a neighbour has a missing message for this peer, and transfers are moving.
     pub(crate) fn is_coming(&self, now: Time, tag: Tag, number: u64) -> bool {
-        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
-        let is_offered = origin.is_some_and(|origin| origin.is_offered(now, number));
-        (is_offered || self.source_of(now, (tag, number)).is_some()) && self.is_receiving(now)
+        let is_offered =
+            self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number));
+        let is_under_way = || {
+            self.under_way(now, &tag, None)
+                .iter()
+                .any(|(first, many)| (*first..first + many).contains(&number))
+        };
+        self.is_receiving(now) && (is_offered || is_under_way())
+    }
+
+    /// Whether a neighbour has dropped a missing message, and no other one is sending it.
+    pub(crate) fn is_gone(&self, now: Time, tag: Tag, number: u64) -> bool {
+        number < self.missed.dropped_below(&tag) && !self.is_coming(now, tag, number)
     }
 
     /// The first number from `number` on that is not of a held message without an order.
     pub(crate) fn skip_unordered(&self, tag: &Tag, mut number: u64) -> u64 {
-        let Some(origin) = self.list.by_tag(tag).and_then(|index| self.list.origin(index)) else {
+        let Some(origin) = self.list.origin_of(tag) else {
             return number;
         };
         while origin.unordered.contains(&number) {

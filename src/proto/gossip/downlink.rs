@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::message::Tag;
+use crate::proto::message::{Runs, Tag};
 
 /// Silence of a link after which its fetches are given up, in addition to half the time for which they
 /// have made progress. TCP pauses for a while after it has lost several packets.
-const FETCH_SILENCE: Duration = Duration::from_secs(1);
+pub(super) const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
 /// A source is slow if another one is this many times faster.
@@ -22,13 +22,17 @@ const RATE_SPAN: Duration = Duration::from_secs(2);
 const MIN_RATE_SPAN: Duration = Duration::from_millis(5);
 
 /// The requested messages of one offer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Fetch {
     /// The serial of the answer that requested them.
     pub serial: u64,
     pub since: Time,
-    pub count: usize,
+    pub tag: Tag,
+    pub runs: Runs,
+    /// Their cost in the list.
     pub bytes: usize,
+    /// Whether they are several, and together as long as a large payload. They are passed on like one.
+    pub is_bulk: bool,
 }
 
 /// The receiving side of one link.
@@ -48,6 +52,11 @@ pub(super) struct Inflow {
 }
 
 impl Inflow {
+    /// Whether an arriving message of this origin is part of a large batch.
+    pub fn is_bulk(&self, tag: &Tag) -> bool {
+        self.fetches.front().is_some_and(|fetch| fetch.is_bulk && fetch.tag == *tag)
+    }
+
     /// Takes the oldest fetch if the sender has served it.
     pub fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
         self.fetches.front().filter(|fetch| fetch.serial <= served)?;

@@ -8,6 +8,7 @@ use super::MAX_AGE;
 use super::authenticity::KnownMembers;
 use super::custody::Evidence;
 use super::list::{MAX_MESSAGES, MessageList};
+use super::owed::Debt;
 use super::plumtree::Plumtree;
 use super::runs::{self, gather};
 use crate::proto::base::address::Addr;
@@ -163,7 +164,7 @@ impl Plumtree {
         let due: Vec<u64> = open.iter().copied().filter(is_due).collect();
         self.handed.open = Some(open);
         if self.uplink.has(conn) {
-            self.owe_lacking(conn, &due, false);
+            self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {
             self.send_messages(turn, conn, &due, false);
         }

@@ -12,6 +12,7 @@ use super::link::Link;
 use super::list::HeldMessage;
 use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
+use super::room::FIRST_COMPARISON;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::custody::Custody;
@@ -19,8 +20,6 @@ use crate::proto::message::signal::Signal;
 
 /// Time beyond the history for which a message is held, so that it can be delivered, read and requested.
 pub(crate) const KEPT_LONGER: Duration = Duration::from_secs(30);
-/// Time within which the first comparison over a link begins. Messages that leave the history meanwhile are not sent.
-const FIRST_STEP: Duration = Duration::from_secs(2);
 
 impl Plumtree {
     /// Sends the history over a new link, unless it has the full length.
@@ -50,8 +49,9 @@ impl Plumtree {
     /// Tells a new neighbour which messages it cannot get from this peer.
     pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(link) = self.links.get(&conn).filter(|link| !link.guest) else { return };
-        let from =
-            (link.history < MAX_AGE).then(|| turn.now.saturating_sub(link.history) + FIRST_STEP);
+        // Messages that leave the history before the first comparison are not sent.
+        let from = (link.history < MAX_AGE)
+            .then(|| turn.now.saturating_sub(link.history) + FIRST_COMPARISON);
         for evicted in self.list.evicted(turn.now, from).take(MAX_UNKNOWN_ORIGINS) {
             turn.send(conn, Signal::Evicted(evicted));
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::MAX_AGE;
-use super::downlink::Inflow;
+use super::downlink::{FETCH_SILENCE, Inflow};
 use super::origins::OriginState;
-use super::owed::Owed;
+use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
+use super::uplink::{SILENCE, WINDOW};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::message::burst::Burst;
@@ -48,8 +49,10 @@ pub(super) struct Link {
     /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good faith. From protocol
     /// version 13 on, a peer reports if it does not.
     pub is_checked: bool,
-    /// Number of missing messages that this link announced first.
-    pub missing: usize,
+    /// Whether the other side takes enough messages in one offer to fill the link.
+    pub takes_long_offers: bool,
+    /// The time since which the other side is owed messages, and is much slower than the other neighbours.
+    pub slow_since: Option<Time>,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
     pub takes_bursts: bool,
     /// The last burst that was received, and the last one that was sent.
@@ -73,6 +76,23 @@ pub(super) struct Backpressure {
 }
 
 impl Link {
+    /// Whether this peer drops messages that the other side still needs, instead of waiting for it. A healthy neighbour
+    /// may seem slow for a moment.
+    pub fn is_left_behind(&self, now: Time) -> bool {
+        self.slow_since.is_some_and(|since| now.since(since) >= SILENCE)
+    }
+
+    /// The limits of a batch, which may have `bytes`, and `extra` more of small messages.
+    pub fn batch_size(&self, bytes: usize, extra: usize) -> BatchSize {
+        let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
+        BatchSize { count, large_bytes: WINDOW + bytes, small_bytes: WINDOW + bytes + extra }
+    }
+
+    /// Whether a long message is arriving that may answer a request, because no offer explains it.
+    pub fn is_answering(&self, now: Time) -> bool {
+        self.inflow.fetches.is_empty() && now < self.inflow.arriving + FETCH_SILENCE
+    }
+
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin
     /// because of their rate. It takes offers at its own pace.
     pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {

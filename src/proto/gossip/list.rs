@@ -14,20 +14,25 @@
 //! ([`MessageList::settle`]). The index is updated only when a comparison needs it, so that
 //! deliveries do not pay for it.
 
+mod recent;
+
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::recent::RecentIndex;
 use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
 use super::origins::{OriginState, OriginTable, clock_ahead};
+use super::runs::RunSet;
 use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 pub use crate::compat::proto::gossip_list::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
-use crate::proto::base::sorted::SortedSet;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::burst::Burst;
@@ -50,7 +55,8 @@ pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 /// Approximate bytes that a message takes in addition to its payload.
 const OVERHEAD: usize = 512;
 /// Maximum distance between the log positions of the oldest and the newest message. Each dropped
-/// message within that span still costs a little memory here and a few bits per link.
+/// message within that span still costs a little memory here and a few bits per link. An oldest message that is still
+/// needed may be four times as far.
 const MAX_POSITIONS: u64 = 4 * MAX_MESSAGES as u64;
 /// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
 /// would find a difference in every busy network. All peers round the cutoff down to a whole
@@ -63,15 +69,11 @@ pub(super) const MAX_COMPARED_AGE: Duration = MAX_AGE.saturating_sub(AGE_ERROR);
 /// Granularity of the age cutoff. Rounding to it makes all peers stop comparing an old message at
 /// the same time.
 const AGE_STEP: Duration = Duration::from_secs(60);
-/// The same for a shorter history.
-const HISTORY_STEP: Duration = Duration::from_secs(5);
 /// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
 /// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
-/// Time for which each evicted message counts. These times add up from 500 evictions a second on.
-const EVICTION_COST: Duration = Duration::from_millis(2);
-/// Maximum sum of those times. The list is overflowing above half of it, so that ends at most 2 s after a flood.
-const MAX_OVERFLOW: Duration = Duration::from_secs(4);
+/// Time for which an origin is spared after its backlog has ended. Streams read its messages from the list.
+const READING_TIME: Duration = Duration::from_secs(2);
 
 /// A message in the list.
 #[derive(Clone, Copy, Debug)]
@@ -215,8 +217,11 @@ pub struct MessageList {
     quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
-    /// The time until which the recent evictions count.
-    overflows_until: Time,
+    /// The origins with a backlog: the lowest number that is still needed, and the time at which there last was one.
+    needed: SortedMap<Tag, (u64, Time)>,
+    /// The origin whose messages are dropped in place of needed ones, and the number of further ones that it gives.
+    substitute: (usize, usize),
+    recent: Vec<RecentIndex>,
     origins: OriginTable,
 }
 
@@ -316,7 +321,9 @@ impl MessageList {
         let is_compared = |held: &HeldMessage<'_>| {
             held.published() >= held.origin.compared_from && held.published_here() > from
         };
-        self.held_of(index).find(is_compared).map(|held| held.number())
+        let compared = |held: &u32| self.entry(self.log.full_position(*held)).filter(is_compared);
+        let held = &self.origin(index)?.held;
+        Some(compared(held.get(held.partition_point(|held| compared(held).is_none()))?)?.number())
     }
 
     /// The numbers of all messages that were ever accepted, by origin.
@@ -351,7 +358,7 @@ impl MessageList {
                 origin.in_order = start..number + 1;
                 origin.held.len()
             };
-            origin.held.insert(at, MessageLog::short_position(position));
+            origin.hold(at, MessageLog::short_position(position), cost_of(gossip.payload.len()));
             origin.observe_clock(now, gossip);
         }
         self.origins.count_held(now, gossip, index, cost_of(gossip.payload.len()));
@@ -380,11 +387,59 @@ impl MessageList {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
             self.evict_for_quota(now, self.log.full_position(oldest));
         }
-        let positions = |list: &Self| list.next_position() - list.first_position();
-        while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || positions(self) > MAX_POSITIONS
+        while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES {
+            match self.oldest_of_backlog().is_some().then(|| self.next_substitute()).flatten() {
+                Some(position) => self.evict_for_quota(now, position),
+                None => self.evict_oldest(now),
+            }
+        }
+        while let span = self.next_position() - self.first_position()
+            && span > MAX_POSITIONS
+            && (span > 4 * MAX_POSITIONS || self.oldest_of_backlog() != Some(true))
         {
             self.evict_oldest(now);
         }
+    }
+
+    /// Sets the lowest number of each origin that is still needed. Returns whether some origin is spared.
+    pub(super) fn set_needed(&mut self, now: Time, needed: SortedMap<Tag, u64>) -> bool {
+        self.needed.retain(|_, (first, at)| {
+            *first = u64::MAX;
+            now.since(*at) < READING_TIME
+        });
+        self.needed.extend(needed.into_iter().map(|(tag, first)| (tag, (first, now))));
+        self.substitute = (0, 0);
+        !self.needed.is_empty()
+    }
+
+    /// Whether the oldest message is still needed or read. None if its origin has no backlog.
+    fn oldest_of_backlog(&self) -> Option<bool> {
+        let oldest = self.entry(self.first_position())?;
+        self.needed
+            .get(&oldest.origin.tag)
+            .map(|(first, _)| *first <= oldest.number() || *first == u64::MAX)
+    }
+
+    /// The lowest message of the origin that has most to spare. None if all messages are needed.
+    fn next_substitute(&mut self) -> Option<u64> {
+        if self.substitute.1 == 0
+            || self.origin(self.substitute.0).is_none_or(|origin| origin.held.is_empty())
+        {
+            let spare = self.origins.iter().map(|(index, origin)| {
+                let needed = self.needed.get(&origin.tag).map_or(u64::MAX, |(first, _)| *first);
+                let count = self.held_below(origin, needed);
+                (
+                    if self.held > MAX_MESSAGES { count } else { origin.cost_of(0..count) },
+                    index,
+                    count,
+                )
+            });
+            let (_, index, count) = spare.max()?;
+            // One search serves many evictions.
+            self.substitute = (index, count.div_ceil(16));
+        }
+        self.substitute.1 = self.substitute.1.checked_sub(1)?;
+        self.positions_in(self.substitute.0, 0, u64::MAX).next()
     }
 
     /// Looks a message up by its number. Returns a verdict for a duplicate, an already dropped
@@ -438,7 +493,7 @@ impl MessageList {
     fn evict_for_quota(&mut self, now: Time, position: u64) {
         let published = self.entry(position).map(|entry| entry.published_here().min(now));
         self.quota_cutoff = self.quota_cutoff.max(published);
-        self.count_eviction(now);
+        self.dropped += 1;
         self.evict_at(position);
     }
 
@@ -447,24 +502,14 @@ impl MessageList {
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
         self.cutoff = self.cutoff.max(Some(published));
-        self.count_eviction(now);
+        self.dropped += 1;
         self.evict_at(first);
     }
 
-    fn count_eviction(&mut self, now: Time) {
-        self.dropped += 1;
-        self.overflows_until =
-            (self.overflows_until.max(now) + EVICTION_COST).min(now + MAX_OVERFLOW);
-    }
-
-    /// Whether messages pass through so quickly that the lists of two healthy peers differ by hundreds.
-    pub(super) fn is_overflowing(&self, now: Time) -> bool {
-        self.overflows_until.since(now) > MAX_OVERFLOW / 2
-    }
-
-    /// Whether the publisher of a message has no room for another one like it.
-    pub(super) fn is_at_quota(&self, message: &HeldMessage<'_>) -> bool {
-        self.dropped_for(&message.origin.tag, (1, message.cost())).next().is_some()
+    /// Whether an origin's messages are arriving and being dropped. No two peers then hold the same ones.
+    pub(super) fn is_turning_over(&self, index: usize, since: Time) -> bool {
+        self.lowest_held(index) > 0
+            && self.held_of(index).next_back().is_some_and(|newest| newest.received() > since)
     }
 
     /// Drops a message that a neighbour may still miss.
@@ -516,7 +561,7 @@ impl MessageList {
             // Under load each new message drops the lowest one.
             let is_lowest = origin.held.front() == Some(&MessageLog::short_position(position));
             if let Ok(at) = if is_lowest { Ok(0) } else { origin.held.binary_search_by(order) } {
-                origin.held.remove(at);
+                origin.release(at, cost_of(length));
                 origin.in_order.start = origin.in_order.start.max(number + 1);
                 let below = if at == 0 { number + 1 } else { 0 };
                 origin.forget_bursts(below);
@@ -525,6 +570,8 @@ impl MessageList {
             }
         }
         self.origins.count_dropped(origin.into(), cost_of(length));
+        let whole_id = *self.index.id(id);
+        self.remove_from_recent(&whole_id);
         self.index.release(id);
         self.log.remove(position);
     }
@@ -585,29 +632,23 @@ impl MessageList {
         held.filter_map(|held| self.entry(self.log.full_position(*held)))
     }
 
-    /// The greatest number from `first` on after which an origin's publisher has used half of its quota. That message and
-    /// the lower ones are dropped next.
-    pub(crate) fn last_at_risk_of(&self, tag: &Tag, first: u64) -> Option<u64> {
-        let index = self.by_tag(tag)?;
-        let mut used = self.origins.bytes_of_later(self.origin(index)?);
-        let mut newest_first =
-            self.held_of(index).rev().take_while(|message| message.number() >= first);
-        let is_beyond = |message: &HeldMessage<'_>| {
-            used += share_of(message.bytes());
-            used > MAX_BYTES_OF_PEER / 2
-        };
-        newest_first.find(is_beyond).map(|message| message.number())
+    /// Whether a needed message may be dropped soon, because later ones take three quarters of a limit. `needed` is the
+    /// share of all needed messages.
+    pub(crate) fn is_at_risk(&self, tag: &Tag, number: u64, position: u64, needed: usize) -> bool {
+        let Some(origin) = self.origin_of(tag) else { return false };
+        let later = self.share_between(tag, number..u64::MAX) + self.origins.bytes_of_later(origin);
+        later > MAX_BYTES_OF_PEER / 4 * 3
+            || needed > MAX_BYTES / 4 * 3
+            || self.next_position() - position > 3 * MAX_POSITIONS
     }
 
-    /// The same for the whole list: the greatest position from `first` on after which half of it is used.
-    pub(crate) fn last_at_risk(&self, first: u64) -> Option<u64> {
-        let (mut used, end) = (0, self.next_position());
-        let mut newest_first = self.log.iter().rev().take_while(|(position, _)| *position >= first);
-        let is_beyond = |(position, message): &(u64, LoggedMessage<'_>)| {
-            used += share_of(message.header.length as usize);
-            used > MAX_BYTES / 2 || end - position > MAX_POSITIONS / 2
-        };
-        newest_first.find(is_beyond).map(|(position, _)| position)
+    /// The number after that of an origin's last message from before `since`, if message `old` is such a one.
+    pub(super) fn first_new_after(&self, index: usize, old: u64, since: Time) -> Option<u64> {
+        let as_old = |position| self.entry(position).filter(|held| held.published_by_age() < since);
+        as_old(self.positions_in(index, old, 1).next()?)?;
+        let held = &self.origin(index)?.held;
+        let count = held.partition_point(|held| as_old(self.log.full_position(*held)).is_some());
+        Some(as_old(self.log.full_position(*held.get(count.checked_sub(1)?)?))?.number() + 1)
     }
 
     /// The number below which no message of an origin is held any more.
@@ -623,34 +664,32 @@ impl MessageList {
         }
     }
 
-    /// Count and approximate bytes of an origin's held messages from a number on.
-    pub(super) fn held_from(&self, tag: &Tag, number: u64) -> Option<(usize, usize)> {
-        let index = self.by_tag(tag)?;
-        let origin = self.origin(index)?;
-        let count = origin.held.len() - self.held_below(origin, number);
-        let (messages, bytes) = self.origins.held_of_peer(index);
-        Some((count, count * (bytes / messages.max(1))))
+    /// Count and cost in bytes of an origin's held messages with these numbers.
+    pub(super) fn held_between(&self, tag: &Tag, numbers: Range<u64>) -> (usize, usize) {
+        let Some(origin) = self.origin_of(tag) else { return (0, 0) };
+        let places = self.held_below(origin, numbers.start)..self.held_below(origin, numbers.end);
+        (places.len(), origin.cost_of(places))
     }
 
-    /// The messages of an origin that its publisher's quota would drop for `count` more of these bytes,
-    /// each as its log position and its number.
-    pub(super) fn dropped_for(
-        &self,
-        tag: &Tag,
-        size: (usize, usize),
-    ) -> impl Iterator<Item = (u64, u64)> {
-        let (count, bytes) = size;
+    /// The bytes that those messages take of their publisher's quota, by the tighter one of its two limits.
+    pub(crate) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
+        let (count, bytes) = self.held_between(tag, numbers);
+        bytes.max(count * share_of(0))
+    }
+
+    /// Log positions of an origin's messages that its publisher's quota would drop for a further one of this cost.
+    pub(super) fn dropped_for(&self, tag: &Tag, bytes: usize) -> impl Iterator<Item = u64> {
         let index = self.by_tag(tag).unwrap_or(usize::MAX);
         // The messages of earlier incarnations are dropped first.
         let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
-        let (mut count, mut bytes) = (held.0 + count, held.1 + bytes);
+        let (mut count, mut bytes) = (held.0 + 1, held.1 + bytes);
         self.positions_in(index, 0, u64::MAX).map_while(move |position| {
             if count <= MAX_MESSAGES_OF_PEER && bytes <= MAX_BYTES_OF_PEER {
                 return None;
             }
             let entry = self.entry(position)?;
             (count, bytes) = (count - 1, bytes - entry.cost());
-            Some((position, entry.number()))
+            Some(position)
         })
     }
 
@@ -681,6 +720,20 @@ impl MessageList {
 
     pub fn origin(&self, index: usize) -> Option<&OriginState> {
         self.origins.get(index)
+    }
+
+    pub(super) fn origin_of(&self, tag: &Tag) -> Option<&OriginState> {
+        self.origin(self.by_tag(tag)?)
+    }
+
+    /// The numbers of all messages of an origin that were ever accepted.
+    pub(super) fn seen(&self, tag: &Tag) -> &RunSet {
+        self.origin_of(tag).map_or(RunSet::EMPTY, |origin| &origin.seen)
+    }
+
+    /// Number of an origin's messages that can arrive at once without being refused for their rate.
+    pub(super) fn within_rate(&self, now: Time, tag: &Tag) -> u64 {
+        self.origins.within_rate(now, self.by_tag(tag))
     }
 
     /// By how much the clock of an origin is ahead of this peer's, in microseconds. 0 if no
@@ -750,6 +803,7 @@ impl MessageList {
             // All messages are indexed again.
             self.indexed = self.first_position();
             self.fresh.clear();
+            self.recent.clear();
         }
         if !advanced {
             return;
@@ -773,13 +827,18 @@ impl MessageList {
     /// Indexes `id` without storing its message, so anti-entropy does not fetch it again. Returns
     /// false if `id` is already indexed.
     pub(super) fn add_placeholder(&mut self, id: MessageId) -> bool {
-        self.index.insert(id, PLACEHOLDER) && self.placeholders.insert(id)
+        let is_new = self.index.insert(id, PLACEHOLDER) && self.placeholders.insert(id);
+        if is_new {
+            self.recent.iter_mut().for_each(|recent| _ = recent.index.insert(id, PLACEHOLDER));
+        }
+        is_new
     }
 
     /// Removes an ID indexed by `add_placeholder`, when its message is accepted or discarded.
     pub(super) fn remove_placeholder(&mut self, id: &MessageId) {
         if self.placeholders.remove(id) {
             self.index.remove(id);
+            self.remove_from_recent(id);
         }
     }
 
@@ -802,35 +861,6 @@ impl MessageList {
     /// The index for anti-entropy, as of the last [`MessageList::settle`].
     pub fn index(&mut self) -> &mut IdIndex {
         &mut self.index
-    }
-
-    /// Lets `compare` use the index, or the part of it that lies within a shorter history.
-    pub(super) fn with_index<T>(
-        &mut self,
-        now: Time,
-        history: Duration,
-        compare: impl FnOnce(&mut IdIndex) -> T,
-    ) -> T {
-        if history >= MAX_COMPARED_AGE {
-            return compare(&mut self.index);
-        }
-        let mut part = IdIndex::default();
-        for id in &self.placeholders {
-            part.insert(*id, PLACEHOLDER);
-        }
-        let recent = self.iter().rev();
-        for (position, held) in
-            recent.take_while(|(_, held)| now.since(held.received()) <= history + HISTORY_STEP)
-        {
-            let is_settled =
-                position < self.indexed && self.fresh.binary_search(&position).is_err();
-            if is_settled
-                && held.published() >= step_before(held.origin.clock(now), history, HISTORY_STEP)
-            {
-                part.insert(*held.id, position);
-            }
-        }
-        compare(&mut part)
     }
 
     /// The *cutoff*: the latest time of publication among the messages dropped for lack of room, by this peer's

@@ -97,6 +97,11 @@ impl MissedMessages {
         self.since = Some(self.since.map_or(since, |known| known.min(since)));
     }
 
+    /// The number below which some neighbour has dropped the messages of an origin, or they are beyond the history.
+    pub fn dropped_below(&self, tag: &Tag) -> u64 {
+        self.origins.get(tag).map_or(0, |dropped| dropped.below)
+    }
+
     /// Notes what a new neighbour has had no room for. Returns the time for `report`.
     pub fn note_evicted(
         &mut self,
@@ -108,7 +113,7 @@ impl MissedMessages {
         if evicted.groups.len() > MAX_GROUPS {
             return Err(Breach);
         }
-        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
+        let origin = list.origin_of(&tag);
         if origin.is_none() && self.origins.len() >= MAX_UNKNOWN_ORIGINS {
             return Ok(None);
         }
@@ -133,7 +138,7 @@ impl MissedMessages {
         &Offer { tag, held_from, dropped_from, .. }: &Offer,
         needed: Option<u64>,
     ) -> Option<Time> {
-        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
+        let origin = list.origin_of(&tag);
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |gap| gap.from);
         // Earlier messages may have arrived since the first gap was noted. The gaps between them count too.
@@ -171,7 +176,7 @@ impl MissedMessages {
         let dropped = self.origins.get_mut(&tag)?;
         let offered = std::mem::replace(&mut dropped.offered, u64::MAX);
         let expected = offered.min(requested.unwrap_or(u64::MAX));
-        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
+        let origin = list.origin_of(&tag);
         let noticed = dropped.notice.as_ref().map(|(evicted, _)| evicted.origin);
         let Some(publisher) = origin.map(|origin| origin.addr).or(noticed) else {
             if expected == u64::MAX {

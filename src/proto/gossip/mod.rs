@@ -3,10 +3,11 @@
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
 //!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
 //! - `publishing` and `receiving` are where messages enter. `link` has the state of each link.
-//! - `offers` passes on the messages in `owed` when `uplink` has room: large ones, and all over a slow
-//!   link. `answers` requests them, and `downlink` follows them on their way. `missed` reports the
-//!   messages that a slow or absent peer did not get (docs/design/slow-links.md). `hand_over` passes on a
-//!   peer's own messages when it leaves.
+//! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed at once, `uplink`
+//!   has the window, and `offers` sends from the one when the other has room (docs/design/slow-links.md).
+//! - `answers` requests offered messages as far as `room` allows, and `downlink` follows them on their way. `missing` has
+//!   the other sources of each. `missed` reports the messages that a slow or absent peer did not get.
+//! - `hand_over` passes on a peer's own messages when it leaves.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates. `history` lets a peer keep and fetch fewer of them.
 //! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
@@ -17,7 +18,7 @@
 //!
 //! A message crosses a link at most once in each direction, and is delivered once.
 
-pub(crate) mod answers;
+mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
 mod bursts;
@@ -36,6 +37,7 @@ pub mod list;
 mod logged;
 mod message_log;
 mod missed;
+mod missing;
 mod offers;
 pub(crate) mod origins;
 mod owed;
@@ -44,8 +46,10 @@ pub mod plumtree;
 mod publishing;
 mod receiving;
 pub mod reconcile;
+pub(crate) mod room;
 pub mod runs;
 pub(crate) mod uplink;
+mod way;
 mod window;
 
 use std::time::Duration;

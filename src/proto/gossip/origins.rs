@@ -71,7 +71,7 @@ const DRIFT_DIVISOR: i64 = 5_000;
 /// show. A forged age, or an origin's clock that has stood still, does no harm beyond it.
 const TRANSIT_HORIZON: Duration = Duration::from_secs(60);
 
-/// Time for which an offer that was put off still stands. Its sender repeats it sooner.
+/// Time for which an offer that was deferred still stands. Its sender repeats it sooner.
 const OFFER_MEMORY: Duration = Duration::from_secs(2);
 
 /// Milliseconds of publication that one new group of evicted messages spans.
@@ -132,6 +132,9 @@ pub struct OriginState {
     /// origin uses each number once, but a forger may use that number first. To avoid losing the
     /// genuine message, all messages that share a number are kept, sorted by ID.
     pub(super) held: VecDeque<u32>,
+    /// For each entry of `held`: the cost in bytes of all before it, from any start and wrapping. So the cost of a range
+    /// takes no walk.
+    costs_before: VecDeque<u32>,
     /// Bytes that the stored messages take of the publisher's quota.
     pub(super) bytes: usize,
     /// The range of consecutive message numbers at the end of `held`. All other held messages have
@@ -157,6 +160,39 @@ pub struct OriginState {
 }
 
 impl OriginState {
+    /// Adds a message with this cost in bytes at a place in `held`.
+    pub(super) fn hold(&mut self, at: usize, position: u32, cost: usize) {
+        self.costs_before.insert(at, self.cost_before(at));
+        self.shift_costs(at + 1, cost as u32);
+        self.held.insert(at, position);
+        self.bytes += cost;
+    }
+
+    pub(super) fn release(&mut self, at: usize, cost: usize) {
+        self.held.remove(at);
+        self.costs_before.remove(at);
+        self.shift_costs(at, (cost as u32).wrapping_neg());
+        self.bytes -= cost;
+    }
+
+    /// Raises the entries from `at` on against the earlier ones. Like `VecDeque`, it moves the shorter side.
+    fn shift_costs(&mut self, at: usize, by: u32) {
+        let length = self.costs_before.len();
+        let (side, by) =
+            if at < length - at { (0..at, by.wrapping_neg()) } else { (at..length, by) };
+        self.costs_before.range_mut(side).for_each(|cost| *cost = cost.wrapping_add(by));
+    }
+
+    fn cost_before(&self, at: usize) -> u32 {
+        let of_all = || self.costs_before.front().unwrap_or(&0).wrapping_add(self.bytes as u32);
+        self.costs_before.get(at).copied().unwrap_or_else(of_all)
+    }
+
+    /// The cost in bytes of the messages at these places in `held`.
+    pub(super) fn cost_of(&self, places: Range<usize>) -> usize {
+        self.cost_before(places.end).wrapping_sub(self.cost_before(places.start)) as usize
+    }
+
     /// Whether a peer of an earlier release might refuse its next message because of the rate.
     pub(super) fn is_too_fast_for_earlier(&self, now: Time, takes_offers: bool) -> bool {
         self.earlier_paid_until.since(now) > if takes_offers { EARLIER_BURST } else { BURST }
@@ -294,6 +330,11 @@ impl OriginState {
             self.clock = ClockEstimate { ahead, outliers: 0 };
         }
     }
+}
+
+/// The time of their origin's budget that small messages take, with this many checks of signatures.
+pub(super) fn rate_cost(messages: u32, checks: u32) -> Duration {
+    MESSAGE_COST * messages + CHECK_COST * checks
 }
 
 /// By how much the origin's clock is ahead of this peer's, in microseconds, according to this
@@ -473,10 +514,20 @@ impl OriginTable {
             .is_some_and(|peer| peer.paid_until(*incarnation).prompt.since(now) > OWN_BURST)
     }
 
+    /// Number of an origin's messages that stay within its rate if they arrive at once, each with a signature of its own.
+    pub fn within_rate(&self, now: Time, origin_index: Option<usize>) -> u64 {
+        let origin = origin_index.and_then(|index| self.get(index));
+        let paid =
+            origin.and_then(|origin| Some(self.peers.get(&origin.addr)?.paid_until(origin.life)));
+        let PaidUntil { prompt, late } = paid.unwrap_or_default();
+        let left =
+            BURST.saturating_sub(prompt.since(now)).min(LATE_BURST.saturating_sub(late.since(now)));
+        left.div_duration_f64(rate_cost(1, 1)) as u64
+    }
+
     /// Counts a message of this size that is accepted at `now`.
     pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
         if let Some(origin) = self.get_mut(origin_index) {
-            origin.bytes += bytes;
             let paid = now.max(origin.earlier_paid_until)
                 + EARLIER_COST[usize::from(gossip.signature.is_some())];
             origin.earlier_paid_until = paid.min(now + LATE_BURST);
@@ -507,9 +558,6 @@ impl OriginTable {
 
     /// Counts a message of this size that is dropped.
     pub fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
-        if let Some(origin) = self.get_mut(origin_index) {
-            origin.bytes -= bytes;
-        }
         let addr = self.get(origin_index).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
             peer.held.0 -= 1;
@@ -592,6 +640,7 @@ impl OriginTable {
             identity: None,
             seen: RunSet::default(),
             held: VecDeque::new(),
+            costs_before: VecDeque::new(),
             bytes: 0,
             in_order: 0..0,
             newest: Time::default(),

@@ -1,14 +1,14 @@
-//! The messages that this peer owes to one neighbour, and the next offer to it.
+//! The queue of one link: the messages that this peer owes to the neighbour, and the next batch of them.
 //!
-//! A large message is owed to every neighbour that is not known to have it. A small one is owed if its
-//! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
-//! neighbour requests or declines them. If it has subscribers that want only new messages, every second offer has those.
+//! A message is owed until it is sent, or the neighbour is known to have it. Origins take turns, and the messages of
+//! each leave in the order of their numbers. The exception is a neighbour with subscribers that want only new messages:
+//! while it lacks old ones too, every second batch has the new ones.
 
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
-use super::list::{HeldMessage, MessageList};
-use super::runs::{BitWindow, gather, is_sane};
+use super::list::MessageList;
+use super::runs::{BitWindow, count_of, gather, is_sane};
 use super::uplink::{GOSSIP_BYTES, LARGE};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
@@ -16,45 +16,75 @@ use crate::proto::base::time::{Backoff, Time};
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
 
-/// Maximum number of messages in one offer. It is below the burst that a peer accepts of one origin.
-pub(super) const MAX_OFFERED: usize = 256;
-/// Bytes after which an offer ends, in addition to those that a distant link needs.
-const OFFER_BYTES: usize = 32 << 10;
-/// Initial and maximum pause after a neighbour has put off an offer.
+/// Maximum number of messages in one offer. A link carries one offer in each round trip.
+pub(super) const MAX_OFFERED: usize = 2_048;
+/// The same before protocol version 16.
+pub(super) const MAX_OFFERED_EARLIER: usize = 256;
+/// Initial and maximum pause after a neighbour has deferred an offer.
 const PAUSE: Backoff =
     Backoff { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
 
-/// The owed messages of one origin.
+/// Why a message is owed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Debt {
+    /// Its push waits for room.
+    Push,
+    /// The neighbour may choose it from an offer.
+    Offer,
+    /// A comparison has found it missing. It is offered too, but this peer refuses no new message for it.
+    Repair,
+}
+
+/// The limits of one batch.
 #[derive(Clone, Copy, Debug)]
-struct OwedRange {
-    /// No lower number is owed.
+pub(super) struct BatchSize {
+    pub count: usize,
+    /// Bytes up to which a large message is added, and a small one.
+    pub large_bytes: usize,
+    pub small_bytes: usize,
+}
+
+/// The owed messages of one origin.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OwedRange {
+    /// All owed numbers are in `next..end`.
     next: u64,
-    /// Whether one of them is due: it arrived while the link was up. Earlier messages hold nobody up, and
-    /// the neighbour has not missed them if they are dropped.
+    end: u64,
+    /// The lower numbers need an offer.
+    offered_below: u64,
+    /// The lowest number that is no mere repair. This peer keeps the messages from there on (`room`).
+    pub kept_from: Option<u64>,
+    /// Number of messages by which `kept_from` has advanced. They may still be on their way to the neighbour.
+    pub moved: u64,
+    /// Whether one of them arrived while the link was up. The neighbour has not missed earlier ones if they are dropped.
     is_due: bool,
-    /// Whether the neighbour has requested or declined some. They may still be on their way to it.
-    has_moved: bool,
     /// The last number that the neighbour was told to be that of the first new message.
     first_new: u64,
+    /// Whether the last batch had new messages, although older ones were owed.
+    has_passed_history: bool,
+    /// Number of offers in a row that were deferred, and the time of the first.
+    pub deferred: Option<(u32, Time)>,
+    /// The time before which no batch leaves.
+    paused_until: Time,
+}
+
+impl OwedRange {
+    pub fn needs_offer(&self) -> bool {
+        self.next < self.offered_below
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Owed {
-    /// Log positions of the messages. Messages that the neighbour already has are left out.
+    /// Log positions of the messages. Those that the neighbour is known to have no longer count.
     positions: BitWindow,
     origins: SortedMap<Tag, OwedRange>,
-    /// The origin of the last offer. Origins take turns.
+    /// The origin of the last batch.
     last_origin: Tag,
     /// The first log position after the link came up.
     first_due: u64,
     /// The time from which some subscribers of the neighbour want messages.
     pub new_since: Option<Time>,
-    /// Whether the last offer had new messages, although older ones of their origin were owed.
-    has_passed_history: bool,
-    /// Number of offers in a row that were put off, and the time of the first.
-    put_off: Option<(u32, Time)>,
-    /// The time before which the neighbour gets no offer.
-    pub paused_until: Time,
     /// Whether a comparison goes on once nothing is owed.
     pub resumes_sync: bool,
 }
@@ -67,23 +97,24 @@ impl Owed {
             last_origin: Tag::default(),
             first_due: list.next_position(),
             new_since: None,
-            has_passed_history: false,
-            put_off: None,
-            paused_until: Time::default(),
             resumes_sync: false,
         }
     }
 
-    pub fn add(&mut self, name: (Tag, u64), position: u64) {
-        let (tag, number) = name;
-        let range = self.origins.entry(tag).or_insert(OwedRange {
-            next: number,
-            is_due: false,
-            has_moved: false,
-            first_new: 0,
-        });
-        range.next = range.next.min(number);
-        range.is_due |= position >= self.first_due;
+    /// Owes a message. If it is the only one of its origin, it waits until `not_before` for more.
+    pub fn add(&mut self, (tag, number): (Tag, u64), position: u64, debt: Debt, not_before: Time) {
+        let new = OwedRange { next: number, paused_until: not_before, ..OwedRange::default() };
+        let range = self.origins.entry(tag).or_insert(new);
+        (range.next, range.end) = (range.next.min(number), range.end.max(number + 1));
+        if debt != Debt::Push {
+            range.offered_below = range.offered_below.max(number + 1);
+        }
+        if position >= self.first_due {
+            range.is_due = true;
+            if debt != Debt::Repair {
+                range.kept_from = Some(range.kept_from.map_or(number, |kept| kept.min(number)));
+            }
+        }
         self.positions.set(position);
     }
 
@@ -95,146 +126,160 @@ impl Owed {
         position >= self.first_due && self.positions.get(position)
     }
 
-    /// Whether messages of an origin that are no longer owed may still be on their way to the neighbour.
-    pub fn has_moved(&self, tag: &Tag) -> bool {
-        self.origins.get(tag).is_some_and(|range| range.has_moved)
+    pub fn origins(&self) -> &SortedMap<Tag, OwedRange> {
+        &self.origins
     }
 
-    /// The origins with due messages, each with its lowest owed number.
-    pub fn due_origins(&self) -> impl Iterator<Item = (Tag, u64)> {
-        self.origins.iter().filter(|(_, range)| range.is_due).map(|(tag, range)| (*tag, range.next))
+    /// The span of owed numbers that a message must not pass. A neighbour's new messages may pass its history.
+    pub fn ahead_of(&self, tag: &Tag, number: u64) -> u64 {
+        let Some(range) = self.origins.get(tag) else { return 0 };
+        let may_pass = self.new_since.is_some() && !range.is_due;
+        if may_pass { 0 } else { range.end.min(number).saturating_sub(range.next) }
     }
 
     pub fn forget_before(&mut self, position: u64) {
         self.positions.forget_before(position);
     }
 
-    /// The time since which the neighbour has put off every offer.
-    pub fn put_off_since(&self) -> Option<Time> {
-        self.put_off.map(|(_, since)| since)
+    /// Sets the time of an origin's next batch, unless the neighbour has deferred the last one.
+    pub fn pause(&mut self, tag: &Tag, until: Time) {
+        if let Some(range) = self.origins.get_mut(tag).filter(|range| range.deferred.is_none()) {
+            range.paused_until = until;
+        }
     }
 
-    /// The next offer, which may be longer by `pipe` bytes. None if nothing is owed.
+    /// The time from which a batch may leave. None if nothing is owed.
+    pub fn ready_at(&self) -> Option<Time> {
+        self.origins.values().map(|range| range.paused_until).min()
+    }
+
+    /// The origin whose turn it is. Without `may_offer`, only one whose messages need no offer.
+    pub fn next_origin(&mut self, now: Time, may_offer: bool) -> Option<(Tag, OwedRange)> {
+        let later = self.origins.range((Excluded(self.last_origin), Unbounded));
+        let mut in_turn = later.chain(self.origins.range((Unbounded, Included(self.last_origin))));
+        let (tag, range) = in_turn
+            .find(|(_, range)| range.paused_until <= now && (may_offer || !range.needs_offer()))?;
+        // Pushes do not take the turn of an origin that waits for its offer.
+        if may_offer || self.origins.values().all(|range| !range.needs_offer()) {
+            self.last_origin = *tag;
+        }
+        Some((*tag, *range))
+    }
+
+    /// The next batch of an origin. None if nothing of it is owed any more.
     ///
-    /// If old messages are owed, the number of the first new one comes with the offer once.
-    pub fn next_offer(
+    /// If old messages are owed, the number of the first new one comes with the batch once.
+    pub fn next_batch(
         &mut self,
         list: &MessageList,
         known: &BitWindow,
-        pipe: usize,
+        tag: Tag,
+        size: BatchSize,
     ) -> Option<(Offer, Option<u64>)> {
-        // New messages that were put off keep their turn.
-        let is_turn_of_new = !self.has_passed_history || self.put_off.is_some();
-        while let Some((tag, range)) = self.next_origin() {
-            self.last_origin = tag;
-            let index = list.by_tag(&tag).unwrap_or(usize::MAX);
-            let owed_from = |first| self.owed_from(list, known, (index, first), OFFER_BYTES + pipe);
-            let (mut numbers, mut bytes) = owed_from(range.next);
-            let lowest = numbers.first().copied();
-            let first_new = self
-                .new_since
-                .zip(lowest)
-                .and_then(|(since, lowest)| first_new_after(list, index, lowest, since));
-            let new = first_new
-                .filter(|_| is_turn_of_new)
-                .map(owed_from)
-                .filter(|(numbers, _)| !numbers.is_empty());
-            self.has_passed_history = new.is_some();
-            if let Some(new) = new {
-                (numbers, bytes) = new;
-            }
-            let held_from = list.lowest_held(index);
-            let dropped_from = if range.is_due { range.next.min(held_from) } else { held_from };
-            match lowest {
-                Some(next) => self
-                    .origins
-                    .insert(tag, OwedRange { next, first_new: first_new.unwrap_or(0), ..range }),
-                None => self.origins.remove(&tag),
-            };
-            if bytes > 0 || dropped_from < held_from {
-                let runs = gather(numbers);
-                let offer = Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs };
-                return Some((offer, first_new.filter(|number| *number != range.first_new)));
-            }
+        let (before, index) = (*self.origins.get(&tag)?, list.by_tag(&tag).unwrap_or(usize::MAX));
+        let batch_from =
+            |first| batch_of(list, self.owed_in(list, known, index, first..before.end), size);
+        let (mut numbers, mut bytes) = batch_from(before.next);
+        let lowest = numbers.first().copied();
+        let first_new = self
+            .new_since
+            .zip(lowest)
+            .and_then(|(since, lowest)| list.first_new_after(index, lowest, since));
+        let mut has_passed_history = false;
+        if !before.has_passed_history
+            && let Some(new) = first_new.map(batch_from).filter(|(numbers, _)| !numbers.is_empty())
+        {
+            ((numbers, bytes), has_passed_history) = (new, true);
         }
-        self.put_off = None;
-        None
+        self.origins.insert(
+            tag,
+            OwedRange { first_new: first_new.unwrap_or(0), has_passed_history, ..before },
+        );
+        self.advance_to(tag, lowest);
+        let held_from = list.lowest_held(index);
+        let dropped_from = if before.is_due { before.next.min(held_from) } else { held_from };
+        (bytes > 0 || dropped_from < held_from).then(|| {
+            let offer =
+                Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs: gather(numbers) };
+            (offer, first_new.filter(|number| *number != before.first_new))
+        })
     }
 
-    /// The owed numbers of the origin with this index from `first` on, as many as fit into `most` bytes, and their bytes.
-    fn owed_from(
+    /// Log positions of the owed messages with these numbers, of the origin with this index.
+    fn owed_in(
         &self,
         list: &MessageList,
         known: &BitWindow,
-        (index, first): (usize, u64),
-        most: usize,
-    ) -> (Vec<u64>, usize) {
-        let (mut numbers, mut bytes, mut length) = (Vec::new(), 0, 0);
-        let held = list.positions_in(index, first, u64::MAX);
-        let owed = held.filter(|position| self.positions.get(*position) && !known.get(*position));
-        for entry in owed.filter_map(|position| list.entry(position)) {
-            // Most of a small message's cost is memory, and takes no room on the link.
-            length +=
-                if entry.bytes() < LARGE { GOSSIP_BYTES + entry.bytes() } else { entry.cost() };
-            if bytes > 0 && length > most || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED) {
-                break;
-            }
-            bytes += entry.cost();
-            numbers.push(entry.number());
-        }
-        (numbers, bytes)
+        index: usize,
+        numbers: std::ops::Range<u64>,
+    ) -> impl Iterator<Item = u64> {
+        let held =
+            list.positions_in(index, numbers.start, numbers.end.saturating_sub(numbers.start));
+        held.filter(|position| self.positions.get(*position) && !known.get(*position))
     }
 
     /// Moves on to the lowest number of an origin that is still owed.
     pub fn skip_known(&mut self, list: &MessageList, known: &BitWindow, tag: Tag) {
-        if let Some((index, range)) = list.by_tag(&tag).zip(self.origins.get(&tag).copied())
+        if let Some((index, range)) = list.by_tag(&tag).zip(self.origins.get(&tag))
             // The next offer has to report the owed messages that were dropped.
             && list.lowest_held(index) <= range.next
-            && let [next] = self.owed_from(list, known, (index, range.next), 0).0[..]
         {
-            self.origins.insert(tag, OwedRange { next, ..range });
+            let lowest = self.owed_in(list, known, index, range.next..range.end).next();
+            self.advance_to(tag, lowest.and_then(|position| Some(list.entry(position)?.number())));
         }
     }
 
-    /// Notes that messages of an origin were sent without an offer.
-    pub fn mark_moved(&mut self, tag: &Tag) {
-        if let Some(range) = self.origins.get_mut(tag) {
-            range.has_moved = true;
+    fn advance_to(&mut self, tag: Tag, lowest: Option<u64>) {
+        let Some((next, range)) = lowest.zip(self.origins.get_mut(&tag)) else {
+            self.origins.remove(&tag);
+            return;
+        };
+        range.next = next;
+        if let Some(kept) = range.kept_from.filter(|kept| *kept < next) {
+            (range.kept_from, range.moved) = (Some(next), range.moved.saturating_add(next - kept));
         }
     }
 
-    fn next_origin(&self) -> Option<(Tag, OwedRange)> {
-        let after = self.origins.range((Excluded(self.last_origin), Unbounded));
-        after.chain(&self.origins).next().map(|(tag, range)| (*tag, *range))
-    }
-
-    /// Sets the time of the next offer by the answer to the last one.
-    pub fn answered(&mut self, now: Time, Answer { tag, wanted, declined, .. }: &Answer) {
-        self.put_off = (wanted.is_empty() && declined.is_empty()).then(|| {
-            let (times, since) = self.put_off.unwrap_or((0, now));
-            self.paused_until = now + PAUSE.after(times);
-            (times.saturating_add(1), since)
-        });
-        if let Some(range) = self.origins.get_mut(tag) {
-            range.has_moved |= self.put_off.is_none();
+    /// Sets the time of an origin's next offer by the answer to the last one.
+    pub fn answered(&mut self, now: Time, Answer { tag, wanted, declined, intake, .. }: &Answer) {
+        let Some(range) = self.origins.get_mut(tag) else { return };
+        let (times, since) = range.deferred.take().unwrap_or((0, now));
+        if wanted.is_empty() && declined.is_empty() {
+            range.deferred = Some((times.saturating_add(1), since));
+            range.paused_until = now + PAUSE.after(times);
+            range.offered_below = range.offered_below.max(range.next + 1);
+            // New messages keep their turn, unless the neighbour needs the old ones to make room.
+            range.has_passed_history &= intake.is_backlogged;
         }
     }
 }
 
-/// The number after that of an origin's last message from before `since`, if message `old` is such a one.
-fn first_new_after(list: &MessageList, index: usize, old: u64, since: Time) -> Option<u64> {
-    let is_old = |message: &HeldMessage<'_>| message.published_by_age() < since;
-    list.entry(list.positions_in(index, old, 1).next()?).filter(is_old)?;
-    list.held_of(index).rev().find(is_old).map(|message| message.number() + 1)
+/// The numbers of as many of these messages as fit into a batch, and their cost in bytes.
+fn batch_of(
+    list: &MessageList,
+    positions: impl Iterator<Item = u64>,
+    size: BatchSize,
+) -> (Vec<u64>, usize) {
+    let (mut numbers, mut bytes, mut length) = (Vec::new(), 0, 0);
+    for entry in positions.filter_map(|position| list.entry(position)) {
+        // Most of a small message's cost is memory, and takes no room on the link.
+        let (added, most) = match entry.bytes() {
+            small @ ..LARGE => (GOSSIP_BYTES + small, size.small_bytes),
+            _ => (entry.cost(), size.large_bytes),
+        };
+        length += added;
+        if bytes > 0 && length > most || Bound::Offered.is_reached(numbers.len(), size.count) {
+            break;
+        }
+        bytes += entry.cost();
+        numbers.push(entry.number());
+    }
+    (numbers, bytes)
 }
 
 /// Whether an offer has small messages, which would have been pushed over a link with room.
 pub(super) fn is_batch(offer: &Offer) -> bool {
     offer.bytes < count_of(&offer.runs) * LARGE as u64
-}
-
-pub(super) fn count_of(runs: &Runs) -> u64 {
-    runs.iter().map(|(_, many)| many).sum()
 }
 
 /// Whether received runs are valid, and name no more messages than an offer has.

@@ -30,17 +30,19 @@ use rand::rngs::SmallRng;
 use super::authenticity::{Author, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
-use super::delivered::{Arrival, Deliveries};
+use super::delivered::{Arrival, Deliveries, Undelivered};
 use super::downlink::{DownlinkRate, Inflow};
 use super::link::{Announcement, Backpressure, Edge, Link};
-use super::list::MessageList;
+use super::list::{MessageList, share_of};
 use super::logged::Logged;
 use super::missed::MissedMessages;
-use super::owed::Owed;
+use super::missing::Missing;
+use super::owed::{Debt, Owed};
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
-use super::uplink::{LARGE, Mode, Payloads, Uplink};
+use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY, Mode, Payloads, Uplink};
+use super::way::{Ahead, Situation, Way};
 use super::{Counters, OpenPaths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
@@ -83,8 +85,10 @@ const PARENT_OVERLAP: Duration = Duration::from_secs(1);
 pub(super) enum PlumtreeTimer {
     /// Send the queued announcements.
     Announce,
-    /// Request a missing message.
-    Request(Tag, u64),
+    /// Request the missing messages of an origin.
+    Request(Tag),
+    /// Check for which neighbours and deliveries messages are kept.
+    Backlogs,
     /// Turn temporarily eager links lazy again.
     EndGraft,
     /// Push the messages that were queued for batching.
@@ -110,17 +114,6 @@ pub(super) struct TreePosition {
     pub watch: ParentWatch,
     /// The link to a stalled parent, until `take_hanging_parent` collects it.
     pub hanging: Option<Conn>,
-}
-
-/// A message that was announced and has not arrived.
-#[derive(Clone, Debug, Default)]
-pub(super) struct MissingMessage {
-    /// The link that announced it first.
-    pub first_announcer: Conn,
-    pub announcers: Vec<Conn>,
-    pub requests: usize,
-    /// The link from which it was last requested, with the serial of the answer if it was offered.
-    pub source: Option<(Conn, Option<u64>)>,
 }
 
 /// Gossip status of one link, for operators.
@@ -175,8 +168,8 @@ pub struct Flow {
 ///
 /// # When pushing is not enough
 ///
-/// A large payload, or one for a link that is backed up, is offered first and sent only on request
-/// (`offers`). That keeps a slow neighbour from delaying the others. A peer that has missed both the push
+/// A message for a link that is backed up waits in that link's queue. Large payloads and long queues are offered first,
+/// and sent only on request (`way`, `offers`). That keeps a slow neighbour from delaying the others. A peer that has missed both the push
 /// and the announcement, as in a partition, gets the message from the periodic comparison of lists
 /// (`anti_entropy`). The list is bounded in age and size, so a message may be gone by then. The peer
 /// reports such messages as missed (`missed`).
@@ -199,11 +192,16 @@ pub struct Plumtree {
     pub(super) unverified: UnverifiedMessages,
     pub(super) links: SortedMap<Conn, Link>,
     pub(super) tree: TreePosition,
-    pub(super) missing: SortedMap<(Tag, u64), MissingMessage>,
+    pub(super) missing: Missing,
     pub(crate) uplink: Uplink,
     pub(super) downlink: DownlinkRate,
     /// The links to which messages are owed.
-    pub(super) creditors: SortedSet<Conn>,
+    pub(super) owing: SortedSet<Conn>,
+    pub(super) undelivered: SortedMap<Tag, Undelivered>,
+    /// Time for which this peer waits for a neighbour that defers every offer.
+    pub(super) stall_limit: Duration,
+    /// The time until which the last comparisons have used up their share of the processor.
+    pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
     pub(super) handed: Custody,
     pub(super) arrivals: VecDeque<Arrival>,
@@ -232,10 +230,13 @@ impl Plumtree {
             unverified: UnverifiedMessages::default(),
             links: SortedMap::new(),
             tree: TreePosition::default(),
-            missing: SortedMap::new(),
+            missing: Missing::default(),
             uplink: Uplink::default(),
             downlink: DownlinkRate::default(),
-            creditors: SortedSet::new(),
+            owing: SortedSet::new(),
+            undelivered: SortedMap::new(),
+            stall_limit: Duration::MAX,
+            compared_until: Time::default(),
             missed: MissedMessages::default(),
             handed: Custody::default(),
             arrivals: VecDeque::new(),
@@ -364,7 +365,9 @@ impl Plumtree {
                 forged: 0,
                 former: 0,
                 is_checked: version.is_some_and(|version| version.has(Ability::ReportsNeeds)),
-                missing: 0,
+                takes_long_offers: version
+                    .is_some_and(|version| version.has(Ability::TakesLongOffers)),
+                slow_since: None,
                 takes_bursts: version.is_some_and(|version| version.has(Ability::TakesBursts)),
                 bursts: [None, None],
                 round_trip: None,
@@ -377,7 +380,8 @@ impl Plumtree {
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
         self.uplink.remove(conn);
-        self.creditors.remove(&conn);
+        self.missing.link_down(conn);
+        self.owing.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
         if self.tree.parent == Some(conn) {
             self.tree.parent = None;
@@ -621,12 +625,17 @@ impl Plumtree {
         let (now, is_own) = (turn.now, from.is_none());
         let position = announcement.position;
         let (mut push, links) = (Vec::new(), self.links.len());
-        let mut announced = false;
+        let (mut announced, number) = (false, announcement.number);
         // In a full mesh the origin reaches all others itself.
         if self.is_full_mesh && from.is_some() {
             return push;
         }
         let origin = self.list.origin(announcement.origin);
+        let is_unordered = origin.is_some_and(|origin| origin.unordered.contains(&number));
+        let is_of_batch = bytes < LARGE
+            && from
+                .and_then(|conn| self.links.get(&conn))
+                .is_some_and(|link| link.inflow.is_bulk(&tag));
         for (conn, link) in &mut self.links {
             if Some(*conn) == from
                 || link.known.get(position)
@@ -635,41 +644,69 @@ impl Plumtree {
             {
                 continue;
             }
-            let eager = link.edge.eager || self.tree.parent == Some(*conn);
+            let is_eager = link.edge.eager || self.tree.parent == Some(*conn);
             let mode = self.uplink.mode(now, *conn);
-            let is_backed_up = eager && mode == Mode::BackedUp;
-            let is_too_fast = eager && link.is_too_fast(now, origin, mode != Mode::Unpaced);
-            let is_offered =
-                is_backed_up || (bytes >= LARGE || is_too_fast) && mode != Mode::Unpaced;
-            let withheld = eager
-                && !is_offered
-                && (is_too_fast
-                    || self.uplink.is_congested(*conn) && link.must_withhold(is_own, bytes));
-            if withheld {
-                link.backpressure.withheld.set(position);
-            }
-            if withheld || is_backed_up {
+            let ahead = match link.owed.ahead_of(&tag, number) {
+                0 => Ahead::Nothing,
+                count => {
+                    let (room, extra) = self.uplink.offer_room(*conn);
+                    let size = link.batch_size(room, extra);
+                    let fit = size.count.min(size.small_bytes / (GOSSIP_BYTES + bytes)) as u64;
+                    if link.takes_long_offers && count > fit { Ahead::Many } else { Ahead::Few }
+                }
+            };
+            let is_of_batch = is_of_batch && link.takes_long_offers;
+            let is_bulk = bytes >= LARGE || is_of_batch;
+            let may_pass = is_unordered
+                && is_eager
+                && bytes < LARGE
+                && self.uplink.reserve_passing(*conn, share_of(bytes));
+            let would_overrun = is_eager
+                && (link.is_too_fast(now, origin, mode != Mode::Unpaced)
+                    || mode == Mode::Unpaced
+                        && self.uplink.is_congested(*conn)
+                        && link.must_withhold(is_own, bytes));
+            let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
+            debug_assert!(
+                way != Way::Push || ahead == Ahead::Nothing || is_unordered,
+                "a push passes an owed message"
+            );
+            if is_eager && (way == Way::Announce || way != Way::Push && mode == Mode::BackedUp) {
                 let limit = if is_own { Limit::Own } else { Limit::Forwarded };
                 turn.over_limit(limit, Some(link.peer));
             }
-            if is_offered {
-                link.owed.add((tag, announcement.number), position);
-                self.creditors.insert(*conn);
-            } else if !eager || withheld {
-                link.announce.push(announcement);
-                announced = true;
-                if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
-                    self.timers.set(PlumtreeTimer::Announce, now);
+            match way {
+                Way::Queue | Way::Offer => {
+                    let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
+                    // The rest of a batch follows at once, and belongs into the same offer.
+                    let not_before = if is_of_batch { now + MAX_DELAY } else { now };
+                    link.owed.add((tag, number), position, debt, not_before);
+                    self.owing.insert(*conn);
                 }
-            } else if !self.gather.is_zero() && self.tree.parent != Some(*conn) {
-                link.gathered.push(position);
-                self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
-            } else {
-                link.mark_sent(position);
-                // Allocate only when needed: most peers are leaves and push to no link.
-                push.reserve_exact(links - push.len());
-                push.push(*conn);
+                Way::Announce => {
+                    if is_eager {
+                        link.backpressure.withheld.set(position);
+                    }
+                    link.announce.push(announcement);
+                    announced = true;
+                    if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
+                        self.timers.set(PlumtreeTimer::Announce, now);
+                    }
+                }
+                Way::Push if !self.gather.is_zero() && self.tree.parent != Some(*conn) => {
+                    link.gathered.push(position);
+                    self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
+                }
+                Way::Push => {
+                    link.mark_sent(position);
+                    // Allocate only when needed: most peers are leaves and push to no link.
+                    push.reserve_exact(links - push.len());
+                    push.push(*conn);
+                }
             }
+        }
+        if self.owes_any() {
+            self.watch_backlogs(now);
         }
         if announced {
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
@@ -741,8 +778,7 @@ impl Plumtree {
     }
 
     fn report_missed(&mut self, turn: &mut PeerTurn<'_>, tag: Tag) {
-        let requested = self.missing.range((tag, 0)..=(tag, u64::MAX)).next();
-        let requested = requested.map(|((_, number), _)| *number);
+        let requested = self.lowest_expected(turn.now, &tag);
         if let Some(again) = self.missed.report(turn, &self.list, tag, requested) {
             self.timers.set(PlumtreeTimer::Missed(tag), again);
         }
@@ -750,6 +786,7 @@ impl Plumtree {
 
     /// Runs all timers that are due.
     pub(crate) fn tick(&mut self, turn: &mut PeerTurn<'_>, rng: &mut SmallRng) {
+        let mut missing = Vec::new();
         while let Some((_, timer)) = self.timers.due(turn.now) {
             match timer {
                 PlumtreeTimer::Announce => {
@@ -758,7 +795,8 @@ impl Plumtree {
                     // announcements. If one goes first, the other can skip those messages.
                     self.announce_interval = ANNOUNCE_INTERVAL.mul_f64(rng.random_range(0.5..1.5));
                 }
-                PlumtreeTimer::Request(tag, number) => self.request_missing(turn, (tag, number)),
+                PlumtreeTimer::Request(tag) => missing.push(tag),
+                PlumtreeTimer::Backlogs => self.review_backlogs(turn.now),
                 PlumtreeTimer::EndGraft => self.update_edges(turn),
                 PlumtreeTimer::Push => self.push_gathered(turn),
                 PlumtreeTimer::Expire => self.expire(turn),
@@ -767,6 +805,9 @@ impl Plumtree {
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
+        }
+        if !missing.is_empty() {
+            self.request_missing(turn, missing);
         }
     }
 }

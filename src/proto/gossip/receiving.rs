@@ -118,7 +118,6 @@ impl Plumtree {
         }
         match offer {
             Offer::New(position) => {
-                self.clear_missing(&gossip, position);
                 self.counters.received += 1;
                 if has_known_burst || matches!(checked, Some(Some(_))) {
                     self.list.mark_checked_only_by_burst(position);
@@ -136,18 +135,6 @@ impl Plumtree {
             Offer::Refused(refusal) => return self.on_refused(turn, conn, &gossip, refusal),
         }
         Ok(())
-    }
-
-    /// Forgets that a message was missing, now that it has arrived.
-    fn clear_missing(&mut self, gossip: &Gossip, position: u64) {
-        if !self.missing.is_empty()
-            && let Some(entry) = self.list.entry(position)
-        {
-            let name = (entry.origin.tag, gossip.number);
-            if self.forget_missing(&name) {
-                self.timers.cancel(&PlumtreeTimer::Request(name.0, name.1));
-            }
-        }
     }
 
     fn on_refused(

@@ -8,7 +8,7 @@
 //! A step only reads the index, and at most twice, because its ranges do not overlap. It finds all missing messages of
 //! those ranges at once. IDs are hashes, so a part of them would be scattered over each publisher's numbers.
 //!
-//! `benches/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
+//! `tools/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
 //! range fingerprints: its storage trait needs a fingerprint type that it does not export.
 
 use std::time::Duration;
@@ -101,6 +101,7 @@ pub(super) fn answer_noting_placeholders(
             left > 0
         });
     }
+    findings.limit_lists();
     sort(unshared);
     unshared.dedup();
     findings
@@ -129,7 +130,7 @@ impl Findings {
             list.push(print(salt, &id.0));
             list.len() < MAX_DEEPEST_LIST
         });
-        self.push_list(list, prefix, |reply| &mut reply.lists);
+        self.reply.lists.push((prefix, list));
     }
 
     /// Compares the identities that the other side lists in a range with those that this peer
@@ -154,22 +155,21 @@ impl Findings {
             true
         });
         if !unknown.is_empty() {
-            self.push_list(unknown, prefix, |reply| &mut reply.wants);
+            self.reply.wants.push((prefix, unknown));
         }
     }
 
-    fn push_list(
-        &mut self,
-        names: Vec<Print>,
-        prefix: Prefix,
-        to: impl Fn(&mut Parts) -> &mut Vec<(Prefix, Vec<Print>)>,
-    ) {
-        let lists = to(&mut self.reply);
-        let listed: usize = lists.iter().map(|(_, names)| names.len()).sum();
-        if lists.len() >= MAX_LISTS || listed + names.len() > MAX_LISTED {
-            self.cut = true;
-        } else {
-            lists.push((prefix, names));
+    /// Cuts the lists of the reply to what fits a frame.
+    fn limit_lists(&mut self) {
+        for lists in [&mut self.reply.lists, &mut self.reply.wants] {
+            let mut listed = 0;
+            let fitting = lists.iter().take(MAX_LISTS).take_while(|(_, names)| {
+                listed += names.len();
+                listed <= MAX_LISTED
+            });
+            let count = fitting.count();
+            self.cut |= count < lists.len();
+            lists.truncate(count);
         }
     }
 }
@@ -245,6 +245,8 @@ pub(super) struct Comparison {
     open: Vec<PendingQuestion>,
     /// Digests sent after the last round to confirm its result.
     pub confirmations: u8,
+    /// The last two digests that differed, and the number of rounds that have begun with them.
+    difference: ([[u8; 32]; 2], u32),
     /// Number of back-to-back rounds so far.
     pub consecutive_rounds: u8,
     pub compared: u64,
@@ -278,6 +280,14 @@ impl Comparison {
     /// Forgets the log positions before `first`, whose messages are no longer held.
     pub fn forget_before(&mut self, first: u64) {
         self.open.iter_mut().for_each(|question| question.sent.forget_before(first));
+    }
+
+    /// Whether a round can be left out, because earlier ones have changed neither digest. A step may have been lost, so
+    /// the rounds only become rarer.
+    pub fn is_known_difference(&mut self, digests: [[u8; 32]; 2]) -> bool {
+        let (last, rounds) = self.difference;
+        self.difference = (digests, if last == digests { rounds.saturating_add(1) } else { 1 });
+        !self.difference.1.is_power_of_two()
     }
 
     pub fn has_pending(&self) -> bool {

@@ -19,6 +19,8 @@ pub struct RunSet {
 }
 
 impl RunSet {
+    pub(super) const EMPTY: &Self = &Self { runs: Vec::new() };
+
     pub fn contains(&self, number: u64) -> bool {
         match self.runs.last() {
             Some((first, last)) if *first <= number => return number <= *last,
@@ -83,6 +85,12 @@ impl RunSet {
         })
     }
 
+    /// The numbers of received runs that are not in the set.
+    pub(super) fn lacking(&self, runs: &[(u64, u64)]) -> Runs {
+        let gaps = runs.iter().flat_map(|(first, many)| self.gaps(*first, *many));
+        gaps.map(|(first, last)| (first, last - first + 1)).collect()
+    }
+
     /// Inserts a number. Check [`Self::has_room_for`] first.
     pub fn insert(&mut self, number: u64) {
         let after = self.runs.partition_point(|(first, _)| *first <= number);
@@ -131,6 +139,39 @@ pub fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
         }
     }
     runs
+}
+
+pub(super) fn count_of(runs: &Runs) -> u64 {
+    runs.iter().map(|(_, many)| many).sum()
+}
+
+/// The numbers of `runs` that are in none of `removed`. Both ascend by their first numbers, and `removed` may overlap.
+pub(super) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
+    let (mut left, mut removed, mut removed_below) = (Vec::new(), removed.iter().peekable(), 0);
+    for (first, many) in runs {
+        let end = first + many;
+        loop {
+            let start = removed_below.max(*first);
+            let cut = removed.next_if(|(first, _)| *first < end);
+            let stop = cut.map_or(end, |(first, _)| *first);
+            if start < stop {
+                left.push((start, stop - start));
+            }
+            let Some((first, many)) = cut else { break };
+            removed_below = removed_below.max(first.saturating_add(*many));
+        }
+    }
+    left
+}
+
+/// The lowest `count` numbers of some runs.
+pub(super) fn lowest(runs: &[(u64, u64)], mut count: u64) -> Runs {
+    let shortened = |(first, many): &(u64, u64)| {
+        let taken = count.min(*many);
+        count -= taken;
+        (taken > 0).then_some((*first, taken))
+    };
+    runs.iter().map_while(shortened).collect()
 }
 
 /// A sliding bitmap indexed by position in the message log. Bits before the window read as unset.
@@ -240,6 +281,21 @@ mod tests {
             let expected: Vec<u64> =
                 (first..first + many).filter(|number| !numbers.contains(number)).collect();
             prop_assert_eq!(found, expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn runs_are_cut_like_sets(
+            numbers in proptest::collection::btree_set(1u64..60, 0..40),
+            mut removed in proptest::collection::vec((0u64..60, 1u64..9), 0..8),
+            count in 0usize..50,
+        ) {
+            removed.sort_unstable();
+            let is_left = |number: &u64| !removed.iter().any(|(first, many)| (*first..first + many).contains(number));
+            let runs = gather(numbers.iter().copied());
+            prop_assert_eq!(without(&runs, &removed), gather(numbers.iter().copied().filter(is_left)));
+            prop_assert_eq!(lowest(&runs, count as u64), gather(numbers.into_iter().take(count)));
         }
     }
 

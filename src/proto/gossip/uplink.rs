@@ -11,7 +11,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::window::{MAX_PIPE, Window, rate_of};
+use super::list::MAX_MESSAGES_OF_PEER;
+use super::window::{MAX_CWND, Window, rate_of};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
@@ -29,7 +30,7 @@ pub(super) const GOSSIP_BYTES: usize = 40;
 /// bytes.
 pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes under way on one link below which it gets another offer. They fill a local link.
-const WINDOW: usize = 32 << 10;
+pub(super) const WINDOW: usize = 32 << 10;
 /// Bytes of offered payloads under way on all links below which another offer is made. So one large payload is enough,
 /// and its receiver passes it on before a second copy can fill the uplink.
 const SHARED_WINDOW: usize = LARGE;
@@ -38,7 +39,7 @@ const LONG_TRANSFER: u64 = 24 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
-const MAX_DELAY: Duration = Duration::from_millis(100);
+pub(super) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
 /// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each receipt costs a packet.
@@ -64,7 +65,7 @@ const RATE_LIFETIME: Duration = Duration::from_secs(10);
 const SLOW_FACTOR: u32 = 4;
 /// Time without a receipt or an answer after which a neighbour is slow, in addition to `SLOW_FACTOR`
 /// times the duration of its transfer.
-const SILENCE: Duration = Duration::from_secs(1);
+pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 /// How a new payload goes over a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +92,8 @@ struct Mark {
     serial: u64,
     /// Bytes sent over the link up to this mark.
     total: u64,
+    /// Number of payloads since the mark before.
+    count: usize,
     at: Time,
     /// Whether the neighbour has accepted them in an offer.
     was_offered: bool,
@@ -103,6 +106,11 @@ struct Outflow {
     sent: u64,
     marked: u64,
     confirmed: u64,
+    /// Number of payloads that are followed by no mark, and by a mark without a receipt.
+    unmarked_count: usize,
+    marked_count: usize,
+    /// Bytes of unordered messages that have been pushed since the last receipt.
+    passed: usize,
     marks: VecDeque<Mark>,
     last_mark: Time,
     last_receipt: Time,
@@ -139,14 +147,14 @@ impl Outflow {
         self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
 
-    fn pipe(&self) -> u64 {
-        self.window.pipe()
+    fn cwnd(&self) -> u64 {
+        self.window.cwnd()
     }
 
     /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up with
     /// the tree, although its own link carries nothing.
     fn offer_room(&self) -> u64 {
-        if self.is_far && !self.is_stream { MAX_PIPE } else { self.pipe() }
+        if self.is_far && !self.is_stream { MAX_CWND } else { self.cwnd() }
     }
 
     fn under_way(&self) -> u64 {
@@ -165,8 +173,9 @@ impl Outflow {
     }
 
     fn mode(&self, now: Time, is_congested: bool) -> Mode {
-        let is_full =
-            is_congested || Bound::PushWindow.is_exceeded(self.beyond_pipe(), PUSH_WINDOW);
+        let is_full = is_congested
+            || self.has_too_many()
+            || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), PUSH_WINDOW);
         match is_full || self.is_late(now) || self.intake.0.is_backlogged {
             true => Mode::BackedUp,
             false => Mode::Open,
@@ -174,12 +183,24 @@ impl Outflow {
     }
 
     fn has_room(&self) -> bool {
-        !Bound::OfferWindow.is_reached(self.beyond_pipe(), WINDOW)
+        !self.has_too_many() && !Bound::OfferWindow.is_reached(self.beyond_cwnd(), WINDOW)
+    }
+
+    /// Whether as many messages are under way as the neighbour has room for after it has asked for offers (`room`).
+    fn has_too_many(&self) -> bool {
+        self.marked_count >= MAX_MESSAGES_OF_PEER / 4
+    }
+
+    /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is the limit, and it needs
+    /// work for as long as its answer may wait for a processor.
+    fn batch_room(&self) -> u64 {
+        let rate = self.served_rate.0.saturating_sub(ASSUMED_RATE);
+        ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
     }
 
     /// Bytes under way beyond those that the length of the link holds.
-    fn beyond_pipe(&self) -> usize {
-        usize::try_from(self.under_way().saturating_sub(self.pipe())).unwrap_or(usize::MAX)
+    fn beyond_cwnd(&self) -> usize {
+        usize::try_from(self.under_way().saturating_sub(self.cwnd())).unwrap_or(usize::MAX)
     }
 
     /// The time from which an offer may be made. None while the link is in use.
@@ -191,7 +212,7 @@ impl Outflow {
     /// The bytes that this link takes of the window, and until when. A transfer that lasts longer than
     /// at `rate` is limited by its receiver, and leaves the uplink to others.
     fn load(&self, now: Time, rate: u64) -> Option<(u64, Time)> {
-        // Most offers to another region are put off.
+        // Most offers to another region are deferred.
         let offer = match self.offer {
             Some((bytes, at)) if !self.is_far => Some((bytes, at + OFFER_HOLD)),
             _ => None,
@@ -207,14 +228,15 @@ impl Outflow {
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
         let is_fast = duration_of(WINDOW as u64, self.served_rate.0) <= LOCAL;
-        let load = if self.is_short() && !is_fast && !self.is_batch {
-            // On a short and thin link, the pipe shows only the burst that a rate limiter has once let through.
+        let load = if self.is_batch && self.batch_room() > 0 {
+            0
+        } else if self.is_short() && !is_fast && !self.is_batch {
+            // On a short and thin link, the cwnd shows only the burst that a rate limiter has once let through.
             bytes.saturating_sub(self.window.needed_for(rate))
         } else {
-            // Long links share a whole `WINDOW`, because their pipes grow by the bytes beyond them. So do fast
-            // ones, which would otherwise stand idle while one receiver answers. And so do batches, because newer
-            // messages overtake those of a link that has to wait.
-            bytes.saturating_sub(self.pipe()) / (WINDOW / SHARED_WINDOW) as u64
+            // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So do fast
+            // ones, which would otherwise stand idle while one receiver answers. And so do batches.
+            bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
         };
         Some((load, until))
     }
@@ -411,8 +433,17 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.is_far)
     }
 
-    pub fn is_short(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(Outflow::is_short)
+    /// The bytes by which an offer over a link may be longer, and the further bytes for small messages.
+    pub fn offer_room(&self, conn: Conn) -> (usize, usize) {
+        self.links
+            .get(&conn)
+            .map_or((0, 0), |link| (link.offer_room() as usize, link.batch_room() as usize))
+    }
+
+    /// Takes some of the room that a link reserves for unordered messages, however full its window is.
+    pub fn reserve_passing(&mut self, conn: Conn, bytes: usize) -> bool {
+        let link = self.links.get_mut(&conn).filter(|link| link.passed < WINDOW);
+        link.map(|link| link.passed += bytes).is_some()
     }
 
     pub fn longest_round_trip(&self) -> Duration {
@@ -436,7 +467,7 @@ impl Uplink {
 
     /// Whether the window of a link has room for this many further bytes.
     pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
-        let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.pipe();
+        let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.cwnd();
         !self.is_congested(conn) && self.links.get(&conn).is_some_and(fits)
     }
 
@@ -476,6 +507,7 @@ impl Uplink {
     fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.sent += bytes as u64;
+        link.unmarked_count += 1;
         let least =
             if now.since(link.last_mark) < MAX_DELAY { EARLY_MARK_BYTES } else { MARK_BYTES };
         if link.sent - link.marked >= least {
@@ -494,7 +526,9 @@ impl Uplink {
                 }
                 link.serial += 1;
                 let (serial, total) = (link.serial, link.sent);
-                link.marks.push_back(Mark { serial, total, at: turn.now, was_offered });
+                let count = std::mem::take(&mut link.unmarked_count);
+                link.marked_count += count;
+                link.marks.push_back(Mark { serial, total, count, at: turn.now, was_offered });
             } else if !was_offered {
                 continue;
             }
@@ -540,6 +574,7 @@ impl Uplink {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
             (link.confirmed, link.last_receipt) = (mark.total, now);
+            (link.marked_count, link.passed) = (link.marked_count - mark.count, 0);
             link.marks.pop_front();
             link.window.confirm(now, link.confirmed, was_late);
         }

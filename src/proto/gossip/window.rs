@@ -1,6 +1,7 @@
 //! The bytes that one link may have under way because of its length.
 //!
-//! As in BBR (Cardwell and others, 2016), that is twice the product of the measured rate and the shortest
+//! As in BBR (Cardwell and others, 2016), this congestion window (*cwnd*) is
+//! twice the product of the measured rate and the shortest
 //! round trip. So it doubles in each round trip until the link is full. TCP does the congestion control;
 //! this only keeps TCP busy, and its queue short.
 
@@ -14,7 +15,7 @@ const FIRST_RATE: u64 = 12_500_000;
 /// Maximum bytes before the first measurement. A slow link would take many seconds for more.
 const MAX_FIRST: u64 = 1 << 20;
 /// Maximum bytes. Linux buffers no more for a socket by default.
-pub(super) const MAX_PIPE: u64 = 4 << 20;
+pub(super) const MAX_CWND: u64 = 4 << 20;
 /// The multiple of the measured product that may be under way.
 const GAIN: u64 = 2;
 
@@ -27,7 +28,7 @@ pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
 pub(super) struct Window {
     round_trip: Option<Duration>,
     /// None until the first measurement.
-    pipe: Option<u64>,
+    cwnd: Option<u64>,
     /// The start of the present measurement, and the bytes that were confirmed by then.
     measuring: (Time, u64),
     /// The last rate of the link while it was full, in bytes a second, and its time.
@@ -42,7 +43,7 @@ impl Window {
             .replace(least)
             .is_some_and(|old| is_longer(least, old) || is_longer(old, least))
         {
-            self.pipe = None;
+            self.cwnd = None;
         }
     }
 
@@ -52,16 +53,16 @@ impl Window {
 
     fn in_a_round_trip(&self, rate: u64) -> u64 {
         let bytes = self.round_trip().as_micros() * u128::from(rate) / 1_000_000;
-        u64::try_from(bytes).unwrap_or(u64::MAX).min(MAX_PIPE)
+        u64::try_from(bytes).unwrap_or(u64::MAX).min(MAX_CWND)
     }
 
     /// The bytes under way that keep the link busy at this rate.
     pub fn needed_for(&self, rate: u64) -> u64 {
-        (GAIN * self.in_a_round_trip(rate)).min(MAX_PIPE)
+        (GAIN * self.in_a_round_trip(rate)).min(MAX_CWND)
     }
 
-    pub fn pipe(&self) -> u64 {
-        self.pipe.unwrap_or_else(|| self.in_a_round_trip(FIRST_RATE).min(MAX_FIRST))
+    pub fn cwnd(&self) -> u64 {
+        self.cwnd.unwrap_or_else(|| self.in_a_round_trip(FIRST_RATE).min(MAX_FIRST))
     }
 
     /// Begins a measurement, because an idle link has got bytes to carry.
@@ -78,8 +79,8 @@ impl Window {
         }
         self.measuring = (now, confirmed);
         let rate = rate_of(bytes, time);
-        let (before, needed) = (self.pipe(), self.needed_for(rate));
-        self.pipe =
+        let (before, needed) = (self.cwnd(), self.needed_for(rate));
+        self.cwnd =
             Some(if was_late { needed.max(before - before / 4) } else { needed.max(before) });
         self.full_rate = was_late.then_some((rate, now));
     }
@@ -92,21 +93,21 @@ mod tests {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
 
     /// The window after each of some round trips over a link that carries this many bytes in each.
-    fn pipes(capacity: u64, count: usize) -> Vec<u64> {
+    fn cwnds(capacity: u64, count: usize) -> Vec<u64> {
         let (mut window, mut now, mut confirmed) = (Window::default(), Time::default(), 0);
         window.set_round_trip(ROUND_TRIP);
         let step = |_| {
-            (now, confirmed) = (now + ROUND_TRIP, confirmed + window.pipe().min(capacity));
-            window.confirm(now, confirmed, window.pipe() > 4 * capacity);
-            window.pipe()
+            (now, confirmed) = (now + ROUND_TRIP, confirmed + window.cwnd().min(capacity));
+            window.confirm(now, confirmed, window.cwnd() > 4 * capacity);
+            window.cwnd()
         };
         (0..count).map(step).collect()
     }
 
     #[test]
     fn the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one() {
-        assert_eq!(pipes(100 << 20, 3), [2 << 20, MAX_PIPE, MAX_PIPE]);
-        assert_eq!(pipes(600_000, 3), [1_200_000; 3]);
-        assert!((20_000..=40_000).contains(&pipes(10_000, 20)[19]));
+        assert_eq!(cwnds(100 << 20, 3), [2 << 20, MAX_CWND, MAX_CWND]);
+        assert_eq!(cwnds(600_000, 3), [1_200_000; 3]);
+        assert!((20_000..=40_000).contains(&cwnds(10_000, 20)[19]));
     }
 }

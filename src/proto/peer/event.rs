@@ -11,6 +11,7 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::{Conn, OpenError, Remote, RequestId};
 use crate::proto::membership::registry::Record;
+use crate::proto::message::Tag;
 use crate::proto::message::claims::{FencingToken, ToVoter};
 use crate::proto::message::last_holders::NeededWrites;
 use crate::proto::message::tags::TaggedMember;
@@ -147,6 +148,8 @@ pub(super) enum PeerEvent {
     GrantIncomplete { lacks_writes: bool },
     /// The data for which a delivery waits does not arrive by itself.
     DeliveryStalled,
+    /// Such a delivery waits for the messages of this origin from the first number up to the second.
+    GapStalled(Tag, u64, u64),
 }
 
 /// The reply to a neighbour that has sent its records.

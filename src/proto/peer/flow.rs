@@ -60,14 +60,20 @@ impl PeerMachine {
             }
             _ => {}
         }
+        self.share_undelivered();
         let (turn, had_signals) = (&mut self.cx.turn(), self.gossip.uplink.has(conn));
-        let overtaken = self.order.overtaken(self.gossip.uplink.is_short(conn));
-        let result = self.gossip.on_signal(turn, conn, signal, &overtaken);
+        let result = self.gossip.on_signal(turn, conn, signal);
         if !had_signals && self.gossip.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
         self.replica.set_stream(conn, self.gossip.uplink.is_stream(conn));
         result
+    }
+
+    /// Tells gossip which messages wait for their delivery, so that it keeps them and slows their senders.
+    pub(super) fn share_undelivered(&mut self) {
+        let undelivered = self.order.undelivered(&self.cx, &self.gossip);
+        self.gossip.set_undelivered(self.cx.now(), undelivered);
     }
 
     /// Handles the answer to a ping, which has taken this long.
@@ -189,8 +195,9 @@ impl PeerMachine {
         self.replica.on_message(&mut self.cx.turn(), conn, message, &paths)
     }
 
-    /// Ends a turn: counts its payloads, and uses the room that is left.
-    pub(super) fn control_flow(&mut self) {
+    /// Ends a turn: counts its payloads, and uses the room that is left. Small messages come by the thousand, so after
+    /// one of them that is left to a turn of its own.
+    pub(super) fn control_flow(&mut self, was_small_message: bool) {
         let (is_leaving, plumtree) = (self.cx.own.is_leaving(), &mut self.gossip);
         let turn = &mut self.cx.turn();
         plumtree.uplink.count(turn.now, &mut plumtree.sent);
@@ -198,6 +205,9 @@ impl PeerMachine {
         plumtree.uplink.send_marks(turn);
         if is_leaving {
             return;
+        }
+        if was_small_message && self.gossip.owes_any() {
+            return self.next_offer.set_earlier(self.cx.now());
         }
         let pause = self.pings.measure(&mut self.cx, &self.gossip);
         if let Some(at) = pause.or_else(|| self.use_uplink()) {
@@ -209,15 +219,15 @@ impl PeerMachine {
     fn use_uplink(&mut self) -> Option<Time> {
         let (turn, gossip, replica) = (&mut self.cx.turn(), &mut self.gossip, &mut self.replica);
         replica.feed_streams(turn, &mut gossip.uplink);
-        gossip.feed_streams(turn);
+        gossip.push_owed(turn);
         loop {
-            match gossip.uplink.next_offer(turn.now, gossip.creditors().chain(replica.creditors()))
+            match gossip
+                .uplink
+                .next_offer(turn.now, gossip.owing_links().chain(replica.owing_links()))
             {
-                NextOffer::Now(Traffic::Messages, conn, pipe) => {
-                    gossip.make_offer(turn, conn, pipe)
-                }
-                NextOffer::Now(Traffic::Writes, conn, pipe) => {
-                    replica.make_offer(turn, &mut gossip.uplink, conn, pipe)
+                NextOffer::Now(Traffic::Messages, conn, _) => gossip.make_offer(turn, conn),
+                NextOffer::Now(Traffic::Writes, conn, cwnd) => {
+                    replica.make_offer(turn, &mut gossip.uplink, conn, cwnd)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -58,7 +58,10 @@ impl PeerMachine {
             Input::Congested { conn } => self.gossip.set_congested(conn, true),
             Input::Relieved { conn } => {
                 self.gossip.set_congested(conn, false);
-                self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
+                // Only a link without offers has left messages out meanwhile.
+                if !self.gossip.uplink.has(conn) {
+                    self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
+                }
                 // Only links carry messages of the store.
                 if self.cx.connections.is_link(conn) {
                     self.replica.begin_sync(&mut self.cx.turn(), conn);

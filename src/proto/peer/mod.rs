@@ -103,6 +103,7 @@ use crate::proto::base::time::{Time, offset_words};
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::gossip::Counters;
 use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::gossip::uplink::LARGE;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
@@ -580,6 +581,7 @@ impl PeerMachine {
         // Messages come by the thousand. A timer that one of them sets to now gets a turn of its own.
         let is_message = is_publishing
             || matches!(&input, Input::Received { message, .. } if message.gossip().is_some());
+        let is_small_message = matches!(&input, Input::Received { message, .. } if message.gossip().is_some_and(|gossip| gossip.payload.len() < LARGE));
         let has_timers = !is_message || self.next_due.is_some_and(|due| due <= now);
         self.step(|peer| peer.input(input));
         if !is_publishing {
@@ -600,7 +602,7 @@ impl PeerMachine {
         self.step(Self::check_data);
         self.step(Self::check_tags);
         self.step(Self::tick_custody);
-        self.control_flow();
+        self.control_flow(is_small_message);
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
@@ -691,7 +693,10 @@ impl PeerMachine {
                 self.start_sync_round();
             }
             Part::Inspector => self.inspector.wake(cx),
-            Part::Order => self.with_order(DeliveryOrder::wake),
+            Part::Order => {
+                self.with_order(DeliveryOrder::wake);
+                self.share_undelivered();
+            }
             Part::Calls => self.calls.wake(cx),
             Part::Claims => self.claims.wake(cx),
             Part::Connections => {

@@ -246,6 +246,9 @@ impl PeerMachine {
                 self.order.count_incomplete_grant(cx, lacks_writes)
             }
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
+            PeerEvent::GapStalled(tag, first, end) => {
+                self.gossip.request_gap(&mut self.cx.turn(), tag, first..end)
+            }
         }
     }
 

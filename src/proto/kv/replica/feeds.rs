@@ -128,7 +128,7 @@ impl Source {
 pub(super) struct Feeds {
     links: SortedMap<Conn, Feed>,
     /// The links that need an offer.
-    creditors: SortedSet<Conn>,
+    owing: SortedSet<Conn>,
     /// The links with writes that wait for their stream.
     streams: SortedSet<Conn>,
     sources: SortedMap<Conn, Source>,
@@ -140,14 +140,14 @@ impl Feeds {
     /// Has writes offered over a link. Returns false if the neighbour knows no offers.
     pub fn owe(&mut self, conn: Conn) -> bool {
         let is_known = self.links.contains_key(&conn);
-        self.creditors.extend(is_known.then_some(conn));
+        self.owing.extend(is_known.then_some(conn));
         is_known
     }
 
     /// Drops the writes that wait for streams. Their neighbours get offers instead.
     pub fn drop_queues(&mut self) {
         for (conn, feed) in self.links.iter_mut() {
-            self.creditors.extend(feed.drop_queue().then_some(*conn));
+            self.owing.extend(feed.drop_queue().then_some(*conn));
         }
     }
 
@@ -159,7 +159,7 @@ impl Feeds {
     /// Returns true if writes were being fetched over the link.
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.links.remove(&conn);
-        self.creditors.remove(&conn);
+        self.owing.remove(&conn);
         self.streams.remove(&conn);
         self.sources.remove(&conn).is_some()
     }
@@ -180,7 +180,7 @@ impl Replication {
         if is_wanted {
             feed.stream.get_or_insert_default();
         } else if feed.stream.is_some() {
-            self.feeds.creditors.extend(feed.drop_queue().then_some(conn));
+            self.feeds.owing.extend(feed.drop_queue().then_some(conn));
             feed.stream = None;
         }
     }
@@ -198,7 +198,7 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
     ) {
-        let Feeds { links, creditors, streams, sources, last_push } = &mut self.feeds;
+        let Feeds { links, owing, streams, sources, last_push } = &mut self.feeds;
         match from.and_then(|conn| sources.get_mut(&conn)) {
             Some(source) => source.progress = turn.now,
             None if from.is_some() => *last_push = turn.now,
@@ -218,7 +218,7 @@ impl Replication {
             let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
             feed.is_behind |= is_large || !is_eager;
             if is_large || is_eager && feed.is_behind {
-                creditors.insert(*conn);
+                owing.insert(*conn);
             }
         }
         let takes_push = |conn: &Conn| {
@@ -259,24 +259,24 @@ impl Replication {
     }
 
     /// The links that need an offer, each with the time before which it gets none.
-    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        self.feeds.creditors.iter().filter_map(|conn| {
+    pub(crate) fn owing_links(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
+        self.feeds.owing.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
             let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
             Some((Traffic::Writes, *conn, feed.next_offer))
         })
     }
 
-    /// Makes an offer over a link, which has room for `pipe` bytes because of its length.
+    /// Makes an offer over a link, which has room for `cwnd` bytes because of its length.
     pub(crate) fn make_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         uplink: &mut Uplink,
         conn: Conn,
-        pipe: usize,
+        cwnd: usize,
     ) {
-        self.feeds.creditors.remove(&conn);
-        self.feeds.links.entry(conn).or_default().offered = Some(FRAME + pipe);
+        self.feeds.owing.remove(&conn);
+        self.feeds.links.entry(conn).or_default().offered = Some(FRAME + cwnd);
         uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
         turn.send(conn, Exchange::Offer(self.deliverable()));
     }
@@ -403,7 +403,7 @@ impl Replication {
             if is_fruitless {
                 feed.next_offer = turn.now + FRUITLESS_PAUSE;
             }
-            self.feeds.creditors.extend((has_more == Some(true)).then_some(conn));
+            self.feeds.owing.extend((has_more == Some(true)).then_some(conn));
             self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
         }
     }

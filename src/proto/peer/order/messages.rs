@@ -3,15 +3,19 @@
 
 use std::time::Duration;
 
-use super::{DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, Sources, Waiting};
+use super::new_messages::HistoryEnd;
+use super::{
+    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, Sources, Waiting, wait_limit,
+};
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
+use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_AGE;
-use crate::proto::gossip::answers::Overtaken;
-use crate::proto::gossip::delivered::Arrival;
+use crate::proto::gossip::delivered::{Arrival, Undelivered};
 use crate::proto::gossip::list::share_of;
-use crate::proto::gossip::uplink::LARGE;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::gossip::room::MAX_STALL;
 use crate::proto::machine::Conn;
 use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::Tag;
@@ -20,9 +24,6 @@ use crate::proto::peer::context::Context;
 
 /// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
 const RISK_CHECK_BYTES: usize = 1 << 20;
-/// Bytes of the list that the waiting messages of a publisher take when its pushes are stopped. That is more than one window
-/// of pushes brings, so a short delay costs no speed. It leaves room for those under way before messages are at risk.
-const OVERTAKING_BYTES: usize = 3 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
 /// Time that the request for new messages may spend on its link. Without it the first of them could count as old.
@@ -61,43 +62,45 @@ impl DeliveryOrder {
         }
     }
 
-    /// The publishers of which many small messages wait for an earlier one. Large messages are always offered in order.
-    ///
-    /// Over a long link, offers alone would be much slower than pushes. There only the wait for a history counts: it ends
-    /// soon, and each link that begins in a flood seems long.
-    pub fn overtaken(&self, is_link_short: bool) -> Overtaken {
-        let awaited = |line: &OriginQueue| {
-            let first = line.messages().next()?;
-            let (bytes, next) = (first.gossip.payload.len(), self.sequences.next(&first.tag)?);
-            let are_many = bytes < LARGE && line.waiting.len() * share_of(bytes) > OVERTAKING_BYTES;
-            let counts = is_link_short || !self.sequences.is_past_history(&first.tag);
-            (are_many && counts && next < first.gossip.number).then_some((first.tag, next))
+    /// The publishers whose messages wait.
+    pub fn undelivered(&self, cx: &Context, gossip: &Plumtree) -> SortedMap<Tag, Undelivered> {
+        let of_line = |line: &OriginQueue| {
+            let (tag, first) =
+                line.messages().next().map(|first| (first.tag, first.gossip.number))?;
+            let is_gone = self
+                .sequences
+                .next(&tag)
+                .is_some_and(|next| next < first && gossip.is_gone(cx.now(), tag, next));
+            // A sender that had to wait much longer would leave this peer behind, and so the wait would lose messages.
+            let makes_progress =
+                !is_gone && cx.now() < line.advanced + wait_limit(cx).min(MAX_STALL / 2);
+            Some((tag, Undelivered { first, makes_progress }))
         };
-        self.lines.values().filter_map(awaited).collect()
+        self.lines.values().filter_map(of_line).collect()
     }
 
     /// Delivers the messages that the list will drop soon. Streams read them from there, and need some time for that.
     fn release_at_risk(&mut self, cx: &mut Context, from: Sources<'_>) {
-        let (list, mut ends) = (from.gossip.list(), Vec::new());
-        let all = self.lines.values().flat_map(|line| line.messages());
-        let last_position =
-            all.map(|message| message.position).min().and_then(|first| list.last_at_risk(first));
-        for (id, line) in &self.lines {
-            let Some(first) = line.messages().next() else { continue };
-            let oldest = line.messages().filter(|message| Some(message.position) <= last_position);
-            let last = oldest.map(|message| message.gossip.number).max();
-            ends.extend(
-                last.max(list.last_at_risk_of(&first.tag, first.gossip.number))
-                    .map(|last| (*id, last)),
-            );
-        }
-        for (id, last) in ends {
-            while self
-                .lines
-                .get(&id)
-                .and_then(|line| line.messages().next())
-                .is_some_and(|first| first.gossip.number <= last)
-            {
+        let list = from.gossip.list();
+        let share = |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
+        let firsts =
+            self.lines.iter().filter_map(|(id, line)| Some((share(line.messages().next()?), *id)));
+        let mut lines: Vec<_> = firsts.collect();
+        let mut of_others: usize = lines.iter().map(|(share, _)| share).sum();
+        // The longest lines make room first.
+        sort(&mut lines);
+        for (before, id) in lines.into_iter().rev() {
+            of_others -= before;
+            while let Some(first) = self.lines.get(&id).and_then(|line| line.messages().next()) {
+                if !list.is_at_risk(
+                    &first.tag,
+                    first.gossip.number,
+                    first.position,
+                    of_others + share(first),
+                ) {
+                    of_others += share(first);
+                    break;
+                }
                 self.release_first(cx, from, id);
             }
             self.advance(cx, from, id);
@@ -130,7 +133,7 @@ impl DeliveryOrder {
                     (Some(mark), "a message of its publisher has not arrived in its turn")
                 }
             };
-        self.sequences.delivered(cx, from.gossip, &arrival, is_owed);
+        self.sequences.delivered(cx, from.gossip, &arrival);
         if mark.is_some() {
             self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
         }
@@ -153,8 +156,17 @@ impl DeliveryOrder {
 /// The subscribers that want only new messages.
 impl DeliveryOrder {
     /// Notes that the subscribers that want only new messages have all begun at this time or later.
+    ///
+    /// The time in force never moves back, because the neighbours have named the first new messages by it. A stream that
+    /// resumes from an earlier time gets all messages in their turn. Nor does it move on while a history is fetched, so
+    /// a stream that breaks meanwhile does not have to wait for that.
     pub fn set_new_since(&mut self, cx: &mut Context, time: Time) {
-        if self.new.since.replace(time) != Some(time) {
+        let is_fetched = |(tag, end): (&Tag, &HistoryEnd)| {
+            self.lines.contains_key(&LineId::Publisher(*tag))
+                && self.sequences.next(tag).is_none_or(|next| next < end.first_new)
+        };
+        if self.new.since < Some(time) && !self.new.origins.iter().any(is_fetched) {
+            self.new.since = Some(time);
             self.request_new_first(cx, cx.links());
         }
     }

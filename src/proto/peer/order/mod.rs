@@ -32,7 +32,7 @@ use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::history::KEPT_LONGER;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -122,6 +122,8 @@ struct Waiting {
 struct OriginQueue {
     /// By the number of the message or 0, and then in the order of arrival.
     waiting: SortedMap<(u64, u64), Waiting>,
+    /// The time of its last complete delivery, or since which it has not been empty.
+    advanced: Time,
     /// The last sign of progress.
     progress: Time,
     /// Number of writes that the first delivery lacked at the last check.
@@ -141,16 +143,24 @@ impl OriginQueue {
         &mut self,
         cx: &Context,
         from: Sources<'_>,
-        notices: &Notices,
+        notices: &mut Notices,
         is_store_moving: bool,
     ) {
-        let Some(Waiting { past, .. }) = self.waiting.values().next() else { return };
+        let Some(Waiting { past, since, .. }) = self.waiting.values().next() else { return };
         let store = from.replica.store();
         let missing = store.count_missing(past);
         if self.missing.replace(missing).is_some_and(|before| missing < before)
             || is_store_moving && is_at_neighbour(cx, from, past)
         {
             self.progress = cx.now();
+        }
+        // Other peers wait in line for the same snapshot, or behind this one.
+        if is_store_moving && from.replica.is_fetching(past) && cx.now().since(*since) >= SLOW {
+            for (replica, _) in past.iter().filter(|(replica, count)| store.count(replica) < *count)
+            {
+                let next = Dot { replica: replica.clone(), count: store.count(replica) + 1 };
+                notices.add_own(cx.now(), Cargo::Write(next));
+            }
         }
         let is_awaited = |cargo: &Cargo| match cargo {
             Cargo::Write(dot) => {
@@ -298,7 +308,10 @@ impl DeliveryOrder {
             return self.release(cx, from, waiting);
         }
         self.bytes += waiting.item.bytes();
-        let line = self.lines.entry(id).or_default();
+        let line = self
+            .lines
+            .entry(id)
+            .or_insert_with(|| OriginQueue { advanced: cx.now(), ..OriginQueue::default() });
         if line.waiting.last_key_value().is_some_and(|((last, _), _)| number < *last) {
             line.progress = cx.now();
         }
@@ -380,8 +393,8 @@ impl DeliveryOrder {
                 }
                 _ => None,
             };
-            line.check_writes(cx, from, &self.notices, is_store_moving);
-            if let Some((tag, numbers)) = earlier {
+            line.check_writes(cx, from, &mut self.notices, is_store_moving);
+            if let Some((tag, numbers)) = earlier.clone() {
                 line.check_messages(now, from, &mut self.notices, tag, numbers);
             }
             let Some(first) = line.waiting.values().next() else { continue };
@@ -389,6 +402,9 @@ impl DeliveryOrder {
                 needs_repair = true;
                 if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
                     self.sequences.ask(cx, *tag, link.conn);
+                }
+                if let Some((tag, numbers)) = earlier.filter(|(_, numbers)| !numbers.is_empty()) {
+                    cx.report(PeerEvent::GapStalled(tag, numbers.start, numbers.end));
                 }
             }
         }
@@ -461,7 +477,9 @@ impl DeliveryOrder {
             self.bytes -= waiting.item.bytes();
             // The deliveries behind it have waited in line for data that has arrived.
             if self.may_deliver(cx, from, id, &waiting) && waiting.since < cx.now() {
-                self.lines.entry(id).and_modify(|line| line.progress = cx.now());
+                self.lines
+                    .entry(id)
+                    .and_modify(|line| (line.progress, line.advanced) = (cx.now(), cx.now()));
             }
             self.release(cx, from, waiting);
         }

@@ -24,8 +24,6 @@ struct Sequence {
     lowest: u64,
     /// Whether a message was delivered in this sequence.
     has_delivered: bool,
-    /// Whether one of those was published after this peer's start.
-    is_past_history: bool,
     /// The links that wait for the start.
     askers: Vec<Conn>,
 }
@@ -45,10 +43,6 @@ impl Sequences {
 
     pub fn has_delivered(&self, tag: &Tag) -> bool {
         self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
-    }
-
-    pub fn is_past_history(&self, tag: &Tag) -> bool {
-        self.origins.get(tag).is_some_and(|sequence| sequence.is_past_history)
     }
 
     /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
@@ -134,18 +128,11 @@ impl Sequences {
         }
     }
 
-    pub fn delivered(
-        &mut self,
-        cx: &mut Context,
-        gossip: &Plumtree,
-        message: &Arrival,
-        is_owed: bool,
-    ) {
+    pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
         let (tag, after) = (message.tag, message.gossip.number.saturating_add(1));
         let sequence = self.origins.entry(tag).or_default();
         sequence.next = sequence.next.max(Some(gossip.skip_unordered(&tag, after)));
         sequence.has_delivered = true;
-        sequence.is_past_history |= is_owed;
         if !sequence.askers.is_empty() {
             self.answer_askers(cx, gossip, tag);
         }

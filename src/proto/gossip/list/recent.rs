@@ -1,0 +1,100 @@
+//! The index of the messages within a shorter history, for the comparisons with a peer that has that history.
+//!
+//! It is built once. After that each message enters it once and leaves it once, however many steps are compared.
+
+use std::time::Duration;
+
+use super::{MAX_COMPARED_AGE, MessageList, step_before};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::index::{IdIndex, PLACEHOLDER};
+use crate::proto::message::id::MessageId;
+
+/// Granularity of the end of a history. Rounding to it makes all peers stop comparing a message at the same time.
+const HISTORY_STEP: Duration = Duration::from_secs(5);
+/// Maximum number of different histories with an index. A further one replaces the one that was used least recently.
+const MAX_INDEXES: usize = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecentIndex {
+    history: Duration,
+    pub index: IdIndex,
+    /// It covers the log positions before this one, except those in `fresh`.
+    indexed: u64,
+    fresh: Vec<u64>,
+    /// For each origin's index: the lowest number that may be in `index`.
+    lowest: SortedMap<usize, u64>,
+}
+
+impl RecentIndex {
+    /// Adds the messages that the list has settled since the last call, and removes those that have become too old.
+    fn follow(&mut self, now: Time, list: &MessageList) {
+        let history = self.history;
+        let is_recent = |held: &super::HeldMessage<'_>| {
+            held.published() >= step_before(held.origin.clock(now), history, HISTORY_STEP)
+        };
+        let earlier = std::mem::replace(&mut self.fresh, list.fresh.clone());
+        for position in
+            earlier.into_iter().chain(self.indexed.max(list.first_position())..list.indexed)
+        {
+            if list.fresh.binary_search(&position).is_err()
+                && let Some(held) = list.entry(position).filter(is_recent)
+            {
+                self.index.insert(*held.id, position);
+                let lowest = self.lowest.entry(held.origin_index()).or_insert(u64::MAX);
+                *lowest = held.number().min(*lowest);
+            }
+        }
+        self.indexed = list.indexed;
+        self.lowest.retain(|origin, lowest| {
+            for held in list
+                .positions_in(*origin, *lowest, u64::MAX)
+                .filter_map(|position| list.entry(position))
+            {
+                if is_recent(&held) {
+                    *lowest = held.number();
+                    return true;
+                }
+                self.index.remove(held.id);
+            }
+            false
+        });
+    }
+}
+
+impl MessageList {
+    /// Lets `compare` use the index, or the part of it that lies within a shorter history.
+    pub(in crate::proto::gossip) fn with_index<T>(
+        &mut self,
+        now: Time,
+        history: Duration,
+        compare: impl FnOnce(&mut IdIndex) -> T,
+    ) -> T {
+        if history >= MAX_COMPARED_AGE {
+            return compare(&mut self.index);
+        }
+        let mut recent = self.take_recent(history);
+        recent.follow(now, self);
+        let result = compare(&mut recent.index);
+        self.recent.insert(0, recent);
+        self.recent.truncate(MAX_INDEXES);
+        result
+    }
+
+    fn take_recent(&mut self, history: Duration) -> RecentIndex {
+        if let Some(place) = self.recent.iter().position(|recent| recent.history == history) {
+            return self.recent.remove(place);
+        }
+        let mut recent = RecentIndex { history, ..RecentIndex::default() };
+        for id in &self.placeholders {
+            recent.index.insert(*id, PLACEHOLDER);
+        }
+        recent
+    }
+
+    pub(super) fn remove_from_recent(&mut self, id: &MessageId) {
+        for recent in &mut self.recent {
+            recent.index.remove(id);
+        }
+    }
+}

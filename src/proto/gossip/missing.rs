@@ -1,0 +1,178 @@
+//! The messages that neighbours have and this peer lacks, as runs of numbers.
+//!
+//! A run of ten thousand messages costs as much as a single one, and each origin has one timer. Each neighbour is asked
+//! once for each message that it has named. If none of them sends it, anti-entropy does.
+
+use std::time::Duration;
+
+use super::runs::{RunSet, without};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::message::{Runs, Tag};
+
+/// Maximum number of runs that are remembered of one link. A neighbour that announces fake messages therefore displaces
+/// no others.
+const MAX_RUNS_OF_LINK: usize = 4_096;
+/// Interval at which messages on their way are checked. Their link may have been lost.
+pub(super) const RECHECK: Duration = Duration::from_millis(200);
+
+/// Missing messages that one neighbour has.
+#[derive(Debug)]
+struct Source {
+    conn: Conn,
+    runs: Runs,
+    /// When they are requested. Once they are, when that request is given up.
+    due: Time,
+    is_requested: bool,
+}
+
+#[derive(Debug, Default)]
+struct Gaps {
+    sources: Vec<Source>,
+    /// Number of requests in a row that were given up.
+    failures: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Missing {
+    origins: SortedMap<Tag, Gaps>,
+    /// Number of the runs of each link.
+    runs: SortedMap<Conn, usize>,
+}
+
+impl Missing {
+    /// Notes messages that can be requested over a link from `due` on. Returns false if there is no room.
+    pub fn add(&mut self, conn: Conn, tag: Tag, mut runs: Runs, due: Time) -> bool {
+        let (used, count) = (self.runs.entry(conn).or_default(), runs.len());
+        runs.truncate(MAX_RUNS_OF_LINK.saturating_sub(*used));
+        *used += runs.len();
+        let fits = runs.len() == count;
+        if !runs.is_empty() {
+            let source = Source { conn, runs, due, is_requested: false };
+            self.origins.entry(tag).or_default().sources.push(source);
+        }
+        fits
+    }
+
+    /// Forgets the numbers of an origin below `held_from` that a neighbour has named. Returns whether there were any.
+    pub fn remove_below(&mut self, conn: Conn, tag: Tag, held_from: u64) -> bool {
+        let is_affected = |source: &Source| {
+            source.conn == conn && source.runs.first().is_some_and(|(first, _)| *first < held_from)
+        };
+        let has_any = self.sources(&tag).any(is_affected);
+        if has_any {
+            self.change(tag, |gaps| {
+                for source in gaps.sources.iter_mut().filter(|source| is_affected(source)) {
+                    source.runs = without(&source.runs, &[(0, held_from)]);
+                }
+            });
+        }
+        has_any
+    }
+
+    /// The runs of an origin that are named by some neighbour. Some may have arrived since.
+    pub fn named(&self, tag: &Tag) -> impl Iterator<Item = &Runs> {
+        self.sources(tag).map(|source| &source.runs)
+    }
+
+    /// The open requests for the messages of an origin.
+    pub fn requested(&self, tag: &Tag) -> impl Iterator<Item = (Conn, &Runs)> {
+        self.sources(tag)
+            .filter(|source| source.is_requested)
+            .map(|source| (source.conn, &source.runs))
+    }
+
+    /// Forgets the messages of an origin that have arrived, and the requests that have failed. `is_arriving` gives
+    /// whether a link carries a part of a message, and None if it has ended.
+    pub fn update(
+        &mut self,
+        now: Time,
+        tag: Tag,
+        seen: &RunSet,
+        is_arriving: impl Fn(Conn) -> Option<bool>,
+    ) {
+        self.change(tag, |Gaps { sources, failures }| {
+            sources.retain_mut(|source| {
+                let Some(is_arriving) = is_arriving(source.conn) else { return false };
+                source.runs = seen.lacking(&source.runs);
+                if source.is_requested && source.runs.is_empty() {
+                    *failures = 0;
+                }
+                let has_failed = source.is_requested
+                    && source.due <= now
+                    && !is_arriving
+                    && !source.runs.is_empty();
+                *failures = failures.saturating_add(has_failed.into());
+                !has_failed
+            });
+        });
+    }
+
+    /// Takes the requests that are due, except for the messages that are `under_way`. `delay` is a few round trips.
+    pub fn take_requests(
+        &mut self,
+        now: Time,
+        tag: Tag,
+        mut under_way: Runs,
+        delay: Duration,
+    ) -> Vec<(Conn, Runs)> {
+        under_way.extend(self.requested(&tag).flat_map(|(_, runs)| runs));
+        under_way.sort_unstable();
+        let mut requests = Vec::new();
+        self.change(tag, |Gaps { sources, failures }| {
+            for source in
+                sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
+            {
+                let wanted = without(&source.runs, &under_way);
+                if !wanted.is_empty() {
+                    source.runs = without(&source.runs, &wanted);
+                    under_way.extend(&wanted);
+                    under_way.sort_unstable();
+                    requests.push((source.conn, wanted));
+                }
+            }
+            // Back off exponentially, because a neighbour may be slow under load.
+            let due = now + delay.saturating_mul(2 << (*failures).min(5));
+            let requested = requests.iter().cloned();
+            sources.extend(requested.map(|(conn, runs)| Source {
+                conn,
+                runs,
+                due,
+                is_requested: true,
+            }));
+        });
+        requests
+    }
+
+    /// The time at which an origin has to be checked again. None if nothing of it is missing.
+    pub fn next_check(&self, now: Time, tag: &Tag) -> Option<Time> {
+        self.sources(tag)
+            .map(|source| if source.due > now { source.due } else { now + RECHECK })
+            .min()
+    }
+
+    pub fn link_down(&mut self, conn: Conn) {
+        self.runs.remove(&conn);
+    }
+
+    fn sources(&self, tag: &Tag) -> impl Iterator<Item = &Source> {
+        self.origins.get(tag).into_iter().flat_map(|gaps| &gaps.sources)
+    }
+
+    /// Changes the sources of an origin, and keeps the count of each link's runs.
+    fn change(&mut self, tag: Tag, change: impl FnOnce(&mut Gaps)) {
+        let Some(gaps) = self.origins.get_mut(&tag) else { return };
+        for source in &gaps.sources {
+            self.runs.entry(source.conn).and_modify(|used| *used -= source.runs.len());
+        }
+        change(gaps);
+        gaps.sources.retain(|source| !source.runs.is_empty());
+        for source in &gaps.sources {
+            self.runs.entry(source.conn).and_modify(|used| *used += source.runs.len());
+        }
+        if gaps.sources.is_empty() {
+            self.origins.remove(&tag);
+        }
+    }
+}

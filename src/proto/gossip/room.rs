@@ -1,0 +1,175 @@
+//! How many further messages this peer takes, so that a receiver that makes progress sets the pace.
+//!
+//! The *backlog* of an origin is its held messages from the lowest one that is owed to a neighbour, or waits for its
+//! delivery here. A peer with a backlog asks for offers instead of pushes, and accepts only those messages that fit.
+//! Its neighbours then owe more, and so the wait reaches the publisher, which is `Busy`.
+//!
+//! A message waits only for lower numbers of its own origin, so waiting peers form no cycle. No peer waits for a
+//! neighbour that is slow or stuck (docs/design/slow-links.md).
+//!
+//! A backlog is measured in bytes of the publisher's quota ([`share_of`]):
+//!
+//! | part of the quota | from there on |
+//! | --- | --- |
+//! | a quarter | the peer asks for offers. Another quarter may be under way as pushes |
+//! | half | it defers offers, if the messages wait for their delivery |
+//! | all but a margin | it defers offers, if they are owed |
+//! | three quarters | it delivers waiting messages as incomplete (`peer::order`) |
+//! | all | a publisher is `Busy`, and the list drops messages |
+
+use std::time::Duration;
+
+use super::MAX_PAYLOAD;
+use super::delivered::Undelivered;
+use super::link::Link;
+use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
+use super::owed::OwedRange;
+use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::message::Tag;
+
+/// Time after which this peer no longer waits for a neighbour that defers every offer, in addition to the time that
+/// the neighbour needs to pass a full backlog on.
+pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
+/// Bytes of the messages before the first owed one that are kept too. They may be on their way, and are requested
+/// again if a link or a peer fails.
+const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
+/// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
+pub(super) const FIRST_COMPARISON: Duration = Duration::from_secs(2);
+
+impl Plumtree {
+    pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: SortedMap<Tag, Undelivered>) {
+        if !undelivered.is_empty() {
+            self.watch_backlogs(now);
+        }
+        self.undelivered = undelivered;
+    }
+
+    pub(super) fn watch_backlogs(&mut self, now: Time) {
+        self.timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
+    }
+
+    /// Decides which neighbours are left behind, and tells the list which messages are still needed.
+    pub(super) fn review_backlogs(&mut self, now: Time) {
+        let pace = self.uplink.pace(now);
+        self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
+        for (conn, link) in &mut self.links {
+            let is_slow = self.owing.contains(conn) && pace.is_slow(*conn);
+            link.slow_since = is_slow.then(|| link.slow_since.unwrap_or(now));
+        }
+        let waiting = self.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
+        let needed = lowest_of(self.kept(now, None).chain(waiting));
+        if self.list.set_needed(now, needed) || !self.owing.is_empty() {
+            self.watch_backlogs(now);
+        }
+    }
+
+    /// The links with owed messages for which this peer waits.
+    fn awaited_links(&self, now: Time) -> impl Iterator<Item = (Conn, &Link)> {
+        let links = self.owing.iter().filter_map(|conn| Some((*conn, self.links.get(conn)?)));
+        links.filter(move |(_, link)| !link.is_left_behind(now))
+    }
+
+    /// The number from which messages are kept for a neighbour, unless that has stalled.
+    fn kept_from(&self, now: Time, range: &OwedRange) -> Option<u64> {
+        let has_stalled = range.deferred.is_some_and(|(_, at)| now.since(at) > self.stall_limit);
+        if has_stalled { None } else { range.kept_from }
+    }
+
+    /// Each origin with the number from which it is kept, once for each link but `except`.
+    fn kept(&self, now: Time, except: Option<Conn>) -> impl Iterator<Item = (Tag, u64)> {
+        let links = self.awaited_links(now).filter(move |(conn, _)| Some(*conn) != except);
+        let ranges = links.flat_map(|(_, link)| link.owed.origins());
+        ranges.filter_map(move |(tag, range)| Some((*tag, self.kept_from(now, range)?)))
+    }
+
+    fn awaited_deliveries(&self) -> impl Iterator<Item = (Tag, u64)> {
+        let moving = self.undelivered.iter().filter(|(_, waiting)| waiting.makes_progress);
+        moving.map(|(tag, waiting)| (*tag, waiting.first))
+    }
+
+    /// Bytes that the backlog of one origin may have. Origins that are behind at the same time share half of the list.
+    fn fair_share(&self, now: Time) -> usize {
+        let owed = self.awaited_links(now).map(|(_, link)| link.owed.origins().len());
+        MAX_BYTES / 2 / owed.fold(self.undelivered.len().max(1), usize::max)
+    }
+
+    /// Bytes of an origin's messages from `number` on that this peer can take from its neighbours.
+    pub(super) fn room_for(&self, now: Time, tag: &Tag, number: u64) -> usize {
+        let owed = self
+            .awaited_links(now)
+            .filter_map(|(_, link)| self.kept_from(now, link.owed.origins().get(tag)?));
+        let waiting = self.undelivered.get(tag).filter(|waiting| waiting.makes_progress);
+        let fair_share = self.fair_share(now);
+        let left = |limit: usize, first: Option<u64>| {
+            let backlog = self.list.share_between(tag, first.unwrap_or(number).min(number)..number);
+            limit.min(fair_share).saturating_sub(backlog)
+        };
+        let for_neighbours = left(MAX_BYTES_OF_PEER - MARGIN_BYTES, owed.min());
+        for_neighbours.min(left(MAX_BYTES_OF_PEER / 2, waiting.map(|waiting| waiting.first)))
+    }
+
+    /// Whether this peer has to choose the messages that it takes over a link. Its own messages do not count, and nor do
+    /// those that it owes to the same neighbour, because that neighbour's pushes add to neither.
+    pub(super) fn is_backlogged(&self, now: Time, conn: Conn) -> bool {
+        let mut backlogs = lowest_of(self.kept(now, Some(conn)).chain(self.awaited_deliveries()));
+        backlogs.remove(&self.author.tag());
+        let shares =
+            backlogs.iter().map(|(tag, first)| self.list.share_between(tag, *first..u64::MAX));
+        shares.sum::<usize>() > MAX_BYTES_OF_PEER / 4
+    }
+
+    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
+    /// there is no other member.
+    pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
+        let tag = self.author.tag();
+        let fits = |range: &OwedRange| {
+            let Some(first) = self.kept_from(now, range) else { return true };
+            let (count, held) = self.list.held_between(&tag, first..u64::MAX);
+            let margin = if range.moved > 0 { MARGIN_BYTES } else { 0 };
+            // This margin grows with the transfer, so that a burst of small messages can fill the whole quota.
+            let margin_count = (range.moved as usize / 2).min(MARGIN_BYTES / share_of(0));
+            count + margin_count < MAX_MESSAGES_OF_PEER
+                && held + margin + cost_of(bytes) <= MAX_BYTES_OF_PEER
+                && self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now)
+        };
+        let is_only_copy = |position| !is_alone && self.may_be_only_copy(now, position);
+        bytes > MAX_PAYLOAD
+            || self
+                .awaited_links(now)
+                .filter_map(|(_, link)| link.owed.origins().get(&tag))
+                .all(fits)
+                && !self.list.dropped_for(&tag, cost_of(bytes)).any(is_only_copy)
+    }
+
+    /// Whether no neighbour may be able to pass on an own message yet.
+    fn may_be_only_copy(&self, now: Time, position: u64) -> bool {
+        let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
+            return false;
+        };
+        let mut links = self.links.values().filter(|link| !link.guest);
+        if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
+            return true;
+        }
+        // A new link gets no offers before its first signal, so the message may be withheld and not owed.
+        self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position)) && {
+            // Neighbours may seem slow only because this peer's own uplink is.
+            let pace = self.uplink.pace(now);
+            // A guest may be gone before the message has arrived.
+            let mut fast =
+                self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
+            !fast.any(|(_, link)| link.known.get(position))
+        }
+    }
+}
+
+/// The lowest number of each origin.
+fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
+    let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
+    for (tag, number) in numbers {
+        lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);
+    }
+    lowest
+}
