@@ -565,6 +565,58 @@ fn a_new_message_does_not_wait_for_a_history_that_its_subscriber_does_not_want()
 }
 
 #[test]
+fn a_stream_that_resumes_after_another_has_begun_gets_each_new_message() {
+    // The stream has begun at this run of its peer, or at an earlier one.
+    for has_begun_here in [true, false] {
+        let mut load = network(0, 3, None);
+        let publisher = load.peers[0];
+        load.offer(publisher, &Job::Publish(4_000), 1_000, Duration::ZERO);
+        load.run_for(10 * SECOND);
+        let began = load.world.now;
+        load.offer(publisher, &Job::Publish(10_000), 60, SECOND / 4);
+        load.run_for(4 * SECOND);
+        let newcomer = load.add_peer();
+        load.world.set_rates(newcomer, Rates::mbit(1.0));
+        if has_begun_here {
+            load.world.command(newcomer, ToPeerMachine::NewSince(began));
+            load.run_for(3 * SECOND);
+        }
+        load.world.command(newcomer, ToPeerMachine::NewSince(load.world.now));
+        load.run_for(3 * SECOND);
+        load.world.command(newcomer, ToPeerMachine::NewSince(began));
+        load.run_for(if has_begun_here { 20 } else { 60 } * SECOND);
+        let all = deliveries(&mut load, newcomer, began).into_iter();
+        let new = all
+            .map(|got| (got.message.gossip.number, got.mark))
+            .filter(|(number, _)| *number > 1_000);
+        assert_eq!(
+            new.collect::<Vec<_>>(),
+            Vec::from_iter((1_001..=1_060).map(|number| (number, None)))
+        );
+    }
+}
+
+#[test]
+fn an_unordered_alarm_passes_the_small_messages_that_a_thin_link_owes() {
+    let mut load = network(0, 3, None);
+    let publisher = load.peers[2];
+    load.set_all_rates(Rates::mbit(1.0));
+    load.offer(publisher, &Job::Publish(1_000), 8_000, Duration::ZERO);
+    load.run_for(5 * SECOND);
+    for _ in 0..8 {
+        let alarm = ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+        load.world.command(publisher, alarm);
+        load.run_for(5 * SECOND);
+        let is_alarm = |(_, reply): &(NodeId, ToHost)| matches!(reply, ToHost::Delivered(got) if got.message.gossip.payload == "alarm");
+        assert_eq!(
+            load.other_replies.replace(Vec::new()).unwrap().into_iter().filter(is_alarm).count(),
+            3
+        );
+    }
+    assert!(load.undelivered(&load.peers) > 0, "the link has caught up");
+}
+
+#[test]
 fn a_waiting_message_is_delivered_before_the_list_drops_it() {
     let mut load = network(0, 2, None);
     let publisher = load.peers[0];
