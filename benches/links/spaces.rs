@@ -97,9 +97,11 @@ impl Space {
         Self { host, ip, number, device, counters }
     }
 
-    /// Limits both directions of the link to this rate in Mbit/s.
+    /// Limits both directions of the link to this rate in Mbit/s. At a router only the uplink has a limit.
     pub async fn limit(&self, mbit: f64) {
-        limit(&self.device, mbit).unwrap();
+        if ROUTER.get().is_none() {
+            limit(&self.device, mbit).unwrap();
+        }
         self.host.run(async move { limit("eth0", mbit) }).await.unwrap();
     }
 
