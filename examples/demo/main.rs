@@ -17,10 +17,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use dashboard::Options;
-use network::{LOG, Line, Network, OLD_LOG, between};
+use network::{HAS_SIGNALS, LOG, Line, Network, OLD_LOG, between};
 use rumormill::cli;
 use screen::{Screen, Style, time};
-use tokio::signal::unix::{SignalKind, signal};
 
 const SEEDS: usize = 3;
 const PEERS: usize = 8;
@@ -59,9 +58,23 @@ fn main() -> ExitCode {
 /// Runs the demo. No process stays behind if it fails, because dropping the network ends them all.
 async fn run_until_signal(options: Options) -> Result<(), String> {
     let no_signal = |error| format!("cannot handle signals: {error}");
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signal)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(no_signal)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(no_signal)?;
+    #[cfg(unix)]
+    let (interrupt, terminate, hangup) = {
+        use tokio::signal::unix::{SignalKind, signal};
+        (
+            signal(SignalKind::interrupt()),
+            signal(SignalKind::terminate()),
+            signal(SignalKind::hangup()),
+        )
+    };
+    #[cfg(windows)]
+    let (interrupt, terminate, hangup) = {
+        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close};
+        (ctrl_c(), ctrl_break(), ctrl_close())
+    };
+    let mut interrupt = interrupt.map_err(no_signal)?;
+    let mut terminate = terminate.map_err(no_signal)?;
+    let mut hangup = hangup.map_err(no_signal)?;
     tokio::select! {
         // After the last step, Ctrl-C is the normal end and not an interruption.
         biased;
@@ -562,8 +575,9 @@ impl Demo {
     async fn leave(&mut self, left: Vec<SocketAddr>) -> Result<(), String> {
         let Some(leaver) = left.last().copied() else { return Ok(()) };
         let name = self.network.name(leaver);
+        let how = if HAS_SIGNALS { "kill -TERM" } else { "End of input for process" };
         self.begin_step(
-            &format!("8. kill -TERM {} ({name} leaves)", self.network.pid(leaver)),
+            &format!("8. {how} {} ({name} leaves)", self.network.pid(leaver)),
             "A leave is no death. The peer requests it, the seeds confirm it with a probe, and\n\
              no peer suspects it. Times are since the signal.",
         )

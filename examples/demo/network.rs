@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-
-use tokio::net::TcpSocket;
 
 /// The log, in the current directory.
 pub const LOG: &str = "outputfile.txt";
@@ -18,6 +17,11 @@ pub const OLD_LOG: &str = "outputfile.txt.before";
 const DEADLINE: Duration = Duration::from_secs(45);
 /// The interval at which the log is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Ports that no system assigns by itself by default, so that a free one stays free until its process starts. The demo cannot
+/// hold a port until then, because macOS and Windows would refuse it to that process.
+const PORTS: Range<u16> = 10_000..30_000;
+/// Windows has no SIGTERM. There a peer reads commands from a pipe, and leaves when the demo closes it.
+pub const HAS_SIGNALS: bool = cfg!(unix);
 
 /// One line of the log.
 pub struct Line {
@@ -107,15 +111,13 @@ pub struct Network {
     pub peers: Vec<SocketAddr>,
     dir: TempFolder,
     processes: BTreeMap<SocketAddr, Process>,
-    /// Sockets that are bound and never listen, so that no other program gets these ports.
-    reserved: Vec<TcpSocket>,
     read_to: u64,
     rest: Vec<u8>,
     deadline: Instant,
 }
 
 impl Network {
-    /// Reserves ports and writes a CONFIG and a new log. Also returns true if there was an older
+    /// Chooses ports and writes a CONFIG and a new log. Also returns true if there was an older
     /// log.
     pub fn new(seeds: usize, peers: usize) -> Result<(Self, bool), String> {
         let renamed = match fs::rename(LOG, OLD_LOG) {
@@ -131,13 +133,12 @@ impl Network {
             peers: Vec::new(),
             dir,
             processes: BTreeMap::new(),
-            reserved: Vec::new(),
             read_to: 0,
             rest: Vec::new(),
             deadline: Instant::now() + DEADLINE,
         };
-        network.seeds = network.reserve(seeds)?;
-        network.peers = network.reserve(peers)?;
+        network.seeds = free_addresses(seeds + peers)?;
+        network.peers = network.seeds.split_off(seeds);
         let list: String = network.seeds.iter().map(|seed| format!("{seed}\n")).collect();
         fs::write(network.config(), list)
             .map_err(|error| format!("cannot write CONFIG: {error}"))?;
@@ -152,36 +153,19 @@ impl Network {
         self.dir.0.join(name)
     }
 
-    /// Reserves addresses in ascending order, so that names and addresses have the same order.
-    fn reserve(&mut self, count: usize) -> Result<Vec<SocketAddr>, String> {
-        let reserve = || {
-            let socket = TcpSocket::new_v4()?;
-            socket.set_reuseaddr(true)?;
-            socket.bind(([127, 0, 0, 1], 0).into())?;
-            Ok((socket.local_addr()?, socket))
-        };
-        let mut addrs = Vec::new();
-        for _ in 0..count {
-            let (addr, socket) =
-                reserve().map_err(|error: std::io::Error| format!("no free port: {error}"))?;
-            self.reserved.push(socket);
-            addrs.push(addr);
-        }
-        addrs.sort();
-        Ok(addrs)
-    }
-
     /// Starts this program again as a seed or a peer.
     pub fn start(&mut self, addr: SocketAddr, options: &[String]) -> Result<(), String> {
         let name = self.name(addr);
         let role = if self.seeds.contains(&addr) { "seed" } else { "peer" };
+        let has_console = !HAS_SIGNALS && role == "peer";
         let spawn = || {
             Command::new(std::env::current_exe()?)
                 .args([role, &addr.ip().to_string(), &addr.port().to_string()])
                 .arg(self.config())
                 .args(["--ephemeral", "--log-file", LOG])
                 .args(options)
-                .stdin(Stdio::null())
+                .args(has_console.then_some("--console"))
+                .stdin(if has_console { Stdio::piped() } else { Stdio::null() })
                 .stdout(Stdio::null())
                 .stderr(File::create(self.stderr_of(&name))?)
                 .spawn()
@@ -227,13 +211,16 @@ impl Network {
         Ok(sent)
     }
 
-    /// Sends SIGTERM to a process and returns the time.
+    /// Requests a peer to leave, and returns the time.
     pub fn terminate(&mut self, addr: SocketAddr) -> Result<i64, String> {
-        if let Some(process) = self.processes.get_mut(&addr) {
-            process.is_signalled = true;
-        }
+        let Some(process) = self.processes.get_mut(&addr) else { return Ok(now()) };
+        process.is_signalled = true;
         let sent = now();
-        kill("TERM", &[self.pid(addr)])?;
+        if HAS_SIGNALS {
+            kill("TERM", &[process.child.id()])?;
+        } else {
+            process.child.stdin = None;
+        }
         Ok(sent)
     }
 
@@ -300,7 +287,7 @@ impl Network {
         overlay
     }
 
-    /// Ends all processes at once, so that none logs the end of another.
+    /// Ends all processes at once. With signals none logs the end of another.
     pub fn kill_all(&mut self) {
         let pids: Vec<u32> = self
             .processes
@@ -310,7 +297,7 @@ impl Network {
                 _ => None,
             })
             .collect();
-        if !pids.is_empty() {
+        if HAS_SIGNALS && !pids.is_empty() {
             let _ = kill("STOP", &pids);
         }
         for process in self.processes.values_mut() {
@@ -328,6 +315,22 @@ impl Drop for Network {
     fn drop(&mut self) {
         self.kill_all();
     }
+}
+
+/// Finds free addresses in ascending order, so that names and addresses have the same order.
+fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, String> {
+    // Two demos may run side by side.
+    let first = std::process::id() as usize % (PORTS.len() / count) * count;
+    let ports = PORTS.cycle().skip(first).take(PORTS.len());
+    let all = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let mut free: Vec<_> = all.filter(|addr| TcpListener::bind(addr).is_ok()).take(count).collect();
+    if free.len() < count {
+        return Err(format!(
+            "cannot listen on {count} of the ports {PORTS:?} at 127.0.0.1; check that programs may use loopback"
+        ));
+    }
+    free.sort();
+    Ok(free)
 }
 
 /// Calls the shell's `kill`, because the standard library can only send SIGKILL.

@@ -29,7 +29,9 @@ pub struct Screen {
 
 impl Screen {
     pub fn new() -> Self {
-        let terminal = std::io::stdout().is_terminal();
+        // The old console of Windows prints escape codes as text. Windows Terminal sets this variable.
+        let has_escapes = cfg!(unix) || std::env::var_os("WT_SESSION").is_some();
+        let terminal = has_escapes && std::io::stdout().is_terminal();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let colour = terminal && !no_colour;
         Self { colour, terminal, progress_shown: false, last_progress: Instant::now() }
