@@ -342,6 +342,10 @@ impl Checks {
             }
             Event::Note { what: "seed list in force", .. } => tally.one("seed lists"),
             Event::Note { what: "no seed any more", .. } => tally.one("seeds taken out"),
+            // The seed has emptied its registry, and logs the records that it fetches as a new process does.
+            Event::Note { what: "removed seed applies again", .. } => {
+                self.logged.retain(|(run, _)| *run != (id, node.life));
+            }
             Event::RegistrationRejected { .. } => tally.one("rejected registrations"),
             Event::DeadNodeRejected { .. } => tally.one("rejected deaths"),
             Event::LeaveRejected { .. } => tally.one("rejected leaves"),

@@ -627,6 +627,9 @@ fn peers_teach_restored_seeds_and_a_held_name_is_not_granted_again() {
         site.heals("restored seeds");
         assert_eq!(site.world.seed_list_in_force().unwrap().number, 2);
         assert!(site.holds(holder) && !site.holds(rival), "number {number}");
+        site.wait("restored seeds", |site| {
+            site.world.nodes[2].seed().map(|_| "the removed seed runs".to_owned())
+        });
     });
 }
 
@@ -704,6 +707,21 @@ fn several_changes_wait_for_a_quorum_with_that_config() {
             site.world.hangup(id);
         }
         site.heals("an edit of CONFIG");
+    });
+}
+
+#[test]
+fn a_seed_that_was_removed_while_stopped_returns_with_a_later_config() {
+    both(|number| {
+        let mut site = Site::new(number, false, &[0, 1, 2]);
+        for seeds in [vec![0, 1], vec![0, 1, 2]] {
+            site.stop_seeds();
+            site.seeds = seeds.clone();
+            seeds.iter().for_each(|id| site.write_config(*id));
+            site.start_seeds(seeds);
+            site.heals("an edit of CONFIG");
+        }
+        assert!(site.world.nodes[2].seed().is_some(), "the third seed runs");
     });
 }
 

@@ -66,6 +66,9 @@ advice! {
         "that process is a peer, or its seed list lacks this seed; to add this seed, pass this list to set_seeds() at a quorum of the seeds in force";
 
     // The list of seeds, at a peer too.
+    BEGIN_AFRESH:
+        "to begin afresh instead and lose all stored data, stop all processes and remove their --data-dir (by default ./data)",
+        "to begin afresh instead and lose all stored data, stop all nodes and remove their data_dir()";
     LIST_BEHIND:
         "write the seeds in force into CONFIG, then send this process SIGHUP; only a later edit changes the list",
         "pass the seeds in force to set_seeds(); only a later call changes the list";
@@ -146,6 +149,11 @@ advice! {
     DRAIN_TIMEOUT:
         "--drain-timeout has passed before a member that stays had them",
         "drain_timeout has passed before a member that stays had them";
+}
+
+/// Adds the way out for a network whose stored seed list is left over from an experiment.
+pub(crate) fn or_begin_afresh(advice: &str) -> String {
+    format!("{advice}; {BEGIN_AFRESH}")
 }
 
 /// A text with each piece of advice in the words for the library.

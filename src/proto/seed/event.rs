@@ -52,6 +52,8 @@ pub(super) enum SeedEvent {
     VotesReopened,
     /// CONFIG has to be compared with the seed list in force.
     CheckConfig,
+    /// This seed was removed while it was stopped, and a later CONFIG lists it again.
+    ReturnRequested,
     /// This seed abandons its network for the earlier or forced one of seed `holder`.
     GiveUpNetwork { holder: Addr, lists: Vec<SeedList> },
 }

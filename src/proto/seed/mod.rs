@@ -343,6 +343,29 @@ impl SeedParts {
             false => "new network given up for an earlier one",
         };
         cx.turn.note(Severity::Warn, what, keys);
+        self.restart_empty(cx, number);
+        self.lists.persist_config(cx);
+        self.lists.take_over(cx, holder, &lists);
+        self.sync.remove_expired(cx);
+        cx.connections.dial_all(&mut cx.turn, cx.electorate);
+    }
+
+    /// Applies as a new seed, because the registry has missed the changes since this seed's removal.
+    fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
+        let number = cx.turn.wall().millis();
+        let keys = vec![
+            ("in-force", Addr::join(cx.electorate.seeds())),
+            ("copy", format!("registry-{number}.redb in the data directory")),
+        ];
+        cx.turn.note(Severity::Info, "removed seed applies again", keys);
+        self.restart_empty(cx, number);
+        self.lists.apply_again(cx);
+        self.sync.remove_expired(cx);
+        cx.connections.dial_all(&mut cx.turn, cx.electorate);
+    }
+
+    /// Keeps a copy of the disk under this number, empties all parts, and waits for a seed that has the registry.
+    fn restart_empty(&mut self, cx: &mut SeedContext<'_>, number: u64) {
         cx.persist(vec![PendingWrite::SetAside(number), PendingWrite::Retire { stop: false }]);
         cx.writes.restart();
         cx.connections.restart(&mut cx.turn);
@@ -354,10 +377,6 @@ impl SeedParts {
         self.proposals.start(cx.turn.now);
         self.history.start(cx.turn.now);
         self.bootstrap.wait_for_holder(cx.turn.now);
-        self.lists.persist_config(cx);
-        self.lists.take_over(cx, holder, &lists);
-        self.sync.remove_expired(cx);
-        cx.connections.dial_all(&mut cx.turn, cx.electorate);
     }
 
     // Inputs.
@@ -783,6 +802,7 @@ impl SeedParts {
                 cx.events.push(SeedEvent::CheckConfig);
             }
             SeedEvent::CheckConfig => self.lists.check_config(cx),
+            SeedEvent::ReturnRequested => self.apply_again(cx),
             SeedEvent::GiveUpNetwork { holder, lists } => self.give_up_network(cx, holder, lists),
         }
     }

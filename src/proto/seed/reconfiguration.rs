@@ -63,11 +63,16 @@ pub(super) struct SeedListChanges {
     /// The modification time of CONFIG. It matters only to a removed seed, which returns with a file of
     /// the same content.
     written: u64,
+    /// Whether CONFIG was written between the last run of this seed and this one.
+    was_rewritten: bool,
     /// Whether this seed was removed from the list while it had this version of the file.
     was_removed: bool,
     /// Whether it was removed with an earlier version. It then proposes nothing, but the others may add it.
     may_return: bool,
-    /// Time since which it waits for that.
+    /// Whether it returns only if another seed proposes that, whatever its CONFIG requests. A file that was restored
+    /// from a backup looks newly written too, and only the other seeds can tell that from an edit.
+    awaits_invitation: bool,
+    /// Time since which it waits to be added.
     waits_since: IgnoredInEq<Option<Time>>,
     /// The end of `HEARS_PEERS`, if this seed has started with members.
     hears_peers_until: IgnoredInEq<Time>,
@@ -88,8 +93,10 @@ impl SeedListChanges {
     pub fn new(written: u64, rng_seed: u64) -> Self {
         Self {
             written,
+            was_rewritten: false,
             was_removed: false,
             may_return: false,
+            awaits_invitation: false,
             waits_since: IgnoredInEq(None),
             hears_peers_until: IgnoredInEq::default(),
             paxos: Paxos::new(rng_seed),
@@ -108,6 +115,7 @@ impl SeedListChanges {
         let removed = kept.config.filter(|written| written & REMOVED != 0 && kept.lists.is_empty());
         self.was_removed = removed == Some(self.written | REMOVED);
         self.may_return = removed.is_some() && !self.was_removed;
+        self.was_rewritten = kept.config.is_some_and(|last| last < self.written);
     }
 
     /// Handles the start of the process.
@@ -127,6 +135,25 @@ impl SeedListChanges {
         electorate.assume_config();
         self.paxos.restart();
         *self.alone_since = None;
+    }
+
+    /// Continues after [`Self::restart`] as a removed seed that waits for the others to add it.
+    pub fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
+        (self.may_return, self.awaits_invitation, self.was_rewritten) = (true, true, false);
+        self.start(cx);
+        self.connect(cx);
+    }
+
+    /// Whether CONFIG requests the return of this seed, which has just learned of its removal.
+    ///
+    /// An operator may go from three seeds to two and back while the third is stopped. Its file then has the
+    /// old content, and only its time shows the request. That time is compared with the clock of another seed,
+    /// so the file also has to be newer than the one of the last run.
+    fn is_return_requested(&self, cx: &SeedContext<'_>) -> bool {
+        self.was_rewritten
+            && self.written > cx.electorate.list().since
+            && cx.electorate.network().configured().contains(&cx.electorate.me())
+            && course_of(cx).is_request()
     }
 
     // CONFIG.
@@ -175,10 +202,14 @@ impl SeedListChanges {
             return self.retire(cx);
         }
         match course {
-            Course::Behind => self.warn_of_config(cx, "CONFIG is behind", advice::LIST_BEHIND),
+            Course::Behind => self.warn_of_config(
+                cx,
+                "CONFIG is behind",
+                &advice::or_begin_afresh(advice::LIST_BEHIND),
+            ),
             Course::Foreign if !is_alone(cx) => {
-                let advice = advice::KEEP_ONE_SEED;
-                self.warn_of_config(cx, "seed list refused", advice);
+                let advice = advice::or_begin_afresh(advice::KEEP_ONE_SEED);
+                self.warn_of_config(cx, "seed list refused", &advice);
             }
             _ => {}
         }
@@ -207,7 +238,16 @@ impl SeedListChanges {
     /// Ends the wait of a removed seed that the others do not want back.
     fn check_return(&mut self, cx: &mut SeedContext<'_>) {
         self.may_return &= cx.electorate.network().is_assumed() || !cx.electorate.is_listed();
-        if self.may_return && course_of(cx) == Course::Behind {
+        self.awaits_invitation &= self.may_return;
+        if self.awaits_invitation {
+            // The others can add this seed only while a quorum of them runs, and once it has their registry.
+            let can_be_added =
+                !is_alone(cx) && cx.voting.may_vote && !self.may_be_seed(cx.electorate);
+            track_since(&mut self.waits_since, can_be_added, cx.turn.now);
+            if self.waits_since.is_some_and(|since| cx.turn.now.since(since) >= RETURN_TIME) {
+                self.retire(cx);
+            }
+        } else if self.may_return && course_of(cx) == Course::Behind {
             let since = *self.waits_since.get_or_insert(cx.turn.now);
             if cx.turn.now.since(since) >= RETURN_TIME {
                 self.may_return = false;
@@ -264,8 +304,7 @@ impl SeedListChanges {
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
             last.push(PendingWrite::SetAside(number));
         }
-        let advice = advice::MAKE_SEED_AGAIN;
-        keys.push(("advice", advice.to_owned()));
+        keys.push(("advice", advice::or_begin_afresh(advice::MAKE_SEED_AGAIN)));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
         last.push(PendingWrite::Retire { stop: true });
         last.push(PendingWrite::Config(self.written | REMOVED));
@@ -472,7 +511,11 @@ impl SeedListChanges {
         cx.broadcast(Reconfiguration::InForce(cx.electorate.network().lists_for_seed(known)));
         cx.turn.send_many(cx.connections.peers().collect(), ToPeer::SeedLists(new));
         if was_seed && !cx.electorate.is_listed() {
-            self.retire(cx);
+            if !cx.writes.has_retired() && self.is_return_requested(cx) {
+                cx.events.push(SeedEvent::ReturnRequested);
+            } else {
+                self.retire(cx);
+            }
             return;
         }
         self.adoption.advance(cx);
@@ -498,7 +541,8 @@ impl SeedListChanges {
             return;
         }
         let (me, network) = (cx.electorate.me(), cx.electorate.network());
-        if network.is_assumed() || !cx.electorate.is_listed() && cx.electorate.is_signing() {
+        let may_add_itself = !cx.electorate.is_signing() && !self.awaits_invitation;
+        if network.is_assumed() || !cx.electorate.is_listed() && !may_add_itself {
             return;
         }
         // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.

@@ -10,6 +10,7 @@ mod copies;
 mod crowd;
 mod death;
 mod durable;
+mod edited_config;
 mod flood;
 mod hostile;
 mod impostors;

@@ -334,7 +334,7 @@ fn warn_if_config_is_behind(cx: &mut Context) {
     if cx.config.network.seeds() != cx.config.network.configured() {
         let mut keys = keys_of_list(cx);
         let advice = format!("{}: {}", advice::LIST_MAY_BE_ADOPTED, advice::LIST_BEHIND);
-        keys.push(("advice", advice));
+        keys.push(("advice", advice::or_begin_afresh(&advice)));
         cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
     }
 }

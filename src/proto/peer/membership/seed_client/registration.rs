@@ -172,6 +172,8 @@ impl Registration {
                     Addr::join(&refusing)
                 ),
             };
+            let has_other_list = cx.config.network.seeds() != cx.config.network.configured();
+            let advice = if has_other_list { advice::or_begin_afresh(&advice) } else { advice };
             let keys = vec![("accepted", accepted), ("advice", advice)];
             cx.turn().note(Severity::Warn, "not registered yet", keys);
         }
