@@ -245,6 +245,7 @@ mod tests {
             assert!(matches!(error, ConfigError::Unreadable { .. }), "{error}");
             assert!(error.to_string().starts_with(path.to_str().unwrap()), "{error}");
         }
+        #[cfg(unix)]
         assert!(matches!(read_seeds(Path::new("/dev/zero")), Err(ConfigError::TooLong { .. })));
     }
 

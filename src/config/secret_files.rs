@@ -157,12 +157,16 @@ pub(super) fn text_of(bytes: &[u8]) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    #[cfg(unix)]
     use std::fs;
+    #[cfg(unix)]
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    #[cfg(unix)]
     use crate::net::secure::NetworkKey;
 
+    #[cfg(unix)]
     #[test]
     fn a_key_file_must_be_private() {
         let dir = tempfile::tempdir().unwrap();
@@ -216,6 +220,7 @@ mod tests {
         }
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_file_that_others_can_read_or_that_cannot_be_read_is_refused() {
         let dir = tempfile::tempdir().unwrap();

@@ -134,10 +134,12 @@ pub(crate) fn open_security(
 
 #[cfg(test)]
 mod tests {
+    #[cfg(unix)]
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 
+    #[cfg(unix)]
     #[test]
     fn a_secret_is_created_once_and_is_private() {
         let dir = tempfile::tempdir().unwrap();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::sources::{files, is_test, root};
+use crate::sources::{files, is_test, root, with_slashes};
 
 /// The imports of each module, by paths such as `proto::gossip::list`.
 type Imports = BTreeMap<String, BTreeSet<String>>;
@@ -468,7 +468,7 @@ fn files_constants_and_tests_named_in_the_docs_exist() {
     }
     let read = |file: &PathBuf| fs::read_to_string(file).unwrap();
     let code: Vec<(String, String)> =
-        found.iter().map(|file| (file.display().to_string(), read(file))).collect();
+        found.iter().map(|file| (with_slashes(file), read(file))).collect();
     let mut docs = vec![root().join("README.md"), root().join("CONTRIBUTING.md")];
     files(&root().join("docs"), ".md", &mut docs);
     let mut named = [0; 3];

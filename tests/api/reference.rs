@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::sources::{files, is_test, root};
+use crate::sources::{files, is_test, root, with_slashes};
 use crate::support::reference::check;
 use clap::{Arg, Command, CommandFactory};
 use rumormill::config::{PeerOptions, SeedOptions};
@@ -166,8 +166,8 @@ pub fn constants() -> Vec<Constant> {
     files(&src, ".rs", &mut found);
     found.retain(|file| !is_test(file) && !file.starts_with(src.join("compat")));
     let of_file = |file: &std::path::PathBuf| {
-        let path = file.strip_prefix(&src).unwrap().to_str().unwrap();
-        constants_of(path, &fs::read_to_string(file).unwrap())
+        let path = with_slashes(file.strip_prefix(&src).unwrap());
+        constants_of(&path, &fs::read_to_string(file).unwrap())
     };
     found.iter().flat_map(of_file).collect()
 }

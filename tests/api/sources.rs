@@ -27,3 +27,8 @@ pub fn files(dir: &Path, ending: &str, found: &mut Vec<PathBuf>) {
 pub fn is_test(file: &Path) -> bool {
     file.iter().any(|part| part == "tests" || part == "tests.rs")
 }
+
+/// A path as the docs write it, also on Windows.
+pub fn with_slashes(path: &Path) -> String {
+    path.to_str().unwrap().replace(std::path::MAIN_SEPARATOR, "/")
+}

@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::Read;
 use std::net::TcpListener;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{MAIN_SEPARATOR, PathBuf};
 use std::process::{Output, Stdio};
 
 use crate::harness::{CONFIG, Piped, Running, Sandbox, output};
@@ -144,6 +145,7 @@ fn a_seed_refuses_peer_only_options() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn a_mistake_in_the_key_file_is_one_line_that_shows_no_key() {
     let sandbox = Sandbox::new();
@@ -215,6 +217,7 @@ fn container_names_and_names_with_a_trailing_dot_are_accepted() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn an_unknown_variable_is_a_warning_that_names_the_nearest_option() {
     let sandbox = Sandbox::new();
@@ -241,6 +244,7 @@ fn an_unknown_variable_is_a_warning_that_names_the_nearest_option() {
     assert_eq!(said(&known), "");
 }
 
+#[cfg(unix)]
 #[test]
 fn an_empty_variable_counts_as_unset() {
     let sandbox = Sandbox::new();
@@ -278,7 +282,7 @@ fn a_seed_prints_a_stable_identity() {
     assert_eq!((shown.status.code(), identity.trim_end().len()), (Some(0), 64), "{identity}");
     // An identity that was created in the wrong directory is not that of the seed.
     let told = String::from_utf8(shown.stderr).unwrap();
-    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed().port());
+    let dir = format!("data{MAIN_SEPARATOR}seed-127.0.0.1-{}", sandbox.seed().port());
     assert!(
         told.lines().count() == 1 && told.contains("new identity") && told.contains(&dir),
         "{told}"
@@ -350,6 +354,7 @@ fn http_beyond_loopback_requires_a_token_or_insecure() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn a_mistake_in_the_file_of_the_token_is_one_line_and_exit_code_2() {
     let sandbox = Sandbox::new();
@@ -476,6 +481,7 @@ fn help_and_version_go_to_stdout() {
     }
 }
 
+#[cfg(unix)]
 #[test]
 fn console_and_file_carry_the_same_lines() {
     let sandbox = Sandbox::new();
@@ -493,6 +499,7 @@ fn console_and_file_carry_the_same_lines() {
     assert_eq!(file, seed.heard.concat());
 }
 
+#[cfg(unix)]
 #[test]
 fn sigint_and_sigterm_are_a_clean_stop() {
     let sandbox = Sandbox::new();
@@ -508,6 +515,7 @@ fn sigint_and_sigterm_are_a_clean_stop() {
     assert!(log.contains("kill -9 shows a death") && !log.contains("Dead Node"), "{log}");
 }
 
+#[cfg(unix)]
 #[test]
 fn a_peer_leaves_without_waiting_while_all_seeds_are_down() {
     let sandbox = Sandbox::new();
@@ -516,6 +524,7 @@ fn a_peer_leaves_without_waiting_while_all_seeds_are_down() {
     assert_eq!((code, error.as_str()), (Some(0), ""));
 }
 
+#[cfg(unix)]
 #[test]
 fn the_command_line_overrides_the_environment() {
     let sandbox = Sandbox::new();
@@ -547,6 +556,7 @@ fn the_command_line_overrides_the_environment() {
     assert_refused(&refused, 2, &["--suspect-timeout", "unit"]);
 }
 
+#[cfg(unix)]
 #[test]
 fn a_seed_stores_its_registry_in_the_data_directory_by_default() {
     let sandbox = Sandbox::new();
@@ -561,6 +571,7 @@ fn a_seed_stores_its_registry_in_the_data_directory_by_default() {
     assert!(dirs[0].join("registry.redb").is_file());
 }
 
+#[cfg(unix)]
 #[test]
 fn sigusr1_reopens_the_log() {
     let sandbox = Sandbox::new();
@@ -579,6 +590,7 @@ fn sigusr1_reopens_the_log() {
 }
 
 /// The file is as `kill -9` leaves it when it stops a write between two pages.
+#[cfg(unix)]
 #[test]
 fn a_line_that_a_kill_has_cut_does_not_swallow_the_next_one() {
     let sandbox = Sandbox::new();
@@ -592,6 +604,7 @@ fn a_line_that_a_kill_has_cut_does_not_swallow_the_next_one() {
     assert_eq!(lines, [&earlier, "", seed.heard[0].trim_end()]);
 }
 
+#[cfg(unix)]
 #[test]
 fn a_closed_stdout_does_not_stop_a_seed() {
     let sandbox = Sandbox::new();

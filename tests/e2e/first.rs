@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 #![allow(dead_code, unused_imports, reason = "the other tests use the rest of the helpers")]
 
+#[cfg(target_os = "linux")]
 mod background;
 mod cli;
 mod harness;
@@ -17,10 +18,13 @@ mod maelstrom {
 }
 
 mod network {
+    #[cfg(unix)]
     mod classic;
+    mod edited_config;
     mod joining;
 }
 
+#[cfg(unix)]
 mod operator {
     mod tutorial;
 }

@@ -2,12 +2,9 @@
 //! bridge's host. In a partition two hosts lose all packets to each other without any error, and the
 //! clients still reach both. Making namespaces takes root.
 
-use std::fs::File;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-
-use nix::sched::{CloneFlags, setns};
 
 use super::process::clean_command;
 use super::require::{Need, available};
@@ -21,11 +18,18 @@ fn ip(args: &str) -> bool {
 }
 
 /// A function that moves its thread into the namespace with this name.
+#[cfg(target_os = "linux")]
 fn entry(name: String) -> impl Fn() + Send + Sync + 'static {
+    use nix::sched::{CloneFlags, setns};
     move || {
-        let space = File::open(format!("/run/netns/{name}")).unwrap();
+        let space = std::fs::File::open(format!("/run/netns/{name}")).unwrap();
         setns(space, CloneFlags::CLONE_NEWNET).unwrap();
     }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn entry(name: String) -> impl Fn() + Send + Sync + 'static {
+    move || unreachable!("only Linux can have made the namespace {name}")
 }
 
 /// Some hosts, and the namespace of their clients.

@@ -1,16 +1,30 @@
 //! Reserves ports that must be known in advance. Each has a socket that is bound and never listens.
 //! The system then gives the port to no other program and refuses connections to it, but a process
 //! may still listen there, as often as the test wants.
+//!
+//! macOS and Windows let no process listen at such a port. There a test gets an unused port below those that the
+//! system assigns by itself.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use tokio::net::TcpSocket;
 
+/// Ports that Linux, macOS and Windows by default give to no socket that asks for any port.
+const UNASSIGNED: Range<u16> = 10_000..30_000;
+
+/// Whether a process may listen at a port that another socket has bound.
+static SHARES_PORTS: LazyLock<bool> = LazyLock::new(|| {
+    let held = Reserved::held(Ipv4Addr::LOCALHOST);
+    cfg!(target_os = "linux") && TcpListener::bind(held.addr).is_ok()
+});
+
 /// A reserved loopback address.
 pub struct Reserved {
     pub addr: SocketAddr,
-    _socket: TcpSocket,
+    _socket: Option<TcpSocket>,
 }
 
 impl Reserved {
@@ -19,19 +33,39 @@ impl Reserved {
     }
 
     pub fn on(host: Ipv4Addr) -> Self {
+        if *SHARES_PORTS { Self::held(host) } else { Self::unassigned(host) }
+    }
+
+    fn unassigned(host: Ipv4Addr) -> Self {
+        static TRIED: AtomicU16 = AtomicU16::new(0);
+        // Two suites may run side by side.
+        let first = std::process::id() as usize % 19 * 1_000;
+        let mut candidates = UNASSIGNED.map(|_| {
+            let place = first + usize::from(TRIED.fetch_add(1, Ordering::Relaxed));
+            SocketAddr::from((host, UNASSIGNED.cycle().nth(place).unwrap()))
+        });
+        Self { addr: candidates.find(|addr| can_bind(*addr)).expect("a free port"), _socket: None }
+    }
+
+    fn held(host: Ipv4Addr) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind((host, 0).into()).unwrap();
-        Self { addr: socket.local_addr().unwrap(), _socket: socket }
+        Self { addr: socket.local_addr().unwrap(), _socket: Some(socket) }
     }
 }
 
+fn can_bind(addr: SocketAddr) -> bool {
+    TcpSocket::new_v4().unwrap().bind(addr).is_ok()
+}
+
 /// A loopback IP that no other test uses. A network still calls a peer that was killed, and at a
-/// shared IP that port may belong to another test by then.
+/// shared IP that port may belong to another test by then. macOS has only 127.0.0.1, so its tests share that.
 pub fn own_host() -> Ipv4Addr {
     static TAKEN: AtomicU16 = AtomicU16::new(1);
     let [high, low] = TAKEN.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     // Two suites may run side by side.
     let suite = u8::try_from(1 + std::process::id() % 254).unwrap();
-    Ipv4Addr::new(127, suite, high, low)
+    let own = Ipv4Addr::new(127, suite, high, low);
+    if can_bind((own, 0).into()) { own } else { Ipv4Addr::LOCALHOST }
 }

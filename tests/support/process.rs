@@ -1,21 +1,18 @@
 //! The two programs, and what a process inherits from its test.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::process::Command;
-use std::sync::Once;
-
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub const SEED: &str = env!("CARGO_BIN_EXE_seed");
 pub const PEER: &str = env!("CARGO_BIN_EXE_peer");
 
 /// A command that inherits no option of `seed` or `peer`, and no ignored signal, from the shell that runs the tests.
 pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
-    static SIGNALS: Once = Once::new();
-    SIGNALS.call_once(catch_ignored_signals);
+    #[cfg(target_os = "linux")]
+    {
+        static SIGNALS: std::sync::Once = std::sync::Once::new();
+        SIGNALS.call_once(catch_ignored_signals);
+    }
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -30,8 +27,11 @@ pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
 ///
 /// `nohup` ignores SIGHUP, and a script ignores SIGINT and SIGQUIT for its background jobs. A child inherits that,
 /// and would outlive the signal of its test. A handler is not inherited, so the child gets the default action.
+#[cfg(target_os = "linux")]
 fn catch_ignored_signals() {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    use tokio::runtime::Builder;
+    use tokio::signal::unix::{SignalKind, signal};
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
     let ignored = mask.map_or(0, |mask| u64::from_str_radix(mask, 16).unwrap());
     let runtime = Builder::new_current_thread().enable_io().build().unwrap();
@@ -47,7 +47,9 @@ fn catch_ignored_signals() {
 }
 
 /// Lets this process open thousands of connections. The limit only rises, so no other test depends on when that happens.
+#[cfg(unix)]
 pub fn allow_many_files() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (now, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536).max(now), most).unwrap();
 }

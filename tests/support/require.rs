@@ -12,6 +12,7 @@
 #![allow(unused_imports, unused_macros)] // not every test program has needs
 
 use std::io::Write;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -77,8 +78,10 @@ fn succeeds(line: &str) -> bool {
 fn is_on_path(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| {
-        let file = dir.join(name).metadata();
-        file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+        let file = dir.join(format!("{name}{}", std::env::consts::EXE_SUFFIX)).metadata().ok();
+        #[cfg(unix)]
+        let file = file.filter(|file| file.permissions().mode() & 0o111 != 0);
+        file.is_some_and(|file| file.is_file())
     })
 }
 
@@ -120,6 +123,19 @@ pub fn available(needs: &[Need], skipped: &str) -> bool {
     let notice = format!("SKIPPED {skipped}: {test} needs {missing}\n");
     std::io::stderr().write_all(notice.as_bytes()).expect("stderr is open");
     false
+}
+
+/// Prints once which tests this system leaves out.
+pub fn name_omitted_tests() {
+    static NOTICE: std::sync::Once = std::sync::Once::new();
+    let omitted = match std::env::consts::OS {
+        "linux" => return,
+        "windows" => "signals, file permissions, a Unix shell or Linux's sockets",
+        _ => "Linux's proc file system or its sockets",
+    };
+    let notice =
+        format!("SKIPPED the tests that need {omitted}; run them and `cargo deep` on Linux\n");
+    NOTICE.call_once(|| std::io::stderr().write_all(notice.as_bytes()).expect("stderr is open"));
 }
 
 /// Returns from the test unless this machine meets each [`Need`]. See [`available`].

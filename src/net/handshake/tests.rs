@@ -426,6 +426,7 @@ async fn patience_is_only_for_a_connection_that_stays_open() {
     assert_eq!(dial(at, endless).await, Err(OpenError::TimedOut), "it closes each connection");
 }
 
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a bound port that refuses")]
 #[tokio::test]
 async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let name = Addr::named("several.test", 5000).unwrap();
@@ -478,6 +479,7 @@ async fn an_unresolved_name_is_no_evidence_of_a_failure() {
     assert!(error == OpenError::Unresolved && error.proves_nothing(), "{error:?}");
 }
 
+#[cfg(unix)]
 #[test]
 fn connect_errors_are_classified_by_what_they_prove() {
     use nix::errno::Errno::*;
@@ -501,6 +503,7 @@ fn connect_errors_are_classified_by_what_they_prove() {
 }
 
 /// A listener with a full queue leaves a connect pending, as a closed port does on Windows.
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a full queue that stays silent")]
 #[tokio::test]
 async fn a_pending_connect_to_this_machine_counts_as_refused_where_refusals_are_slow() {
     let socket = TcpSocket::new_v4().unwrap();

@@ -212,6 +212,7 @@ impl Network {
         self.running.get_mut(&addr).is_some_and(Running::is_running)
     }
 
+    #[cfg(unix)]
     pub fn signal(&self, addr: SocketAddr, name: &str) {
         self.running[&addr].signal(name);
     }
@@ -224,6 +225,7 @@ impl Network {
     }
 
     /// Ends a process with a signal that it handles. Returns its exit code and how long that took.
+    #[cfg(unix)]
     pub fn stop(&mut self, addr: SocketAddr, signal: &str) -> (Option<i32>, Duration) {
         let (code, _, took) = self.running.remove(&addr).unwrap().stop(signal);
         (code, took)

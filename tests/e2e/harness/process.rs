@@ -6,7 +6,9 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+#[cfg(unix)]
 use nix::sys::signal::{Signal, kill, killpg};
+#[cfg(unix)]
 use nix::unistd::Pid;
 use serde_json::Value;
 
@@ -20,12 +22,14 @@ impl Running {
         Self(command.spawn().unwrap())
     }
 
+    #[cfg(unix)]
     fn pid(&self) -> Pid {
         Pid::from_raw(self.0.id().cast_signed())
     }
 
     /// Sends a signal such as "TERM". After "STOP" it waits until the process has stopped: `kill`
     /// returns earlier, and on a busy machine the process may still answer a request.
+    #[cfg(unix)]
     pub fn signal(&self, name: &str) {
         let signal: Signal = format!("SIG{name}").parse().unwrap();
         kill(self.pid(), signal).unwrap();
@@ -40,8 +44,9 @@ impl Running {
         let _ = self.0.wait();
     }
 
-    /// Kills the group that the process leads. Waits for all its processes, which may hold a port after the leader
+    /// Kills the group that the process leads. On Linux it waits for all its processes, which may hold a port after the leader
     /// has ended.
+    #[cfg(unix)]
     pub fn kill_group(mut self) {
         let _ = killpg(self.pid(), Signal::SIGKILL);
         self.kill();
@@ -49,7 +54,7 @@ impl Running {
         let remains =
             |stat: String| !stat.starts_with(['Z', 'X']) && stat.split(' ').nth(2) == Some(&group);
         let ended = poll(|| {
-            let all = fs::read_dir("/proc").unwrap().flatten();
+            let all = fs::read_dir("/proc").into_iter().flatten().flatten();
             let mut threads =
                 all.flat_map(|entry| threads_of(&entry.file_name().to_string_lossy()));
             (!threads.any(remains)).then_some(())
@@ -90,6 +95,7 @@ impl Running {
 
     /// Sends a signal, and waits for the [`end`](Self::end).
     #[track_caller]
+    #[cfg(unix)]
     pub fn stop(&mut self, signal: &str) -> (Option<i32>, String, Duration) {
         self.signal(signal);
         self.end()

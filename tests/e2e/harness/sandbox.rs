@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, SocketAddr};
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
@@ -11,6 +12,7 @@ use super::process::{Running, output};
 use crate::support::namespaces::Namespaces;
 use crate::support::ports::Reserved;
 use crate::support::process::{PEER, SEED, clean_command};
+use crate::support::require::name_omitted_tests;
 use crate::support::wait::until;
 
 /// The name of the file with the seeds.
@@ -32,6 +34,7 @@ impl Sandbox {
 
     /// A directory whose CONFIG has that many seeds at this IP.
     pub fn of_seeds(ip: Ipv4Addr, count: usize) -> Self {
+        name_omitted_tests();
         let dir = tempfile::tempdir().unwrap();
         let mut sandbox = Self { seeds: Vec::new(), hosts: None, dir, reserved: Vec::new() };
         sandbox.seeds = (0..count).map(|_| sandbox.reserve(ip)).collect();
@@ -69,8 +72,10 @@ impl Sandbox {
     }
 
     /// Writes a file with these permissions, such as a key or a script.
+    #[cfg_attr(windows, expect(unused_variables, reason = "Windows has no such permissions"))]
     pub fn write_as(&self, name: &str, text: &str, mode: u32) {
         self.write(name, text);
+        #[cfg(unix)]
         fs::set_permissions(self.path(name), Permissions::from_mode(mode)).unwrap();
     }
 

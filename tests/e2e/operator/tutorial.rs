@@ -98,7 +98,8 @@ fn run_at_free_ports() {
     let (page, array) = with_free_ports(&mut sandbox);
     // Longer ports widen the columns of a table.
     let script = array + &script_of(&page, " +( )");
-    let mut command = sandbox.command("bash", &["-c", &script]);
+    // The old bash of macOS needs an option for that pattern.
+    let mut command = sandbox.command("bash", &["-O", "extglob", "-c", &script]);
     command.stdout(File::create(sandbox.path("result")).unwrap()).stderr(Stdio::null());
     let mut shell = Running::start(command.env("no_proxy", "*").process_group(0));
     // The script limits its wait for each answer.

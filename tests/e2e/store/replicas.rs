@@ -84,11 +84,13 @@ impl Replicas {
         self.network.kill(self.addrs[place]);
     }
 
+    #[cfg(unix)]
     pub fn signal(&self, place: usize, name: &str) {
         self.network.signal(self.addrs[place], name);
     }
 
     /// Ends a replica with a signal that it handles. Returns its exit code.
+    #[cfg(unix)]
     pub fn stop(&mut self, place: usize, signal: &str) -> Option<i32> {
         self.network.stop(self.addrs[place], signal).0
     }

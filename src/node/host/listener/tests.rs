@@ -115,6 +115,7 @@ async fn a_seed_accepts_further_callers_only_when_its_host_has_caught_up() {
 }
 
 /// The programs run their node on one thread.
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a queue of 1,000 connections")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_burst_of_callers_that_have_spoken_is_not_taken_for_silent() {
     const CALLERS: usize = 1_000;
