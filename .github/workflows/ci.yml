@@ -1,0 +1,37 @@
+# The checks are in .ci/run, so that they also run without GitHub (docs/testing.md).
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  stages:
+    strategy:
+      fail-fast: false
+      matrix:
+        stages: [quick, deep contrib python browser api, compilers]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      # A later clippy may have new lints.
+      - run: rustup default 1.95.0
+      # Root installs the missing tools, and tests need it for namespaces and mounts.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.stages }}
+
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo run -p demo
+      - run: cargo test
