@@ -454,6 +454,31 @@ fn each_link_of_a_page_leads_to_a_file_and_a_heading() {
     assert_eq!(broken, [""; 0]);
 }
 
+/// zsh takes no comment at its prompt, and passes the words to the command.
+#[test]
+fn no_command_to_paste_has_a_comment() {
+    let pages = ["README.md", "CONTRIBUTING.md", "SECURITY.md"];
+    let mut pages = pages.map(|name| root().join(name)).to_vec();
+    files(&root().join("docs"), ".md", &mut pages);
+    // Its comments are in a script, which calls `exit`.
+    pages.retain(|page| !page.ends_with("reference/http.md"));
+    let mut found = Vec::new();
+    for page in pages {
+        let text = fs::read_to_string(&page).unwrap();
+        let mut language = None;
+        for line in text.lines() {
+            if let Some(name) = line.strip_prefix("```") {
+                language = language.xor(Some(name));
+            }
+            let is_command = language.map_or(line.starts_with("    "), |name| name == "sh");
+            if is_command && line.split(' ').any(|word| word == "#") {
+                found.push(format!("{}: {line}", page.display()));
+            }
+        }
+    }
+    assert_eq!(found, [""; 0]);
+}
+
 /// The texts between backticks, outside of code blocks.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
     let prose = text.lines().filter(|line| !line.starts_with("    "));
