@@ -460,8 +460,6 @@ fn no_command_to_paste_has_a_comment() {
     let pages = ["README.md", "CONTRIBUTING.md", "SECURITY.md"];
     let mut pages = pages.map(|name| root().join(name)).to_vec();
     files(&root().join("docs"), ".md", &mut pages);
-    // Its comments are in a script, which calls `exit`.
-    pages.retain(|page| !page.ends_with("reference/http.md"));
     let mut found = Vec::new();
     for page in pages {
         let text = fs::read_to_string(&page).unwrap();
