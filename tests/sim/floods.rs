@@ -82,6 +82,26 @@ fn a_peer_that_joins_in_a_flood_delivers_the_history_first() {
 }
 
 #[test]
+fn a_peer_without_links_gets_the_messages_of_a_publisher_with_a_full_list() {
+    let mut load = network(0, 0);
+    load.configure = Box::new(|_, mut config| {
+        (config.topology.links, config.topology.max_links) = (1, 1);
+        config.sync.sync_interval = SECOND;
+        config
+    });
+    for _ in 0..3 {
+        load.add_peer();
+        load.run_for(2 * SECOND);
+    }
+    load.offer(load.peers[0], &Job::Publish(1_000_000), 18, Duration::ZERO);
+    load.run_for(30 * SECOND);
+    let before = load.undelivered(&load.peers);
+    load.offer(load.peers[0], &MESSAGE, 40, SECOND);
+    load.run_for(30 * SECOND);
+    assert!(load.undelivered(&load.peers) < before + 5);
+}
+
+#[test]
 fn a_flood_stops_no_repair() {
     judge("repair in a flood", 1, |number| {
         let mut load = network(number, 2);

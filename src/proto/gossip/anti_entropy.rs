@@ -70,9 +70,9 @@ impl Plumtree {
     /// gossip is still spreading.
     pub(crate) fn begin_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            (link.comparison.consecutive_rounds, link.comparison.confirmations) = (0, 0);
+            link.comparison.consecutive_rounds = 0;
         }
-        if !all && self.postpone_sync(turn.now, conn) {
+        if !all && self.postpone_sync(turn.now, PlumtreeTimer::Compare(conn)) {
             return;
         }
         self.next_round(turn, conn, all);
@@ -87,17 +87,17 @@ impl Plumtree {
     }
 
     /// Postpones a round if comparisons have used up their budget. Returns whether they have.
-    fn postpone_sync(&mut self, now: Time, conn: Conn) -> bool {
+    fn postpone_sync(&mut self, now: Time, timer: PlumtreeTimer) -> bool {
         let is_used_up = self.compared_until > now + CONFIRM_AFTER;
         if is_used_up {
-            self.timers.set_if_unset(PlumtreeTimer::Confirm(conn), self.compared_until);
+            self.timers.set_if_unset(timer, self.compared_until);
         }
         is_used_up
     }
 
     /// Sends another digest, because one round may not have sent all missing messages.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if self.postpone_sync(turn.now, conn) {
+        if self.postpone_sync(turn.now, PlumtreeTimer::Confirm(conn)) {
             return;
         }
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -295,7 +295,7 @@ impl Plumtree {
         oldest: Option<Duration>,
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
-        let (mut resent, lately) = (0, now.saturating_sub(SETTLE_TIME));
+        let (mut resent, lately) = (0, now.saturating_sub(EXPIRE_INTERVAL));
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
@@ -321,8 +321,9 @@ impl Plumtree {
                     settled(question.asked) && question.accounts_for(*position) && !is_unoffered;
                 resent += u64::from(lost);
                 lost
-            } else if (link.guest || self.uplink.has(conn) && received > link.since)
-                && self.list.is_turning_over(entry.origin_index(), lately)
+            } else if self.uplink.has(conn)
+                && received > link.since
+                && self.list.has_turned_over(entry.origin_index(), lately)
             {
                 // The other side has dropped it, or it is on its way. Otherwise the next message shows the gap.
                 false

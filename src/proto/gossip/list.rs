@@ -506,10 +506,11 @@ impl MessageList {
         self.evict_at(first);
     }
 
-    /// Whether an origin's messages are arriving and being dropped. No two peers then hold the same ones.
-    pub(super) fn is_turning_over(&self, index: usize, since: Time) -> bool {
+    /// Whether all held messages of an origin have arrived after `since`, and have replaced earlier ones. No two peers
+    /// then hold the same ones.
+    pub(super) fn has_turned_over(&self, index: usize, since: Time) -> bool {
         self.lowest_held(index) > 0
-            && self.held_of(index).next_back().is_some_and(|newest| newest.received() > since)
+            && self.held_of(index).next().is_some_and(|oldest| oldest.received() > since)
     }
 
     /// Drops a message that a neighbour may still miss.

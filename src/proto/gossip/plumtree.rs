@@ -97,6 +97,8 @@ pub(super) enum PlumtreeTimer {
     Expire,
     /// Check again that both sides hold the same messages after a comparison.
     Confirm(Conn),
+    /// Begin a comparison that was postponed.
+    Compare(Conn),
     /// Check whether the parent still pushes.
     WatchParent,
     /// Report the missed messages of an origin.
@@ -383,6 +385,7 @@ impl Plumtree {
         self.missing.link_down(conn);
         self.owing.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
+        self.timers.cancel(&PlumtreeTimer::Compare(conn));
         if self.tree.parent == Some(conn) {
             self.tree.parent = None;
         }
@@ -801,6 +804,7 @@ impl Plumtree {
                 PlumtreeTimer::Push => self.push_gathered(turn),
                 PlumtreeTimer::Expire => self.expire(turn),
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
+                PlumtreeTimer::Compare(conn) => self.begin_sync(turn, conn, false),
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
