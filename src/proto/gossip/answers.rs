@@ -118,8 +118,11 @@ impl Plumtree {
         }
         link.inflow.answers += 1;
         let serial = link.inflow.answers;
-        let lacking =
-            if *tag == self.author.tag() { Runs::new() } else { self.list.seen(tag).lacking(runs) };
+        let lacking = if *tag == self.author.tag() {
+            Runs::new()
+        } else {
+            self.list.seen(tag).lacking(runs).collect()
+        };
         let needed = without(&lacking, &self.under_way(now, tag, Some(conn)));
         let first = needed.first().map(|(first, _)| *first);
         if let Some(at) = self.missed.note_offer(now, &self.list, offer, first) {

@@ -65,7 +65,13 @@ impl Plumtree {
                 link.known.set(position);
                 unscanned -= 1;
             }
-            if !self.add_source(turn, conn, tag, self.list.seen(&tag).lacking(&runs), delay) {
+            if !self.add_source(
+                turn,
+                conn,
+                tag,
+                self.list.seen(&tag).lacking(&runs).collect(),
+                delay,
+            ) {
                 break;
             }
         }
@@ -105,7 +111,11 @@ impl Plumtree {
         let first =
             numbers.start.max(numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64)).max(1);
         let first = first.max(self.missed.dropped_below(&tag));
-        let gap = self.list.seen(&tag).lacking(&[(first, numbers.end.saturating_sub(first))]);
+        let gap = self
+            .list
+            .seen(&tag)
+            .lacking(&[(first, numbers.end.saturating_sub(first))])
+            .collect::<Runs>();
         let unnamed = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
         for conn in self.paths(turn.now).all {
             self.add_source(turn, conn, tag, unnamed.clone(), Duration::ZERO);

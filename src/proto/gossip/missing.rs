@@ -93,9 +93,13 @@ impl Missing {
         is_arriving: impl Fn(Conn) -> Option<bool>,
     ) {
         self.change(tag, |Gaps { sources, failures }| {
+            let mut spare = MAX_RUNS_OF_LINK;
             sources.retain_mut(|source| {
                 let Some(is_arriving) = is_arriving(source.conn) else { return false };
-                source.runs = seen.lacking(&source.runs);
+                // Messages that have arrived may split a run into many.
+                spare += source.runs.len();
+                source.runs = seen.lacking(&source.runs).take(spare).collect();
+                spare -= source.runs.len();
                 if source.is_requested && source.runs.is_empty() {
                     *failures = 0;
                 }
@@ -127,8 +131,9 @@ impl Missing {
                 let wanted = without(&source.runs, &under_way);
                 if !wanted.is_empty() {
                     source.runs = without(&source.runs, &wanted);
-                    under_way.extend(&wanted);
-                    under_way.sort_unstable();
+                    for run in &wanted {
+                        under_way.insert(under_way.partition_point(|other| other < run), *run);
+                    }
                     requests.push((source.conn, wanted));
                 }
             }
@@ -160,19 +165,42 @@ impl Missing {
         self.origins.get(tag).into_iter().flat_map(|gaps| &gaps.sources)
     }
 
-    /// Changes the sources of an origin, and keeps the count of each link's runs.
+    /// Changes the sources of an origin, and keeps the runs of each link within their limit.
     fn change(&mut self, tag: Tag, change: impl FnOnce(&mut Gaps)) {
         let Some(gaps) = self.origins.get_mut(&tag) else { return };
         for source in &gaps.sources {
             self.runs.entry(source.conn).and_modify(|used| *used -= source.runs.len());
         }
         change(gaps);
-        gaps.sources.retain(|source| !source.runs.is_empty());
-        for source in &gaps.sources {
-            self.runs.entry(source.conn).and_modify(|used| *used += source.runs.len());
-        }
+        gaps.sources.retain_mut(|source| {
+            let Some(used) = self.runs.get_mut(&source.conn) else { return false };
+            source.runs.truncate(MAX_RUNS_OF_LINK.saturating_sub(*used));
+            *used += source.runs.len();
+            !source.runs.is_empty()
+        });
         if gaps.sources.is_empty() {
             self.origins.remove(&tag);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_that_arrivals_split_stay_within_the_limit_of_their_link() {
+        let (mut missing, mut seen, tag, now) =
+            (Missing::default(), RunSet::default(), [1; 8], Time::default());
+        for _ in 0..100 {
+            assert!(missing.add(1, tag, vec![(1, 1_000)], now));
+        }
+        (1..500).for_each(|half| seen.insert(2 * half));
+        missing.update(now, tag, &seen, |_| Some(false));
+        assert_eq!(missing.named(&tag).flatten().count(), MAX_RUNS_OF_LINK);
+        assert!(
+            !missing.add(1, tag, vec![(2_000, 1)], now)
+                && missing.add(2, tag, vec![(2_000, 1)], now)
+        );
     }
 }

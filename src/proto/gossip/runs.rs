@@ -86,9 +86,9 @@ impl RunSet {
     }
 
     /// The numbers of received runs that are not in the set.
-    pub(super) fn lacking(&self, runs: &[(u64, u64)]) -> Runs {
+    pub(super) fn lacking(&self, runs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
         let gaps = runs.iter().flat_map(|(first, many)| self.gaps(*first, *many));
-        gaps.map(|(first, last)| (first, last - first + 1)).collect()
+        gaps.map(|(first, last)| (first, last - first + 1))
     }
 
     /// Inserts a number. Check [`Self::has_room_for`] first.
