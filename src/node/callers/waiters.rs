@@ -211,7 +211,10 @@ impl Hosted for PeerMachine {
         while waiting.posted.front()?.answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
             waiting.posted.pop_front();
         }
-        waiting.posted.front().filter(|first| self.can_publish(now, first.payload.len()))?;
+        waiting
+            .posted
+            .front()
+            .filter(|first| self.can_publish(now, first.payload.len(), first.is_ordered))?;
         let Posted { payload, is_ordered, answer, .. } = waiting.posted.pop_front()?;
         Some(waiting.publish(payload, is_ordered, answer))
     }

@@ -25,6 +25,7 @@ use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
 use super::owed::OwedRange;
 use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
+use super::uplink::LARGE;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -123,17 +124,32 @@ impl Plumtree {
 
     /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
     /// there is no other member.
-    pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
+    pub(crate) fn can_keep(
+        &self,
+        now: Time,
+        bytes: usize,
+        is_ordered: bool,
+        is_alone: bool,
+    ) -> bool {
         let tag = self.author.tag();
+        // A thin link takes long to free the margin, so a few alarms may use a little of it.
+        let is_alarm = !is_ordered
+            && bytes < LARGE
+            && self
+                .list
+                .origin_of(&tag)
+                .is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
         let fits = |range: &OwedRange| {
             let Some(first) = self.kept_from(now, range) else { return true };
             let (count, held) = self.list.held_between(&tag, first..u64::MAX);
-            let margin = if range.moved > 0 { MARGIN_BYTES } else { 0 };
+            let moved = if is_alarm { 0 } else { range.moved as usize };
+            let margin = if moved > 0 { MARGIN_BYTES } else { 0 };
             // This margin grows with the transfer, so that a burst of small messages can fill the whole quota.
-            let margin_count = (range.moved as usize / 2).min(MARGIN_BYTES / share_of(0));
+            let margin_count = (moved / 2).min(MARGIN_BYTES / share_of(0));
             count + margin_count < MAX_MESSAGES_OF_PEER
                 && held + margin + cost_of(bytes) <= MAX_BYTES_OF_PEER
-                && self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now)
+                && (is_alarm
+                    || self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now))
         };
         let is_only_copy = |position| !is_alone && self.may_be_only_copy(now, position);
         bytes > MAX_PAYLOAD

@@ -172,7 +172,7 @@ impl PeerMachine {
     ) -> Result<MessageId, PublishError> {
         let result = if !self.takes_messages() {
             Err(PublishError::Leaving)
-        } else if !self.can_keep(self.cx.now(), payload.len()) {
+        } else if !self.can_keep(self.cx.now(), payload.len(), past.is_some()) {
             Err(PublishError::Busy)
         } else {
             self.gossip.publish(&mut self.cx.turn(), payload, past)

@@ -31,13 +31,15 @@ impl PeerMachine {
     }
 
     /// Whether a payload of this length would be published now.
-    pub(crate) fn can_publish(&self, now: Time, bytes: usize) -> bool {
-        self.takes_messages() && !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
+    pub(crate) fn can_publish(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
+        self.takes_messages()
+            && !self.gossip.is_over_rate(now)
+            && self.can_keep(now, bytes, is_ordered)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.
-    pub(super) fn can_keep(&self, now: Time, bytes: usize) -> bool {
-        self.gossip.can_keep(now, bytes, self.is_only_member())
+    pub(super) fn can_keep(&self, now: Time, bytes: usize, is_ordered: bool) -> bool {
+        self.gossip.can_keep(now, bytes, is_ordered, self.is_only_member())
     }
 
     /// Whether no other member could want this peer's messages.
