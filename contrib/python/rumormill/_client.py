@@ -13,7 +13,7 @@ from ._connection import Limit
 from ._data import Gap, Member, Message
 from ._errors import Error
 from ._held import Held
-from ._hub import Hub
+from ._hub import Hubs
 from ._lock import take
 from ._peer import Peer, Query, retry
 from ._process import PerProcess
@@ -44,7 +44,7 @@ class Client(Store):
     def __init__(self, address: str, *, token: str | None = None, retry_for: float = 10) -> None:
         self._peer, self._retry_for, self._turns = Peer(address, token), retry_for, Turns()
         self._ask_plainly = _calls.plainly(self._peer, retry_for)
-        self._hub = PerProcess(partial(Hub, self._peer))
+        self._hubs = PerProcess(partial(Hubs, self._peer))
 
     def _ask(self, method: str, path: str, query: Query, body: Mapping[str, Any]) -> Steps[Any]:
         # Each request needs the metadata of the last answer. Between two attempts, other threads have their turn.
@@ -105,7 +105,7 @@ class Client(Store):
 
         With `gaps`, it also yields a `Gap` as soon as messages may have been missed.
         """
-        return Subscription(MessageFeed(self._hub.get(), Topics.of(topic, prefix), gaps, self._retry_for))
+        return Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for))
 
     @contextlib.contextmanager
     def register(self, key: str, value: Any, *, ttl: float = 10) -> Iterator[None]:

@@ -1,4 +1,7 @@
-"""One stream of messages for all subscriptions of a client.
+"""The streams of messages of a client. A hub is one stream, with its thread and its subscriptions.
+
+A stream that falls too far behind the peer loses messages of all its topics, also of the quiet ones. So the first few
+subscriptions get a hub each. All further ones share one, which bounds the files and threads.
 
 The peer filters the stream, and a request cannot be changed. So a new subscription ends the connection, and the thread
 resumes the stream with the new topics. The peer first sends what the older subscriptions still lack, and then the event
@@ -28,6 +31,28 @@ from ._waiting import FOR_EVER, Wakeup, backoff, now
 
 # Time in seconds after which the topics of closed subscriptions are taken out of the filter, all at once.
 _NARROW_AFTER = 1.0
+# Number of subscriptions with a stream of their own. Most programs have no more, and 256 files leave room for these.
+_OWN_STREAMS = 8
+
+
+class Hubs:
+    """Assigns each subscription of a client to a hub."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._shared, self._own = Hub(peer), [Hub(peer) for _ in range(_OWN_STREAMS)]
+        self._owners: dict[Hub, MessageFeed] = {}
+
+    def join(self, feed: MessageFeed) -> None:
+        # `setdefault` takes a free hub in one step, so threads and signal handlers need no mutex.
+        hub = next((hub for hub in self._own if self._owners.setdefault(hub, feed) is feed), self._shared)
+        hub.join(feed)
+
+    def leave(self, feed: MessageFeed) -> None:
+        if feed.hub:
+            feed.hub.leave(feed)
+        for hub in self._own:
+            if self._owners.get(hub) is feed:
+                self._owners.pop(hub, None)
 
 
 class Hub:
@@ -179,5 +204,5 @@ class _Reader:
                 # Each reader that raises a shared exception would add to its traceback.
                 feed.fail(copy.copy(failure))
             if hub.feeds:
-                log.info("the stream of the subscriptions has broken, and connects again: %s", failure)
+                log.info("a stream of subscriptions has broken, and connects again: %s", failure)
             hub.wakeup.wait_for(lambda: hub.joined or not hub.feeds, now() + next(self._pauses))

@@ -13,7 +13,7 @@ from ._topics import Topics
 if TYPE_CHECKING:
     import typing_extensions
 
-    from ._hub import Hub
+    from ._hub import Hub, Hubs
 
     # With the default, a plain `Subscription` is one of messages. Python has that only from 3.13 on.
     Item = typing_extensions.TypeVar("Item", default=Message)
@@ -27,9 +27,10 @@ _ALWAYS_KEPT = 64
 class MessageFeed(Feed[Any]):
     """The thread of its hub changes only the end of `items`, and the program only the front."""
 
-    def __init__(self, hub: Hub, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
+    def __init__(self, hubs: Hubs, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
         super().__init__(f"the subscription to {topics}", retry_for)
-        self.hub, self.topics, self._wants_gaps = hub, topics, wants_gaps
+        self._hubs, self.topics, self._wants_gaps = hubs, topics, wants_gaps
+        self.hub: Hub | None = None
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
         self._after_gap = False
@@ -38,10 +39,10 @@ class MessageFeed(Feed[Any]):
 
     def _connect(self) -> None:
         self.topics.check()
-        self.hub.join(self)
+        self._hubs.join(self)
 
     def _disconnect(self) -> None:
-        self.hub.leave(self)
+        self._hubs.leave(self)
 
     def add(self, item: Message | Gap) -> None:
         if isinstance(item, Gap):

@@ -14,7 +14,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 from . import _calls
 from ._data import Change, Entry, Gap, Member, Message
 from ._held import HeldFacts
-from ._hub import Hub
+from ._hub import Hubs
 from ._lock import Grant, take
 from ._loop import finish, run
 from ._peer import Peer
@@ -151,7 +151,7 @@ class Client(Store):
     def __init__(self, peer: Peer, retry_for: float) -> None:
         super().__init__(_calls.plainly(peer, retry_for))
         self._peer, self._retry_for = peer, retry_for
-        self._hub = PerProcess(partial(Hub, self._peer))
+        self._hubs = PerProcess(partial(Hubs, self._peer))
 
     def close(self) -> None:
         """Closes the idle connections. A later request opens a new one."""
@@ -189,7 +189,7 @@ class Client(Store):
         self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> _Opening[Subscription[Any]]:
         """Follows messages as `rumormill.Client.subscribe` does, once `await` or `async with` has given the stream."""
-        return _Opening(Subscription(MessageFeed(self._hub.get(), Topics.of(topic, prefix), gaps, self._retry_for)))
+        return _Opening(Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for)))
 
     @contextlib.asynccontextmanager
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> AsyncIterator[None]:

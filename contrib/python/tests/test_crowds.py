@@ -34,7 +34,7 @@ class CrowdTest(PeerCase):
                     async with client.lock("job", ttl=60) as held:
                         waiters = [asyncio.create_task(wait(n)) for n in range(1000)]
                         reads = asyncio.gather(*(client.get("here/7") for _ in range(10_000)))
-                        print(await held.store.get("here/8"), set(await reads), threading.active_count() < 10)
+                        print(await held.store.get("here/8"), set(await reads), threading.active_count() < 18)
                         for waiter in waiters[100:]: waiter.cancel()
                     await asyncio.wait(waiters)
                     await client.publish("room/999", "text")

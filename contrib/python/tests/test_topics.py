@@ -1,7 +1,8 @@
-"""Subscriptions that share one stream."""
+"""Subscriptions, with streams of their own and with a shared one."""
 
 import asyncio
 import itertools
+import threading
 import unittest
 import uuid
 from typing import Any
@@ -11,7 +12,7 @@ import rumormill
 from network import TIMEOUT, NetworkCase, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import Gap, aio
-from rumormill._fanout import _Ids
+from rumormill._fanout import Fanout, _Ids
 from rumormill._peer import Peer
 from rumormill._topics import Topics
 
@@ -20,6 +21,7 @@ def unread(subscription: rumormill.Subscription[Any]) -> list[str]:
     return ["gap" if item == Gap() else item.payload for item in iter(lambda: subscription.next(0), None)]
 
 
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 class TopicTest(PeerCase):
     def assert_each_gets_its_topics(self, client: rumormill.Client) -> None:
         with client.subscribe(["news", "room/1"], prefix="room/") as many, client.subscribe("room/*") as plain:
@@ -92,6 +94,27 @@ class TopicTest(PeerCase):
             self.assertLess(len(kept), 150)
 
 
+class OwnStreamTest(PeerCase):
+    def test_a_stream_that_is_behind_holds_up_none_of_the_first_subscriptions(self) -> None:
+        def deliver(fanout: Fanout, text: str) -> None:
+            if '"busy"' in text:
+                done.wait()
+            real_deliver(fanout, text)
+
+        client, done, real_deliver = self.peer.connect(), threading.Event(), Fanout.deliver
+        self.addCleanup(done.set)
+        # A closed subscription leaves its stream to a later one.
+        for _ in range(10):
+            client.subscribe("earlier").close()
+        busy, *quiet, further = map(client.subscribe, ["busy", *["quiet"] * 7, "busy"])
+        with busy, further, mock.patch.object(Fanout, "deliver", deliver):
+            client.publish("busy", "text")
+            client.publish("quiet", "text")
+            for subscription in quiet:
+                self.assertIsNotNone(subscription.next(TIMEOUT))
+
+
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 class RestartTest(NetworkCase):
     def test_a_gap_comes_at_once_and_no_message_from_before_a_subscription_follows(self) -> None:
         client, publisher = self.peer.connect(), self.other.connect()
