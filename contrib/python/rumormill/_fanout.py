@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import itertools
 import json
-import sys
 
+from ._backlogs import Backlogs
 from ._data import Message
 from ._subscription import MessageFeed
 from ._topics import Topics
 
 # Number of messages whose ids are kept. A restarted peer may send its messages again.
 _KEPT_IDS = 200_000
-# Bytes of later messages for which an unread one is kept at least, as at the peer. It is dropped before twice as many.
-_KEPT_BYTES = 64 << 20
-# Bytes that are counted for a message beside its payload, and for its place in each queue.
-_MESSAGE_BYTES = 512
-_PLACE_BYTES = 8
 
 
 class _Ids:
@@ -46,11 +41,11 @@ class _Ids:
 class Fanout:
     """Only the thread of the stream uses it."""
 
-    def __init__(self) -> None:
+    def __init__(self, backlogs: Backlogs) -> None:
         self.feeds: set[MessageFeed] = set()
         self._by_name: dict[str, set[MessageFeed]] = {}
         self._by_prefix: dict[str, set[MessageFeed]] = {}
-        self._had, self._bytes = _Ids(), 0
+        self._had, self._backlogs = _Ids(), backlogs
 
     def add(self, feed: MessageFeed) -> None:
         self.feeds.add(feed)
@@ -78,11 +73,7 @@ class Fanout:
         if feeds and self._had.add(message):
             for feed in feeds:
                 feed.add(message)
-            self._bytes += sys.getsizeof(message.payload, len(text)) + _MESSAGE_BYTES + _PLACE_BYTES * len(feeds)
-        if self._bytes >= _KEPT_BYTES:
-            self._bytes = 0
-            for feed in self.feeds:
-                feed.drop_old()
+            self._backlogs.count(message, len(feeds))
 
     def _feeds_of(self, topic: str) -> set[MessageFeed]:
         feeds = self._by_name.get(topic, set())

@@ -18,6 +18,7 @@ import copy
 import json
 from collections import deque
 
+from ._backlogs import Backlogs
 from ._connection import Connection
 from ._data import Gap
 from ._errors import Refused, is_from_earlier_release, log
@@ -39,10 +40,13 @@ class Hubs:
     """Assigns each subscription of a client to a hub."""
 
     def __init__(self, peer: Peer) -> None:
-        self._shared, self._own = Hub(peer), [Hub(peer) for _ in range(_OWN_STREAMS)]
+        self._backlogs = Backlogs()
+        self._shared = Hub(peer, self._backlogs)
+        self._own = [Hub(peer, self._backlogs) for _ in range(_OWN_STREAMS)]
         self._owners: dict[Hub, MessageFeed] = {}
 
     def join(self, feed: MessageFeed) -> None:
+        self._backlogs.feeds.add(feed)
         # `setdefault` takes a free hub in one step, so threads and signal handlers need no mutex.
         hub = next((hub for hub in self._own if self._owners.setdefault(hub, feed) is feed), self._shared)
         hub.join(feed)
@@ -50,6 +54,7 @@ class Hubs:
     def leave(self, feed: MessageFeed) -> None:
         if feed.hub:
             feed.hub.leave(feed)
+        self._backlogs.feeds.discard(feed)
         for hub in self._own:
             if self._owners.get(hub) is feed:
                 self._owners.pop(hub, None)
@@ -58,8 +63,9 @@ class Hubs:
 class Hub:
     """The part that the program's threads share with the thread of the stream."""
 
-    def __init__(self, peer: Peer) -> None:
-        self.peer, self.worker, self.wakeup = peer, Worker("subscriptions"), Wakeup()
+    def __init__(self, peer: Peer, backlogs: Backlogs) -> None:
+        self.peer, self.backlogs = peer, backlogs
+        self.worker, self.wakeup = Worker("subscriptions"), Wakeup()
         self.feeds: set[MessageFeed] = set()
         #: The changes of `feeds` that the thread has yet to take.
         self.joined: deque[MessageFeed] = deque()
@@ -97,7 +103,7 @@ class _Reader:
     """The state of the stream, from the first subscription until none is left."""
 
     def __init__(self, hub: Hub) -> None:
-        self._hub, self._fanout, self._pauses = hub, Fanout(), backoff()
+        self._hub, self._fanout, self._pauses = hub, Fanout(hub.backlogs), backoff()
         self._filter, self._narrow_at = Topics(), FOR_EVER
         self._last_id: str | None = None
 
@@ -152,7 +158,7 @@ class _Reader:
             new, self._last_id = new[1:], None
         for feed in new:
             self._hub.leave(feed)
-            Hub(self._hub.peer).join(feed)
+            Hub(self._hub.peer, self._hub.backlogs).join(feed)
         self._remove_closed()
         self._update_filter()
         is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import threading
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._data import Gap, Message
@@ -20,12 +21,12 @@ if TYPE_CHECKING:
 else:
     Item = TypeVar("Item")
 
-# Number of unread items that a subscription keeps however old they are, so a busy topic costs a quiet one nothing.
+# Number of unread items that are never dropped, so a reader that is only a little behind loses nothing.
 _ALWAYS_KEPT = 64
 
 
 class MessageFeed(Feed[Any]):
-    """The thread of its hub changes only the end of `items`, and the program only the front."""
+    """The threads of the streams change only the end of `items`, and the program only the front."""
 
     def __init__(self, hubs: Hubs, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
         super().__init__(f"the subscription to {topics}", retry_for)
@@ -34,8 +35,8 @@ class MessageFeed(Feed[Any]):
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
         self._after_gap = False
-        # Number of items since the last `drop_old`.
-        self._recent = 0
+        # Guards the end of `items`, because the thread of any stream may drop some. The program never takes it.
+        self._writing = threading.Lock()
 
     def _connect(self) -> None:
         self.topics.check()
@@ -45,6 +46,29 @@ class MessageFeed(Feed[Any]):
         self._hubs.leave(self)
 
     def add(self, item: Message | Gap) -> None:
+        with self._writing:
+            self._append(item)
+        self.wakeup.notify()
+
+    def backlog(self) -> list[Message | Gap]:
+        """The unread items that may be dropped, oldest first."""
+        return list(self.items)[_ALWAYS_KEPT:]
+
+    def drop_oldest(self, count: int) -> None:
+        """Replaces this many items of the backlog by a gap."""
+        with self._writing:
+            newest_first, after_gap = [], self._after_gap
+            with contextlib.suppress(IndexError):
+                while len(self.items) > _ALWAYS_KEPT:
+                    newest_first.append(self.items.pop())
+            # The reader may have caught up.
+            if newest_first:
+                for item in [Gap(), *reversed(newest_first[:-count])]:
+                    self._append(item)
+            self._after_gap |= after_gap
+        self.wakeup.notify()
+
+    def _append(self, item: Message | Gap) -> None:
         if isinstance(item, Gap):
             self._after_gap = True
             if not self._wants_gaps or self._ends_with_gap():
@@ -52,22 +76,6 @@ class MessageFeed(Feed[Any]):
         elif self._after_gap:
             item, self._after_gap = dataclasses.replace(item, after_gap=True), False
         self.items.append(item)
-        self._recent += 1
-        self.wakeup.notify()
-
-    def drop_old(self) -> None:
-        """Replaces the items that were already unread at the last call by a gap."""
-        if len(self.items) > _ALWAYS_KEPT + self._recent:
-            newest_first, after_gap = [], self._after_gap
-            with contextlib.suppress(IndexError):
-                while len(self.items) > _ALWAYS_KEPT:
-                    newest_first.append(self.items.pop())
-            recent = newest_first[: self._recent]
-            self.add(Gap())
-            for item in reversed(recent):
-                self.add(item)
-            self._after_gap |= after_gap
-        self._recent = 0
 
     def _ends_with_gap(self) -> bool:
         try:

@@ -79,7 +79,7 @@ class TopicTest(PeerCase):
                 self.assertIn("topic=busy&topic=quiet", proxy.requests[-1])
             until("it has left", lambda: publisher.publish("busy", "text") and "busy" not in proxy.requests[-1])
 
-    @mock.patch("rumormill._fanout._KEPT_BYTES", 20_000)
+    @mock.patch("rumormill._backlogs._MOST_BYTES", 20_000)
     def test_an_unread_subscription_holds_up_nobody_and_gets_a_gap(self) -> None:
         client, payloads = self.peer.connect(), [str(number) for number in range(200)]
         with client.subscribe("busy", gaps=True) as slow, client.subscribe("quiet") as quiet:
@@ -92,6 +92,41 @@ class TopicTest(PeerCase):
             kept = unread(slow)
             self.assertEqual([kept, unread(quiet)], [[*payloads[:64], "gap", *payloads[65 - len(kept) :]], ["kept"]])
             self.assertLess(len(kept), 150)
+
+
+@mock.patch("rumormill._backlogs._MOST_BYTES", 200_000)
+class BacklogTest(PeerCase):
+    def publish(self, client: rumormill.Client, topic: str, payloads: list[str]) -> None:
+        """Publishes to a subscription that reads each message at once."""
+        with client.subscribe(topic) as reader:
+            for payload in payloads:
+                self.assertEqual(client.publish(topic, payload), next(reader).id)
+
+    def assert_has(self, subscription: rumormill.Subscription[Any], payloads: list[str]) -> None:
+        for payload in payloads:
+            self.assertEqual(getattr(next(subscription), "payload", "gap"), payload)
+
+    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
+    def test_read_messages_do_not_count_and_shared_ones_count_once(self) -> None:
+        client, payloads = self.peer.connect(), [str(number) for number in range(100)]
+        slow = [client.subscribe("quiet", gaps=True) for _ in range(20)]
+        self.publish(client, "quiet", payloads)
+        self.publish(client, "busy", ["x" * 50_000] * 20)
+        for subscription in slow:
+            self.assert_has(subscription, payloads)
+
+    def test_the_largest_backlog_of_all_streams_is_cut_first(self) -> None:
+        client, payloads = self.peer.connect(), [f"{number:3000}" for number in range(84)]
+        with client.subscribe("large") as large, client.subscribe("small", gaps=True) as small:
+            # Each backlog alone is within the limit.
+            self.publish(client, "large", ["first"] * 64 + [str(number) * 45_000 for number in range(4)])
+            until("all have arrived", lambda: len(large._feed.items) == 68)
+            self.publish(client, "small", payloads)
+            until("all have arrived", lambda: len(small._feed.items) == 84)
+            self.assert_has(small, payloads)
+            self.assert_has(large, ["first"] * 64)
+            rest = [(message.payload[0], message.after_gap) for message in itertools.islice(large, 2)]
+            self.assertEqual(rest, [("2", True), ("3", False)])
 
 
 class OwnStreamTest(PeerCase):
