@@ -90,19 +90,20 @@ class Client(Store):
 
     @overload
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
     ) -> Subscription[Message]: ...
 
     @overload
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool
     ) -> Subscription[Message | Gap]: ...
 
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> Subscription[Any]:
         """Follows the messages that are published once this has returned, with one of these topics or prefixes.
 
+        `subscribe(None)` follows all messages, also those without a topic.
         With `gaps`, it also yields a `Gap` as soon as messages may have been missed.
         """
         return Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for))

@@ -45,10 +45,13 @@ class Fanout:
         self.feeds: set[MessageFeed] = set()
         self._by_name: dict[str, set[MessageFeed]] = {}
         self._by_prefix: dict[str, set[MessageFeed]] = {}
+        self._unfiltered: set[MessageFeed] = set()
         self._had, self._backlogs = _Ids(), backlogs
 
     def add(self, feed: MessageFeed) -> None:
         self.feeds.add(feed)
+        if feed.topics.is_everything:
+            self._unfiltered.add(feed)
         for index, texts in [(self._by_name, feed.topics.names), (self._by_prefix, feed.topics.prefixes)]:
             for text in texts:
                 index.setdefault(text, set()).add(feed)
@@ -56,6 +59,7 @@ class Fanout:
     def remove(self, feed: MessageFeed) -> None:
         if feed in self.feeds:
             self.feeds.remove(feed)
+            self._unfiltered.discard(feed)
             for index, texts in [(self._by_name, feed.topics.names), (self._by_prefix, feed.topics.prefixes)]:
                 for text in texts:
                     index[text].remove(feed)
@@ -63,6 +67,8 @@ class Fanout:
                         del index[text]
 
     def topics(self) -> Topics:
+        if self._unfiltered:
+            return Topics(is_everything=True)
         return Topics(frozenset(self._by_name), frozenset(self._by_prefix))
 
     def deliver(self, text: str) -> None:
@@ -76,7 +82,7 @@ class Fanout:
             self._backlogs.count(message, len(feeds))
 
     def _feeds_of(self, topic: str) -> set[MessageFeed]:
-        feeds = self._by_name.get(topic, set())
+        feeds = self._unfiltered.union(self._by_name.get(topic, ()))
         if topic and self._by_prefix:
             return feeds.union(*(self._by_prefix.get(topic[:length], ()) for length in range(len(topic) + 1)))
         return feeds

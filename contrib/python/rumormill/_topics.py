@@ -20,15 +20,21 @@ _LONGEST_QUERY = 6000
 class Topics:
     names: frozenset[str] = frozenset()
     prefixes: frozenset[str] = frozenset()
+    #: Selects all messages. Unlike the prefix "", that includes those without a topic.
+    is_everything: bool = False
 
     @classmethod
-    def of(cls, topic: str | Iterable[str], prefix: str | Iterable[str]) -> Topics:
+    def of(cls, topic: str | Iterable[str] | None, prefix: str | Iterable[str]) -> Topics:
         topics = cls(_texts(topic), _texts(prefix))
         if not topics.names and not topics.prefixes:
+            if topic is None:
+                return cls(is_everything=True)
             raise ValueError('a subscription needs a topic or a prefix; prefix="" selects all topics')
         return topics
 
     def __str__(self) -> str:
+        if self.is_everything:
+            return "all messages"
         first, *others = [*map(repr, sorted(self.names)), *(f"the prefix {text!r}" for text in sorted(self.prefixes))]
         return f"{first} and {len(others)} more" if others else first
 
@@ -39,6 +45,8 @@ class Topics:
             raise Refused(text, 400, {"error": text})
 
     def covers(self, other: Topics) -> bool:
+        if self.is_everything or other.is_everything:
+            return self.is_everything
         prefixes = tuple(self.prefixes)
         return all(text.startswith(prefixes) for text in (other.names - self.names) | other.prefixes)
 

@@ -177,16 +177,16 @@ class Client(Store):
 
     @overload
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: Literal[False] = False
     ) -> _Opening[Subscription[Message]]: ...
 
     @overload
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool
     ) -> _Opening[Subscription[Message | Gap]]: ...
 
     def subscribe(
-        self, topic: str | Iterable[str] = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
+        self, topic: str | Iterable[str] | None = (), *, prefix: str | Iterable[str] = (), gaps: bool = False
     ) -> _Opening[Subscription[Any]]:
         """Follows messages as `rumormill.Client.subscribe` does, once `await` or `async with` has given the stream."""
         return _Opening(Subscription(MessageFeed(self._hubs.get(), Topics.of(topic, prefix), gaps, self._retry_for)))

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import threading
 import unittest
+import urllib.request
 import uuid
 from typing import Any
 from unittest import mock
@@ -35,6 +36,15 @@ class TopicTest(PeerCase):
     def test_a_subscription_has_several_topics_and_prefixes(self) -> None:
         self.assert_each_gets_its_topics(self.peer.connect())
         self.assertRaisesRegex(ValueError, "needs a topic or a prefix", self.peer.connect().subscribe, [])
+
+    def test_none_selects_all_messages_even_those_without_a_topic(self) -> None:
+        client, web = self.peer.connect(), urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with client.subscribe(prefix="") as topics, client.subscribe(None) as everything, client.subscribe("other"):
+            web.open(f"http://{self.peer.address}/gossip", b'{"payload": "text"}', TIMEOUT).close()
+            client.publish("news", "text")
+            # The peer publishes sample messages too.
+            ours = (message.topic for message in everything if message.payload == "text")
+            self.assertEqual([next(ours), next(ours), next(topics).topic], ["", "news", "news"])
 
     def test_a_peer_without_filters_is_enough(self) -> None:
         def events(peer: Peer, path: str, query: dict[str, Any], *rest: Any) -> Any:
