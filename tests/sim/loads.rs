@@ -30,8 +30,9 @@ const RETRY: Duration = Duration::from_millis(10);
 const LIST: u64 = 64;
 /// Time without any delivery after which a run is given up.
 const STUCK: Duration = Duration::from_secs(60);
-/// Share of one core that all nodes together may take once the load has ended.
-const IDLE: f64 = 0.05;
+/// Share of a core that each peer may take once the load has ended. Full lists of many publishers never match, so their
+/// comparisons use up their budget of about a hundredth before they become rare.
+const IDLE: f64 = 0.0125;
 
 /// Runs at the quick size and in the deep suite.
 const QUICK_RUNS: u64 = 2;
@@ -261,7 +262,7 @@ impl<'a> Run<'a> {
         if reported > 0 {
             outcome.broken.push(format!("{reported} reported as missed"));
         }
-        if busy > IDLE {
+        if busy > IDLE * self.peers.len() as f64 {
             outcome.broken.push(format!("{busy:.2} cores are busy after the load"));
         }
         if self.world.programs.unwrap().token_of("lock", self.world.now).is_none() {
