@@ -91,6 +91,8 @@ mod leaving;
 #[cfg(test)]
 mod ledger;
 #[cfg(test)]
+mod limping;
+#[cfg(test)]
 mod liveness;
 #[cfg(test)]
 mod loads;

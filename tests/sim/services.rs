@@ -66,8 +66,24 @@ struct Post {
     awaited: SortedSet<NodeId>,
 }
 
+/// The work of each poster.
+#[derive(Clone, Copy, Debug)]
+pub struct Posting {
+    pub interval: Duration,
+    pub value_bytes: usize,
+    /// Bytes by which a message is longer than its number.
+    pub padding: usize,
+}
+
+impl Default for Posting {
+    fn default() -> Self {
+        Self { interval: 2 * PAUSE, value_bytes: 10, padding: 0 }
+    }
+}
+
 #[derive(Default)]
 pub struct Services {
+    pub posting: Posting,
     /// The peers with a poster, each with the run of that peer which it watches.
     posters: SortedMap<NodeId, u32>,
     next_posts: Time,
@@ -126,6 +142,13 @@ impl Services {
         Some(format!("the {name} at {} does not go on: {failure}", addr(peer)))
     }
 
+    /// The time for which the oldest post or a worker has been waiting, without the worker's own pause.
+    pub fn longest_wait(&self, now: Time) -> Duration {
+        let post = self.posts.values().next().map(|post| post.at);
+        let lockers = self.lockers.iter().map(|locker| locker.served + PAUSE);
+        now.since(lockers.chain(post).min().unwrap_or(now))
+    }
+
     pub fn step(&mut self, world: &mut World) {
         world.replica_disks.values().for_each(|disk| self.durable.merge(&disk.kept.context()));
         for (_, peer, reply) in world.replies.replace(Vec::new()).unwrap_or_default() {
@@ -138,7 +161,7 @@ impl Services {
             }
         }
         if self.next_posts <= world.now {
-            self.next_posts = world.now + 2 * PAUSE;
+            self.next_posts = world.now + self.posting.interval;
             let posters: Vec<NodeId> = self.posters.keys().copied().collect();
             posters.into_iter().for_each(|peer| self.post(world, peer));
         }
@@ -166,15 +189,17 @@ impl Services {
             }
             self.arrived(origin, (token + 1).to_string().as_bytes());
         }
-        let request = Request::put(token.to_string(), value(10));
+        let request = Request::put(token.to_string(), value(self.posting.value_bytes));
         world.command(origin, PeerCommand::Store { token, request, seen: None });
-        let (token, payload) = (token + 1, Bytes::from((token + 1).to_string()));
+        let (token, payload) =
+            (token + 1, Bytes::from((token + 1).to_string() + &" ".repeat(self.posting.padding)));
         world.command(origin, PeerCommand::Publish { token, payload });
     }
 
     /// Notes that a peer has shown a key or a payload.
     fn arrived(&mut self, peer: NodeId, text: &[u8]) {
-        let Ok(token) = String::from_utf8_lossy(text).parse() else { return };
+        let number = text.split(|byte| *byte == b' ').next().unwrap();
+        let Ok(token) = String::from_utf8_lossy(number).parse() else { return };
         if let Some(post) = self.posts.get_mut(&token) {
             post.awaited.remove(&peer);
             if post.awaited.is_empty() {

@@ -87,6 +87,8 @@ pub struct Conditions {
     /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then delivers nothing
     /// after such a packet either.
     pub black_hole: u64,
+    /// The nodes whose own packets of that size are lost.
+    pub outgoing_hole: u64,
     /// A node that accepts no new connections, and the error that its callers get.
     pub unaccepting: Option<(NodeId, OpenError)>,
     /// The nodes whose new connections get no answer, as bits. Their open ones work.
@@ -109,6 +111,7 @@ impl Default for Conditions {
             cuts: Vec::new(),
             one_way: Vec::new(),
             black_hole: 0,
+            outgoing_hole: 0,
             unaccepting: None,
             undialling: 0,
             packet_losses: Vec::new(),
@@ -533,7 +536,9 @@ impl World {
     fn has_black_hole(&self, link: usize, end: usize) -> bool {
         let (from, to) = self.nodes_of((link, 1 - end));
         let is_behind = |node: NodeId| has_node(self.conditions.black_hole, node);
-        is_behind(to) && !is_behind(from) && self.nodes[from].is_peer()
+        let is_lost =
+            is_behind(to) && !is_behind(from) || has_node(self.conditions.outgoing_hole, from);
+        is_lost && self.nodes[from].is_peer()
     }
 
     fn is_too_large(&self, link: usize, end: usize, message: &Envelope) -> bool {

@@ -100,6 +100,8 @@ pub struct World {
     pub replica_disks: SortedMap<NodeId, Disk<ReplicaDisk>>,
     /// The nodes whose disks sync nothing, as bits. A write that was made meanwhile is lost.
     pub hung_disks: u64,
+    /// The nodes whose disks take longer for each write, and by how much.
+    pub slow_disks: SortedMap<NodeId, Duration>,
     /// The sizes of those disks that have one.
     pub(super) volumes: SortedMap<NodeId, Volume>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
@@ -162,6 +164,7 @@ impl World {
             disks: SortedMap::new(),
             replica_disks: SortedMap::new(),
             hung_disks: 0,
+            slow_disks: SortedMap::new(),
             volumes: SortedMap::new(),
             peer_files: SortedMap::new(),
             keeps_neighbours: false,
@@ -609,7 +612,8 @@ impl World {
             }
             Effect::Persist { batch, changes } => {
                 let life = self.nodes[id].life;
-                let done = self.now + self.between(self.conditions.disk);
+                let slowness = self.slow_disks.get(&id).copied().unwrap_or_default();
+                let done = self.now + self.between(self.conditions.disk) + slowness;
                 let is_seed = self.nodes[id].is_seed();
                 let (mut records, mut writes) = (Vec::new(), Vec::new());
                 for change in changes {

@@ -1,0 +1,257 @@
+//! The liveness mode with members that half work, and so stay members (Do and others, "Limplock", 2013).
+//!
+//! A number draws a load and a trouble. The network runs twice, and only the second time with the trouble. The healthy
+//! members may then wait only a little longer for each other.
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use rumormill::proto::machine::OpenError;
+
+use super::bandwidth::Rates;
+use super::chaos::{for_all, numbers};
+use super::deployment::{Deployment, Listing, STEP};
+use super::node::NodeId;
+use super::processors::Processors;
+use super::services::Posting;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Time by which a write, a message or a turn at a lock may take longer than without the trouble.
+const TOLERATED: Duration = Duration::from_secs(2);
+/// The same for a newcomer. It waits for a while for the writes that only a limping member has.
+const TOLERATED_AT_START: Duration = Duration::from_secs(15);
+const HEALTHY: Rates = Rates::mbit(100.0);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Limp {
+    /// The link carries this share of what it needs.
+    Downlink(f64),
+    Uplink(f64),
+    /// All work takes this many times as long.
+    Processor(f64),
+    Disk(Duration),
+    LosesLargePackets {
+        incoming: bool,
+        outgoing: bool,
+    },
+    TakesNoConnections,
+}
+
+#[derive(Clone, Debug)]
+struct Case {
+    seeds: u8,
+    peers: usize,
+    posting: Posting,
+    limp: Limp,
+    /// The places of the limping peers. The oldest member has place 0.
+    limping: Vec<usize>,
+}
+
+impl Case {
+    fn draw(number: u64) -> Self {
+        let rng = &mut SmallRng::seed_from_u64(number ^ 0x6c69_6d70);
+        let (peers, incoming) = (rng.random_range(4..=8), rng.random());
+        let limps = [
+            Limp::Downlink(rng.random_range(0.3..0.95)),
+            Limp::Uplink(rng.random_range(0.3..0.95)),
+            Limp::Processor(rng.random_range(20.0..200.0)),
+            Limp::Disk(Duration::from_millis(rng.random_range(200..2_000))),
+            Limp::LosesLargePackets { incoming, outgoing: !incoming || rng.random() },
+            Limp::TakesNoConnections,
+        ];
+        // Odd numbers have a key, so two in a row share a trouble.
+        let limp = limps[number as usize / 2 % limps.len()];
+        let mut limping: Vec<usize> = (0..peers).collect();
+        if rng.random() {
+            limping.shuffle(rng);
+        }
+        let most = if limp == Limp::TakesNoConnections { 1 } else { peers / 2 - 1 };
+        limping.truncate(rng.random_range(1..=most));
+        let posting = Posting {
+            interval: Duration::from_millis(rng.random_range(400..2_000)),
+            value_bytes: *[2_000, 4_000, 10_000, 40_000].choose(rng).unwrap(),
+            padding: *[0, 0, 2_000, 10_000].choose(rng).unwrap(),
+        };
+        Self { seeds: *[0, 3, 3].choose(rng).unwrap(), peers, posting, limp, limping }
+    }
+
+    /// Five peers, each of which writes 4 kB and publishes a note every 0.7 s.
+    fn of_five(limp: Limp, limping: &[usize]) -> Self {
+        let posting = Posting { interval: 14 * STEP, value_bytes: 4_000, padding: 0 };
+        Self { seeds: 3, peers: 5, posting, limp, limping: limping.to_vec() }
+    }
+}
+
+struct Run<'a> {
+    case: &'a Case,
+    net: Deployment,
+    longest_wait: Duration,
+}
+
+impl<'a> Run<'a> {
+    fn new(number: u64, case: &'a Case) -> Self {
+        let mut net = Deployment::new(number, case.seeds, Listing::Addresses, case.peers);
+        net.services.posting = case.posting;
+        for (place, id) in net.peers.clone().into_iter().enumerate() {
+            net.world.set_rates(id, HEALTHY);
+            net.services.add_poster(id);
+            if !case.limping.contains(&place) {
+                net.services.audience.push(id);
+                if case.seeds > 0 && net.services.lockers.len() < 2 {
+                    net.services.add_worker(id);
+                }
+            }
+        }
+        if matches!(case.limp, Limp::Processor(_)) {
+            net.world.processors = Some(Box::new(Processors::new(net.world.nodes.len() + 1, 1.0)));
+        }
+        net.run_for(2 * SECOND);
+        Self { case, net, longest_wait: Duration::ZERO }
+    }
+
+    fn limping(&self) -> Vec<NodeId> {
+        self.case.limping.iter().map(|place| self.net.peers[*place]).collect()
+    }
+
+    /// `sent` has the bytes a second that each node sends without the trouble.
+    fn begin_trouble(&mut self, sent: &[f64]) {
+        let received =
+            self.net.peers.iter().map(|id| sent[*id]).sum::<f64>() / self.case.peers as f64;
+        for id in self.limping() {
+            let world = &mut self.net.world;
+            match self.case.limp {
+                Limp::Downlink(share) => {
+                    world.set_rates(id, Rates { down: share * received, ..HEALTHY })
+                }
+                Limp::Uplink(share) => {
+                    world.set_rates(id, Rates { up: share * sent[id], ..HEALTHY })
+                }
+                Limp::Processor(slowness) => {
+                    world.processors.as_mut().unwrap().slow_down(id, slowness)
+                }
+                Limp::Disk(time) => _ = world.slow_disks.insert(id, time),
+                Limp::LosesLargePackets { incoming, outgoing } => {
+                    world.conditions.black_hole |= u64::from(incoming) << id;
+                    world.conditions.outgoing_hole |= u64::from(outgoing) << id;
+                }
+                Limp::TakesNoConnections => {
+                    world.conditions.unaccepting = Some((id, OpenError::TimedOut))
+                }
+            }
+        }
+    }
+
+    /// Fails if a healthy member is unready, or waits for longer than `limit`.
+    fn watch(&mut self, time: Duration, limit: Duration) -> Result<(), String> {
+        let (began, net) = (self.net.world.now, &mut self.net);
+        while net.world.now < began + time {
+            net.run_for(STEP);
+            self.longest_wait = self.longest_wait.max(net.services.longest_wait(net.world.now));
+            let mut fault = net.services.audience.iter().find_map(|id| net.obstacle(*id));
+            if self.longest_wait > limit {
+                fault = net.services.overdue(&net.world, limit);
+            }
+            if let Some(fault) = fault {
+                return Err(format!("after {:?} {fault}", net.world.now.since(began)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time after which a new peer is ready.
+    fn add_newcomer(&mut self, limit: Duration) -> Result<Duration, String> {
+        let healthy = (0..).find(|place| !self.case.limping.contains(place)).unwrap();
+        let id = self.net.add_peer(&[0, healthy]);
+        let took = self.net.run_until(limit, |net| net.are_ready(&[id]));
+        took.ok_or_else(|| format!("the newcomer {}", self.net.obstacle(id).unwrap()))
+    }
+
+    /// For each limping peer: the number of its writes at a healthy one, and of the others' writes that it has.
+    fn exchanged(&self) -> Vec<u64> {
+        let store = |id: NodeId| self.net.world.nodes[id].peer().unwrap().replica().store();
+        let healthy = store(self.net.services.audience[0]).context();
+        let stores = self.limping().into_iter().map(store);
+        stores
+            .flat_map(|own| [healthy.get(own.name()), own.context().without(own.name()).total()])
+            .collect()
+    }
+
+    /// Runs with the trouble, and returns by how much the longest wait exceeds the `usual` one.
+    fn compare(&mut self, mut usual: Self) -> Result<Duration, String> {
+        usual.watch(8 * SECOND, 8 * SECOND)?;
+        let world = &usual.net.world;
+        let sent: Vec<f64> = (0..world.nodes.len()).map(|id| world.bytes_sent(id) / 10.0).collect();
+        let limit = usual.longest_wait + TOLERATED;
+        self.begin_trouble(&sent);
+        self.watch(10 * SECOND, limit)?;
+        let before = self.exchanged();
+        self.watch(40 * SECOND, limit)?;
+        let after = self.exchanged();
+        let has_stopped = before.iter().zip(&after).any(|(before, after)| before == after);
+        if has_stopped && !matches!(self.case.limp, Limp::LosesLargePackets { .. }) {
+            return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
+        }
+        self.add_newcomer(usual.add_newcomer(10 * SECOND)? + TOLERATED_AT_START)?;
+        Ok(self.longest_wait.saturating_sub(usual.longest_wait))
+    }
+}
+
+fn run(number: u64, case: &Case) -> Result<Duration, String> {
+    let mut run = Run::new(number, case);
+    let result = run.compare(Run::new(number, case));
+    run.net.world.trace.write_file(&format!("limping-{number}"));
+    result.map_err(|what| format!("number {number}: {what}; {case:.2?}"))
+}
+
+fn assert_unharmed(results: Vec<Result<Duration, String>>) {
+    let mut waits: Vec<_> = results.iter().flatten().collect();
+    waits.sort();
+    println!("longer by {:?} (median), {:?} (at most)", waits.get(waits.len() / 2), waits.last());
+    let harmed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(harmed.is_empty(), "RUMORMILL_SIM_SEED repeats a number:\n{}", harmed.join("\n"));
+}
+
+#[test]
+fn a_limping_member_harms_only_itself() {
+    assert_unharmed(for_all(numbers(12, 24), |number| run(number, &Case::draw(number))));
+}
+
+#[test]
+fn one_of_five_with_a_thin_downlink_delays_no_other() {
+    assert_unharmed(for_all(0..5, |place| {
+        run(place, &Case::of_five(Limp::Downlink(0.8), &[place as usize]))
+    }));
+}
+
+#[test]
+fn most_writers_lose_large_packets_and_the_others_stay_ready() {
+    let limp = Limp::LosesLargePackets { incoming: true, outgoing: true };
+    let places: [&[usize]; 4] = [&[0, 1], &[3, 4], &[0, 1, 2], &[1, 2, 4]];
+    assert_unharmed(for_all(0..4, |number| {
+        run(number, &Case::of_five(limp, places[number as usize]))
+    }));
+}
+
+#[test]
+fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
+    for_all(0..8, |number| {
+        let mut net = Deployment::new(number, 3, Listing::Addresses, 12);
+        let (holder, next, member) = (net.peers[9], net.peers[10], net.peers[11]);
+        net.services.add_leader(holder);
+        net.run_for(3 * SECOND);
+        net.world.conditions.unaccepting = Some((member, OpenError::TimedOut));
+        net.world.crash(holder);
+        net.services.lockers.clear();
+        // A holder that stays away leaves the answer to the member. One that is back answers even for a deaf member.
+        if number >= 4 {
+            net.world.start(holder);
+            net.world.set_rates(member, Rates { down: 10.0, ..HEALTHY });
+        }
+        let crashed = net.world.now;
+        net.services.add_leader(next);
+        let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
+        assert!(took.is_some(), "{number}: {}", net.services.lockers[0].failure);
+    });
+}
