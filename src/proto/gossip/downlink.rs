@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::uplink::SLOW_FACTOR;
+use super::window::rate_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::{Runs, Tag};
@@ -14,12 +16,15 @@ use crate::proto::message::{Runs, Tag};
 pub(super) const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
-/// A source is slow if another one is this many times faster.
-const SLOW_SOURCE: u64 = 4;
 /// Time of fetching over which the rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Least time by which the fetched bytes are divided.
 const MIN_RATE_SPAN: Duration = Duration::from_millis(5);
+
+/// Bytes a second of a fetch that has taken this long.
+pub(crate) fn fetch_rate(bytes: u64, time: Duration) -> u64 {
+    rate_of(bytes, time.max(MIN_RATE_SPAN))
+}
 
 /// The requested messages of one offer.
 #[derive(Clone, Debug)]
@@ -61,15 +66,15 @@ impl Inflow {
     pub fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
         self.fetches.front().filter(|fetch| fetch.serial <= served)?;
         let fetch = self.fetches.pop_front()?;
-        let mut rate = DownlinkRate::default();
-        rate.add(now, fetch.since, fetch.bytes);
-        self.last_rate = rate.get();
+        self.last_rate = Some(fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
         Some(fetch)
     }
 
     /// Whether this link was so much slower than another one that its sender must be the limit.
     pub fn is_much_slower_than(&self, other: &Self) -> bool {
-        self.last_rate.zip(other.last_rate).is_some_and(|(own, other)| own < other / SLOW_SOURCE)
+        self.last_rate
+            .zip(other.last_rate)
+            .is_some_and(|(own, other)| own < other / u64::from(SLOW_FACTOR))
     }
 
     /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.
@@ -108,7 +113,6 @@ impl DownlinkRate {
 
     /// Bytes a second. None before the first fetch.
     pub fn get(&self) -> Option<u64> {
-        let micros = u64::try_from(self.time.max(MIN_RATE_SPAN).as_micros()).ok()?;
-        (self.bytes > 0).then(|| self.bytes.saturating_mul(1_000_000) / micros)
+        (self.bytes > 0).then(|| fetch_rate(self.bytes, self.time))
     }
 }

@@ -27,7 +27,7 @@ mod custody;
 #[doc(hidden)]
 pub mod delivered;
 mod delivering;
-mod downlink;
+pub(crate) mod downlink;
 pub(crate) mod hand_over;
 pub(crate) mod history;
 pub mod index;

@@ -39,7 +39,7 @@ const LONG_TRANSFER: u64 = 24 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
-pub(super) const MAX_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
 /// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each receipt costs a packet.
@@ -58,11 +58,11 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
-const ASSUMED_RATE: u64 = 1_250_000;
+pub(crate) const ASSUMED_RATE: u64 = 1_250_000;
 /// Time for which a neighbour's rate is compared with that of others.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// A neighbour is slow if the median rate is more than this many times its own.
-const SLOW_FACTOR: u32 = 4;
+pub(crate) const SLOW_FACTOR: u32 = 4;
 /// Time without a receipt or an answer after which a neighbour is slow, in addition to `SLOW_FACTOR`
 /// times the duration of its transfer.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
@@ -272,7 +272,7 @@ impl Outflow {
     }
 }
 
-fn duration_of(bytes: u64, rate: u64) -> Duration {
+pub(crate) fn duration_of(bytes: u64, rate: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
 }
 

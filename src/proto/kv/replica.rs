@@ -87,6 +87,8 @@ enum ReplicaTimer {
     Step,
     /// Check whether the requested writes still arrive.
     SourceSilent,
+    /// Invite the offers of neighbours that are much faster than the source.
+    SourceOutrun,
     /// Check whether a full disk has room again.
     Room,
 }
@@ -705,6 +707,7 @@ impl Replication {
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.note_deletes(turn.now, &writes);
+        self.feeds.count_received(conn, &writes);
         if self.durability.is_far_behind() {
             turn.over_limit(Limit::Unwritten, None);
             return Ok(());
@@ -1000,7 +1003,7 @@ impl Replication {
                 ReplicaTimer::SourceSilent => self.check_sources(turn),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
-                ReplicaTimer::Announce => {
+                ReplicaTimer::Announce | ReplicaTimer::SourceOutrun => {
                     for conn in paths.all.clone() {
                         self.send_context(turn, conn, false);
                     }

@@ -3,7 +3,8 @@
 //! Small writes are pushed along the tree, to neighbours that have all earlier ones. Everything else is
 //! offered when the uplink has room. A replica accepts one offer at a time, and gets a frame of the writes
 //! beyond its context. So no write is on its way to it twice (docs/design/slow-links.md). A neighbour that stops cannot
-//! wait for its turn, so its offer is accepted beside others if it has further writes.
+//! wait for its turn, so its offer is accepted beside others if it has further writes. Nor does a neighbour wait for a
+//! source that is much slower than itself.
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
 //!
@@ -20,8 +21,12 @@ use super::{
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::crossing::STREAM_BYTES;
-use crate::proto::gossip::uplink::{LARGE, Traffic, Uplink};
+use crate::proto::gossip::downlink::fetch_rate;
+use crate::proto::gossip::uplink::{
+    ASSUMED_RATE, LARGE, MAX_DELAY, SLOW_FACTOR, Traffic, Uplink, duration_of,
+};
 use crate::proto::kv::durability::DeferredAction;
+use crate::proto::kv::value::MAX_VALUE;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
 
@@ -84,6 +89,9 @@ struct Feed {
     patience: Option<Duration>,
     awaited: Option<Awaited>,
     is_stopping: bool,
+    /// Bytes a second of the last fetch from it, and of the last one that has taken more than a moment.
+    rate: Option<u64>,
+    late_rate: Option<u64>,
 }
 
 /// The writes of an offer that was declined in favour of the tree.
@@ -115,6 +123,8 @@ struct Source {
     offered: VersionVector,
     since: Time,
     progress: Time,
+    /// Bytes of the writes that have arrived.
+    bytes: u64,
 }
 
 impl Source {
@@ -154,6 +164,47 @@ impl Feeds {
     /// Whether pushed writes have arrived a moment ago.
     pub fn is_pushed(&self, now: Time) -> bool {
         now.since(self.last_push) < ANNOUNCE_DELAY
+    }
+
+    /// Counts writes that have arrived over a link.
+    pub fn count_received(&mut self, conn: Conn, writes: &[Arc<Write>]) {
+        if let Some(source) = self.sources.get_mut(&conn) {
+            source.bytes += writes.iter().map(|write| write.size() as u64).sum::<u64>();
+        }
+    }
+
+    /// Ends the fetch over a link, and remembers its rate. Returns false if there is none.
+    fn end_source(&mut self, now: Time, conn: Conn) -> bool {
+        let Some(Source { since, bytes, .. }) = self.sources.remove(&conn) else { return false };
+        let (feed, took) = (self.links.entry(conn).or_default(), now.since(since));
+        let rate = Some(fetch_rate(bytes, took));
+        if took > MAX_DELAY {
+            (feed.rate, feed.late_rate) = (rate, rate);
+        } else {
+            // A short fetch shows only that the link is at least that fast.
+            feed.rate = feed.rate.max(rate);
+        }
+        true
+    }
+
+    /// The time from which all sources are known to be much slower than the neighbour at `conn`.
+    ///
+    /// If this replica's own link is the limit, all neighbours have similar rates, and a second fetch would only bring
+    /// the same writes again.
+    fn outrun_at(&self, conn: Conn) -> Option<Time> {
+        let slow = self.links.get(&conn)?.rate.unwrap_or(ASSUMED_RATE) / u64::from(SLOW_FACTOR);
+        // No transfer is much larger than one value. Those under way share this replica's link.
+        let longest =
+            duration_of((MAX_VALUE * self.sources.len()) as u64, slow).max(SOURCE_SILENCE);
+        let mut latest = Time::default();
+        for (other, source) in self.sources.iter().filter(|(other, _)| **other != conn) {
+            let time = match self.links.get(other)?.late_rate {
+                Some(before) if before < slow => MAX_DELAY,
+                _ => longest,
+            };
+            latest = latest.max(source.since + time);
+        }
+        Some(latest)
     }
 
     /// Returns true if writes were being fetched over the link.
@@ -295,8 +346,12 @@ impl Replication {
             Exchange::Offer(theirs) => {
                 let accepts = self.accepts(turn.now, conn, theirs);
                 if accepts {
-                    let source =
-                        Source { offered: theirs.clone(), since: turn.now, progress: turn.now };
+                    let source = Source {
+                        offered: theirs.clone(),
+                        since: turn.now,
+                        progress: turn.now,
+                        bytes: 0,
+                    };
                     self.timers.set_earlier(ReplicaTimer::SourceSilent, source.end());
                     self.feeds.sources.insert(conn, source);
                     self.neighbours.record_context_sent(turn.now, conn);
@@ -311,9 +366,10 @@ impl Replication {
                 (feed.offered, feed.next_offer) = (None, turn.now + DECLINED_PAUSE);
             }
             Exchange::End => {
-                if self.feeds.sources.remove(&conn).is_some() {
+                if self.feeds.end_source(turn.now, conn) {
                     if self.feeds.sources.is_empty() {
                         self.timers.cancel(&ReplicaTimer::SourceSilent);
+                        self.timers.cancel(&ReplicaTimer::SourceOutrun);
                     }
                     self.invite_offers(turn.now);
                 }
@@ -343,6 +399,7 @@ impl Replication {
 
     fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
         let (is_pushed, awaits_room) = (self.feeds.is_pushed(now), self.awaits_room(now));
+        let outrun_at = self.feeds.outrun_at(conn);
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
         feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
@@ -354,11 +411,14 @@ impl Replication {
             return false;
         }
         let mut others = self.feeds.sources.iter().filter(|(other, _)| **other != conn).peekable();
-        let mut has_source = others.peek().is_some();
+        let mut has_source = others.peek().is_some() && outrun_at.is_none_or(|at| now < at);
         if has_source && feed.is_stopping {
             let mut expected = self.store.context().clone();
             others.for_each(|(_, source)| expected.merge(&source.offered));
             has_source = self.store.is_as_far(&expected, theirs);
+        }
+        if has_source && let Some(at) = outrun_at {
+            self.timers.set_earlier(ReplicaTimer::SourceOutrun, at);
         }
         if has_source || self.transfers.is_fetching_well(now) || self.jobs.is_merging() {
             return false;
@@ -425,13 +485,14 @@ impl Replication {
 
     /// Gives up the sources that have fallen silent.
     pub(super) fn check_sources(&mut self, turn: &mut PeerTurn<'_>) {
-        let (now, before) = (turn.now, self.feeds.sources.len());
-        self.feeds.sources.retain(|_, source| now < source.end());
-        let has_lost_one = self.feeds.sources.len() < before;
-        if has_lost_one {
+        let now = turn.now;
+        let silent = self.feeds.sources.iter().filter(|(_, source)| source.end() <= now);
+        let silent: Vec<Conn> = silent.map(|(conn, _)| *conn).collect();
+        for conn in &silent {
+            self.feeds.end_source(now, *conn);
             turn.timed_out("offered writes");
         }
-        if has_lost_one || self.feeds.sources.is_empty() {
+        if !silent.is_empty() || self.feeds.sources.is_empty() {
             self.invite_offers(now);
         }
         if let Some(end) = self.feeds.sources.values().map(Source::end).min() {
