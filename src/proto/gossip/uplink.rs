@@ -354,6 +354,7 @@ pub(crate) struct Uplink {
     links: SortedMap<Conn, Outflow>,
     /// The links whose queues in the host are full, also those without signals.
     congested: Vec<Conn>,
+    held_back: Vec<Conn>,
     /// Links that need a mark at the end of this turn.
     unmarked: Vec<Conn>,
     /// Bytes a second at which this peer has lately fetched messages.
@@ -401,7 +402,20 @@ impl Uplink {
 
     /// Whether payloads are offered or under way, so that a ping may wait behind them.
     pub fn is_busy(&self) -> bool {
-        self.links.values().any(|link| link.under_way() > 0 || link.offer.is_some())
+        self.links.keys().any(|conn| self.is_link_busy(*conn))
+    }
+
+    pub fn is_link_busy(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
+    }
+
+    /// Sets the links that get no offer and no owed payload, so that their round trips can be measured.
+    pub fn hold_back(&mut self, conns: Vec<Conn>) {
+        self.held_back = conns;
+    }
+
+    fn is_open(&self, conn: Conn) -> bool {
+        !self.is_congested(conn) && !self.held_back.contains(&conn)
     }
 
     /// The time that every wait for this neighbour has to allow for its distance.
@@ -462,13 +476,13 @@ impl Uplink {
 
     /// Whether a link has room for the next part of a stream.
     pub fn can_stream(&self, conn: Conn) -> bool {
-        !self.is_congested(conn) && self.links.get(&conn).is_some_and(Outflow::has_room)
+        self.is_open(conn) && self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
     /// Whether the window of a link has room for this many further bytes.
     pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
         let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.cwnd();
-        !self.is_congested(conn) && self.links.get(&conn).is_some_and(fits)
+        self.is_open(conn) && self.links.get(&conn).is_some_and(fits)
     }
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
@@ -656,8 +670,7 @@ impl Uplink {
     ) -> NextOffer {
         let (mut ready, mut later) = (Vec::new(), None::<Time>);
         let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
-        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| !self.is_congested(*conn))
-        {
+        for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
             let Some(link) = self.links.get(&conn) else { continue };
             match link.ready_at().map(|at| at.max(not_before)) {
                 Some(at) if at <= now => ready.push((lane, conn, link)),

@@ -211,8 +211,8 @@ impl PeerMachine {
         if was_small_message && self.gossip.owes_any() {
             return self.next_offer.set_earlier(self.cx.now());
         }
-        let pause = self.pings.measure(&mut self.cx, &self.gossip);
-        if let Some(at) = pause.or_else(|| self.use_uplink()) {
+        let pause = self.pings.measure(&mut self.cx, &mut self.gossip);
+        if let Some(at) = pause.into_iter().chain(self.use_uplink()).min() {
             self.next_offer.set_earlier(at);
         }
     }

@@ -94,14 +94,24 @@ impl Pings {
         }
     }
 
-    /// Pings the neighbours whose distance is in doubt, once no payload is under way. Returns until when
+    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Returns until when their
     /// further payloads have to wait for that.
-    pub fn measure(&mut self, cx: &mut Context, gossip: &Plumtree) -> Option<Time> {
-        let is_over = |until: &mut Time| *until <= cx.now() || !gossip.uplink.is_busy();
-        if self.measures.take_if(is_over).is_some() && !gossip.is_busy(cx.now()) {
-            self.quiet_ping = Some(cx.now());
-            ping(cx, doubts(cx).map(|(conn, _)| conn).collect());
+    ///
+    /// The other links go on, because their prompt answers show that they fill no queue at this peer.
+    pub fn measure(&mut self, cx: &mut Context, gossip: &mut Plumtree) -> Option<Time> {
+        let mut doubted = Vec::new();
+        if let Some(until) = self.measures {
+            doubted.extend(doubts(cx).map(|(conn, _)| conn));
+            let is_empty = !doubted.iter().any(|conn| gossip.uplink.is_link_busy(*conn));
+            if is_empty && !gossip.is_receiving(cx.now()) {
+                self.quiet_ping = Some(cx.now());
+                ping(cx, doubted.clone());
+            }
+            if is_empty || until <= cx.now() {
+                (self.measures, doubted) = (None, Vec::new());
+            }
         }
+        gossip.uplink.hold_back(doubted);
         self.measures
     }
 
