@@ -16,7 +16,7 @@ mod reports;
 use std::time::Duration;
 
 use self::contacts::{Contacts, Doubt};
-use self::reports::{Report, ReportKind, Reports, STALL};
+use self::reports::{Report, ReportKind, Reports, STALL, share_missing_write};
 use super::connections::Dial;
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
@@ -427,9 +427,12 @@ impl DataState {
                 self.reports.add(cx, store, peer, ReportKind::Answered, writes);
             }
         }
-        if let Some(report) = self.reports.get_mut(&peer)
-            && now.since(report.progress) >= STALL
-        {
+        let Some(report) = self.reports.get_mut(&peer) else { return };
+        // Only a liar names more than a context can hold.
+        if report.latest.is_sane() {
+            report.latest.merge(writes);
+        }
+        if now.since(report.progress) >= STALL {
             let first = report.overdue.map_or(now, |(first, _)| first);
             report.overdue = Some((first, now));
         }
@@ -453,7 +456,7 @@ impl DataState {
         self.reports.track(cx.now(), replica.store(), replica.last_part());
         match self.starting.take() {
             Some(starting) => self.check_start(cx, replica.store(), around, starting, ended),
-            None => self.check_progress(cx),
+            None => self.check_progress(cx, replica.store()),
         }
     }
 
@@ -473,28 +476,34 @@ impl DataState {
 
 /// A synced replica.
 impl DataState {
-    /// Finds out whether reported writes fail to arrive. If only one member reports them, the fault may be that
+    /// Finds out whether reported writes fail to arrive. If only one member reports a write, the fault may be that
     /// member's. It then counts only if there is no other one, and only for a while.
-    fn check_progress(&mut self, cx: &mut Context) {
+    fn check_progress(&mut self, cx: &mut Context, store: &StoreState) {
         let now = cx.now();
-        let overdue: Vec<(Time, Time)> =
-            self.reports.lacking().filter_map(|(_, report)| report.overdue).collect();
-        let mut stalled = Vec::new();
-        for (first, last) in overdue {
+        let overdue: Vec<(Addr, (Time, Time))> = self
+            .reports
+            .lacking()
+            .filter_map(|(peer, report)| Some((*peer, report.overdue?)))
+            .collect();
+        let (mut stalled, mut since) = (Vec::new(), now);
+        for (peer, (first, last)) in overdue {
             if !self.waits_until(now, first + GRACE) && self.waits_until(now, last + PATIENCE) {
-                stalled.push(first);
+                stalled.push(peer);
+                since = since.min(first);
             }
         }
-        self.is_behind = match stalled[..] {
-            // A replica that stops takes no more writes.
-            _ if cx.own.is_stopping() => false,
-            [] => false,
-            [first] if self.waits_until(now, first + PATIENCE) => cx.members.size() <= 2,
-            [_] => {
-                warn_of_lack(cx);
-                false
-            }
-            _ => true,
+        let stalled: Vec<&Report> =
+            stalled.iter().filter_map(|peer| self.reports.get(peer)).collect();
+        // A replica that stops takes no more writes.
+        self.is_behind = if stalled.is_empty() || cx.own.is_stopping() {
+            false
+        } else if share_missing_write(store, &stalled) {
+            true
+        } else if self.waits_until(now, since + PATIENCE) {
+            cx.members.size() <= 2
+        } else {
+            warn_of_lack(cx);
+            false
         };
         if self.is_behind {
             warn_of_lack(cx);
@@ -520,7 +529,7 @@ impl DataState {
         {
             starting.contacts.dismiss(peer);
         }
-        if self.has_data(cx, &mut starting, around) {
+        if self.has_data(cx, store, &mut starting, around) {
             return self.finish(cx, store, &starting);
         }
         if starting.clients == Clients::Wait && !self.holds_clients(cx, &starting, around) {
@@ -564,6 +573,7 @@ impl DataState {
     fn has_data(
         &mut self,
         cx: &mut Context,
+        store: &StoreState,
         starting: &mut Starting,
         around: Surroundings,
     ) -> bool {
@@ -596,18 +606,20 @@ impl DataState {
             }
         }
         // A member whose disk takes no writes shows no fault of this peer. One of them counts if there is no other report.
-        let progress = |of_blocked| {
+        let lacking_of = |of_blocked| {
             let is_blocked = |peer| starting.blocked.contains(peer) && !cx.is_blocked;
             let reports = self.reports.lacking().filter(|(peer, _)| is_blocked(peer) == of_blocked);
-            reports.map(|(_, report)| report.progress).collect::<Vec<_>>()
+            reports.map(|(_, report)| report).collect::<Vec<_>>()
         };
-        let mut lacking = progress(false);
+        let mut lacking = lacking_of(false);
         if lacking.is_empty() {
-            lacking.extend(progress(true).into_iter().max());
+            lacking.extend(lacking_of(true).into_iter().max_by_key(|report| report.progress));
         }
-        match lacking[..] {
-            [] => true,
-            [progress] if has_proof || starting.was_synced => {
+        match lacking.iter().map(|report| report.progress).max() {
+            None => true,
+            Some(progress)
+                if (has_proof || starting.was_synced) && !share_missing_write(store, &lacking) =>
+            {
                 let limit = if cx.members.size() <= 2 { PATIENCE } else { STALL };
                 !self.waits_until(now, progress + limit)
             }

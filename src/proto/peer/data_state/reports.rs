@@ -18,6 +18,8 @@ pub(super) struct Report {
     incarnation: Incarnation,
     /// The writes that it had first. Later ones are left out, because a busy network would never be caught up with.
     pub writes: VersionVector,
+    /// All writes that it has reported while the first ones were missing.
+    pub latest: VersionVector,
     pub kind: ReportKind,
     /// Number of its writes that are missing here.
     pub missing: u64,
@@ -25,6 +27,16 @@ pub(super) struct Report {
     pub progress: Time,
     /// When the member has first and last reported again although its writes were stalled.
     pub overdue: Option<(Time, Time)>,
+}
+
+/// Whether two of these members have the same missing write. It has then crossed a link, so the fault is this peer's.
+pub(super) fn share_missing_write(store: &StoreState, reports: &[&Report]) -> bool {
+    let mut earlier = VersionVector::new();
+    reports.iter().any(|report| {
+        let is_shared = store.lacks_common(&report.latest, &earlier);
+        earlier.merge(&report.latest);
+        is_shared
+    })
 }
 
 /// How much a report shows. A later kind replaces an earlier one.
@@ -94,7 +106,9 @@ impl Reports {
         });
         let (progress, overdue) =
             repeated.map_or((cx.now(), None), |earlier| (earlier.progress, earlier.overdue));
-        self.present.insert(peer, Report { incarnation, writes, kind, missing, progress, overdue });
+        let latest = writes.clone();
+        self.present
+            .insert(peer, Report { incarnation, writes, latest, kind, missing, progress, overdue });
     }
 
     /// Counts the missing writes anew. `fetched` is the last time at which a part of any transfer has arrived, since
