@@ -32,6 +32,18 @@ fn registration_does_not_wait_for_one_of_three_seeds_that_is_down() {
     network.wait_for_overlay(&peers);
 }
 
+#[test]
+fn a_peer_reaches_a_seed_although_another_program_holds_its_first_dial() {
+    let mut network = Network::of_seeds(1);
+    let seed = network.seeds()[0];
+    let other_program = std::net::TcpListener::bind(seed).unwrap();
+    let peer = network.start_peer(&["--gossip-count", "0", "--probe-timeout", NEVER]);
+    let _held = other_program.accept().unwrap();
+    drop(other_program);
+    network.start_seed(seed);
+    network.wait_for_members(&[peer]);
+}
+
 /// The metrics of a process, or `None` while it does not answer.
 fn metrics(http: SocketAddr) -> Option<String> {
     let response = http::send(http, "GET /metrics", &["Host: localhost"], b"", TIMEOUT).ok()?;

@@ -95,6 +95,7 @@ impl Authority {
         match self {
             Self::Seeds(seeds) => {
                 seeds.check_quorum(cx);
+                seeds.connections_mut().dial_overdue(cx);
                 if cx.is_scale_free() {
                     seeds.polling.refresh_with_pings(cx);
                 }

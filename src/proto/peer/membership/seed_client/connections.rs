@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, track_since};
+use crate::proto::base::time::{Backoff, Time, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::{Envelope, Message, Purpose, Refused};
@@ -21,11 +21,18 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_QUEUED: usize = 16_384;
 /// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
+/// First and greatest pause before a further dial to a seed whose machine has accepted the first one, and stays silent.
+const SPARE_DIALS: Backoff =
+    Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(20) };
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
 struct KnownSeed {
     dialling: Option<Conn>,
+    /// A further dial beside that one, the number of such dials, and the time of the last dial of either kind.
+    spare: Option<Conn>,
+    spares: u32,
+    dialled: Time,
     /// The last dial that has replaced another one.
     replacement: Option<Conn>,
     conn: Option<Conn>,
@@ -42,6 +49,7 @@ struct KnownSeed {
 impl KnownSeed {
     fn dial(&mut self, cx: &mut Context, seed: Addr) {
         self.dialling = Some(cx.dial(seed, Purpose::Membership, Dial::Seed(seed)));
+        (self.spares, self.dialled) = (0, cx.now());
     }
 }
 
@@ -138,11 +146,38 @@ impl SeedConnections {
         if let Some(conn) = known.dialling
             && known.replacement != Some(conn)
         {
-            cx.connections.end_dial(conn);
-            cx.turn().close(conn);
+            abandon_dial(cx, conn);
             known.dial(cx, seed);
             known.replacement = known.dialling;
         }
+    }
+
+    /// Dials the seeds once more whose dials are long overdue. The first dial keeps its place in the queue of a busy seed,
+    /// but another program may have accepted it before the seed started.
+    pub fn dial_overdue(&mut self, cx: &mut Context) {
+        for (seed, known) in self.seeds.iter_mut().filter(|(_, known)| known.dialling.is_some()) {
+            if cx.now() >= known.dialled + SPARE_DIALS.after(known.spares) {
+                (known.spares, known.dialled) = (known.spares + 1, cx.now());
+                let spare = cx.dial(*seed, Purpose::Membership, Dial::Seed(*seed));
+                if let Some(earlier) = known.spare.replace(spare) {
+                    abandon_dial(cx, earlier);
+                }
+            }
+        }
+    }
+
+    /// Handles the end of one of a seed's dials, and abandons the other. Returns false if only the spare one has failed.
+    pub(super) fn end_dials(&mut self, cx: &mut Context, seed: Remote, has_failed: bool) -> bool {
+        let Some(known) = self.seeds.get_mut(&seed.addr) else { return true };
+        let other = match known.spare.take() {
+            Some(spare) if spare == seed.conn && has_failed => return false,
+            Some(spare) if spare == seed.conn => known.dialling,
+            spare => spare,
+        };
+        if let Some(conn) = other {
+            abandon_dial(cx, conn);
+        }
+        true
     }
 
     /// Notes that an urgent message is about to be sent, and pings a seed that stays silent. Returns
@@ -223,7 +258,7 @@ impl SeedConnections {
             if cx.config.network.seeds().contains(seed) {
                 return true;
             }
-            for conn in known.conn.into_iter().chain(known.dialling) {
+            for conn in known.conn.into_iter().chain(known.dialling).chain(known.spare) {
                 cx.connections.remove(conn);
                 cx.turn().close(conn);
             }
@@ -253,6 +288,11 @@ impl SeedConnections {
             cx.warn_once("no quorum of seeds", keys);
         }
     }
+}
+
+fn abandon_dial(cx: &mut Context, conn: Conn) {
+    cx.connections.end_dial(conn);
+    cx.turn().close(conn);
 }
 
 fn log_unreachable(cx: &mut Context, seed: Addr, error: &OpenError) {

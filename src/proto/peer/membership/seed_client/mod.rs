@@ -211,6 +211,9 @@ impl SeedClient {
     /// Handles the result of dialling a seed.
     pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
         let connections = &mut self.requests.connections;
+        if !connections.end_dials(cx, seed, result.is_err()) {
+            return;
+        }
         let mut is_impostor = false;
         match cx.config.network_mut().check_answer(seed.addr, result, || is_impostor = true) {
             Ok(_) => {
