@@ -161,6 +161,7 @@ pub struct Replication {
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
+    is_recovered: bool,
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
@@ -192,6 +193,7 @@ impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
             is_name_kept: !store.name().is_empty(),
+            is_recovered: false,
             revision: 0,
             earlier_runs: VersionVector::new(),
             store,
@@ -259,7 +261,7 @@ impl Replication {
 
     /// The writes that a neighbour can get. An own write that waits for the disk may still be confirmed. That ends once
     /// the disk has stalled, because its client has got an error then.
-    fn deliverable(&self) -> VersionVector {
+    pub(crate) fn deliverable(&self) -> VersionVector {
         if self.is_disk_stalled() { self.confirmed_context() } else { self.store.context().clone() }
     }
 
@@ -311,12 +313,20 @@ impl Replication {
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
+        let address = |name| replica_name::run_of(name).map(|(address, _)| address);
+        self.is_recovered = self.is_name_kept && address(self.store.name()) == address(&fresh_name);
         self.rename(turn, fresh_name);
         // The clients of the last run may have read them.
         self.mark_all_shown();
         self.schedule_compaction(turn);
         self.date_recovered(turn);
         self.schedule_expiry();
+    }
+
+    /// Whether this replica has started with the disk of a synced run at its address. A write leaves only once it is on
+    /// that disk, so no other member has further writes of this address.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.is_recovered
     }
 
     fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {

@@ -33,6 +33,9 @@ pub enum Custody {
     /// Comes before the first comparison of a connection: the sender wants only the messages of this much time. Since
     /// protocol version 15.
     History(Duration),
+    /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all writes of its address. Since
+    /// protocol version 16.
+    Recovered,
 }
 
 /// How far other members can rely on a peer.

@@ -27,6 +27,8 @@ pub mod needs;
 pub mod order;
 pub mod peer;
 #[doc(hidden)]
+pub mod poll;
+#[doc(hidden)]
 pub mod progress;
 pub mod seed;
 #[doc(hidden)]
@@ -133,6 +135,8 @@ pub enum Envelope {
     Ordered(Box<Ordered>),
     /// Brings the seed list in force to a peer that has missed it. Since protocol version 13.
     ListLookup(ListLookup),
+    /// Asks members for their writes over the links, if new connections fail. Since protocol version 16.
+    Poll(Box<poll::RelayedPoll>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.

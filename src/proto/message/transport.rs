@@ -10,7 +10,7 @@ use super::progress::Progress;
 use super::signal::{Exchange, Signal};
 use super::{Envelope, Message};
 use crate::proto::base::protocol_version::{
-    LOWEST, ProtocolVersion, VERSION_12, VERSION_13, VERSION_14, VERSION_15,
+    LOWEST, ProtocolVersion, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16,
 };
 
 /// Whether a message may pass those that wait in the queue of its connection.
@@ -98,6 +98,7 @@ impl Envelope {
                 Custody::Blocked(_) | Custody::Unconfirmed(_) | Custody::History(_) => {
                     (VERSION_15, AHEAD)
                 }
+                Custody::Recovered => (VERSION_16, AHEAD),
             },
             Self::Numbered(message) => (VERSION_12, message.goes_ahead()),
             Self::Progress(message) => match message {
@@ -107,6 +108,7 @@ impl Envelope {
                 Progress::Size { .. } => (VERSION_14, AHEAD),
                 Progress::AskSize => (VERSION_14, IN_TURN),
             },
+            Self::Poll(_) => (VERSION_16, AHEAD),
             Self::Needs(_) => (VERSION_13, AHEAD),
             Self::ListLookup(_) => (VERSION_13, IN_TURN),
             Self::Ordered(message) => match **message {

@@ -33,7 +33,7 @@ use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
-use crate::proto::message::{Greeting, Purpose, Refusal, Refused, Role};
+use crate::proto::message::{Envelope, Greeting, Purpose, Refusal, Refused, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
 /// round. An idle peer spends most of its processor time on waking up.
@@ -291,6 +291,15 @@ impl Context {
     /// The connections with all neighbours.
     pub fn links(&self) -> Vec<Conn> {
         self.neighbours.values().map(|neighbour| neighbour.conn).collect()
+    }
+
+    /// Passes a message to all neighbours that understand it, except the one `from` which it has come.
+    pub fn flood(&mut self, from: Option<Conn>, message: Envelope) {
+        let mut links = self.links();
+        links.retain(|conn| {
+            Some(*conn) != from && self.connections.version(*conn) >= message.since()
+        });
+        self.turn().send_many(links, message);
     }
 
     /// Whether `peer` is a member or a neighbour. A neighbour counts because its member record may

@@ -141,7 +141,7 @@ impl PeerMachine {
                 self.fill_links();
             }
             Custody::History(history) => self.gossip.on_history(&mut self.cx.turn(), conn, history),
-            Custody::Unconfirmed(_) => return Err(Breach),
+            Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {
                 if self.cx.config.store.replicates {

@@ -366,7 +366,12 @@ impl PeerMachine {
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Unconfirmed(first)))
                 if first.is_sane() =>
             {
-                self.order.unconfirmed_reported(to, &first);
+                let first = [(first.replica, first.count)].into_iter().collect();
+                self.order.poll.unconfirmed_reported(to, &first);
+                Ok(())
+            }
+            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Recovered)) => {
+                self.order.poll.recovery_reported(to);
                 Ok(())
             }
             (
@@ -390,6 +395,9 @@ impl PeerMachine {
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 if message == Inspection::AskWrites {
                     self.send_first_state(conn);
+                    if self.replica.is_recovered() {
+                        self.cx.turn().send(conn, Custody::Recovered);
+                    }
                     for (replica, count) in self.replica.first_unconfirmed().iter() {
                         let first = Dot { replica: replica.clone(), count };
                         self.cx.turn().send(conn, Custody::Unconfirmed(first));
@@ -498,6 +506,7 @@ impl PeerMachine {
                 self.gossip.set_checked(conn, self.needs.checks_signatures(link));
                 self.meet_needs();
             }
+            Envelope::Poll(poll) => return self.poll_received(conn, poll),
             Envelope::Custody(message) => return self.custody_received(link, message),
             Base(Message::Members(message)) => {
                 return self.members_received(link, message, Vec::new());

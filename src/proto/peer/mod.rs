@@ -13,7 +13,7 @@
 //! | `own_messages` | the messages that a peer generates itself |
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
-//! | `inspect` | requests for the data of other peers |
+//! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
 //! | `tag_table`, `tag_fetch`, `waiting_tags` | the tags of all members; when a starting peer has them; which of them the program sees |
 //! | `member_needs` | the signatures and the form of metadata that some member needs of all |
 //! | `member_watch` | the changes of members, for a host that follows them |
@@ -54,6 +54,7 @@ mod own_delay;
 mod own_messages;
 mod peer_states;
 mod pings;
+mod poll_relay;
 mod reactions;
 mod readiness;
 mod sync_rounds;
@@ -203,6 +204,7 @@ pub struct PeerMachine {
     /// Set from the command to stop until the leave.
     hand_over: Option<HandOver>,
     inspector: Inspector,
+    ways_back: poll_relay::WaysBack,
     claims: PeerClaims,
     /// The requests of holders to the store that wait for a poll of the members.
     holder_requests: Vec<HolderRequest>,
@@ -318,6 +320,7 @@ impl PeerMachine {
             copies: Copies::default(),
             hand_over: None,
             inspector: Inspector::default(),
+            ways_back: poll_relay::WaysBack::new(),
             claims: PeerClaims::default(),
             holder_requests: Vec::new(),
             tags: TagTable::default(),

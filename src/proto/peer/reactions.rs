@@ -207,8 +207,10 @@ impl PeerMachine {
             // The store.
             PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
             PeerEvent::ReplicaAnswered { peer, answer } => {
-                let writes = answer.as_ref().map(|(writes, _)| writes);
-                self.with_order(|order, cx, from| order.answered(cx, from, peer, writes));
+                // If the connection has failed, an answer may still come over the links.
+                if let Some((writes, _)) = &answer {
+                    self.with_order(|order, cx, from| order.answered(cx, from, peer, Some(writes)));
+                }
                 self.data.answered(&self.cx, self.replica.store(), peer, answer);
             }
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::OrderFlaw;
-use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::claims::MissingWrites;
 use crate::proto::message::claims::FencingToken;
@@ -115,11 +115,6 @@ impl DeliveryOrder {
         );
     }
 
-    /// Notes the first write that waits for the disk of a member that was asked. Its answer follows.
-    pub fn unconfirmed_reported(&mut self, peer: Addr, first: &Dot) {
-        self.poll.unconfirmed_reported(peer, first);
-    }
-
     /// Handles the answer of a member that was asked for its writes. None if there is none.
     pub fn answered(
         &mut self,
@@ -133,7 +128,11 @@ impl DeliveryOrder {
     }
 
     pub(super) fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some((grants, findings)) = self.poll.advance(cx, from.has_member_list) {
+        while let Some((grants, mut findings)) = self.poll.advance(cx, from.has_member_list) {
+            if from.replica.is_recovered() {
+                findings.recovered.push(cx.me());
+                findings.writes.merge(&from.replica.own_past());
+            }
             for mut grant in grants {
                 let stalled = grant.add_findings(cx, from.replica.store(), &findings);
                 self.await_grant(cx, from, grant, stalled);

@@ -190,6 +190,10 @@ impl DataWaiter {
             let count = if is_needed { count } else { count.min(needed.given_up.get(replica)) };
             needed.past.raise(replica, count);
         }
+        // A lost holder that is back with its disk has named all of its writes, whichever members are silent.
+        needed
+            .lost_holders
+            .retain(|at| !findings.recovered.contains(at) || findings.silent.contains(at));
         needed.forget_needless_notes();
         self.silent.clone_from(&findings.silent);
         if is_certain {

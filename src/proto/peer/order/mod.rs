@@ -208,7 +208,7 @@ pub(super) struct DeliveryOrder {
     notices: Notices,
     /// When the replica was last checked for slow transfers.
     last_look: Time,
-    poll: Poll<DataWaiter>,
+    pub poll: Poll<DataWaiter>,
     caught_up: Option<CaughtUp>,
     new: NewMessages,
     /// Bytes that the list has taken since the waiting messages were checked for being dropped soon.

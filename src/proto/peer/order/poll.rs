@@ -1,6 +1,7 @@
 //! Asks all members for their writes, because some that a name's next holder needs are unknown, or may be lost.
 //!
-//! One poll runs at a time. So a holder of many names that crashes costs each member only a few questions.
+//! One poll runs at a time. So a holder of many names that crashes costs each member only a few questions. A member
+//! that does not answer soon is also asked over the links (`poll_relay`).
 
 use std::time::Duration;
 
@@ -8,7 +9,9 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::message::Envelope;
+use crate::proto::message::poll::{MAX_POLLED, PollStep, RelayedPoll};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
@@ -18,8 +21,6 @@ pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(500);
 const BUSY_ANSWER_TIME: Duration = Duration::from_secs(2);
 /// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for longer.
 const FRESH: Duration = Duration::from_millis(250);
-/// Maximum number of open questions. Each takes a connection.
-const MAX_OPEN: usize = 64;
 
 /// The result of a poll.
 #[derive(Clone, Debug, Default)]
@@ -29,15 +30,19 @@ pub(super) struct Findings {
     pub unconfirmed: VersionVector,
     /// The members that may run, and have not answered. This peer stands for those that it does not know yet.
     pub silent: Vec<Addr>,
+    /// The members that have all writes of their own addresses.
+    pub recovered: Vec<Addr>,
 }
 
 /// A poll for the waiters `W`.
 #[derive(Debug)]
-pub(super) struct Poll<W> {
+pub(in crate::proto::peer) struct Poll<W> {
     began: Time,
     unasked: Vec<Addr>,
     /// The members that were asked, each with the end of its time.
     open: SortedMap<Addr, Time>,
+    /// When the members that have not answered by then are asked over the links.
+    relay_at: Option<Time>,
     findings: Findings,
     waiters: Vec<W>,
     /// The waiters that need a later poll.
@@ -49,13 +54,17 @@ pub(super) struct Poll<W> {
 impl<W> Default for Poll<W> {
     fn default() -> Self {
         let (began, unasked, open, findings, waiters, later) = Default::default();
-        Self { began, unasked, open, findings, waiters, later, list_awaited: None }
+        Self { began, unasked, open, findings, waiters, later, relay_at: None, list_awaited: None }
     }
 }
 
 impl<W> Poll<W> {
     pub fn wake_at(&self) -> Option<Time> {
-        self.open.values().copied().chain(self.list_awaited).min()
+        self.open.values().copied().chain(self.list_awaited).chain(self.relay_at).min()
+    }
+
+    pub fn began(&self) -> Time {
+        self.began
     }
 
     /// Adds a waiter. `advance` has to follow.
@@ -83,9 +92,19 @@ impl<W> Poll<W> {
         }
     }
 
-    pub fn unconfirmed_reported(&mut self, peer: Addr, first: &Dot) {
-        if self.open.contains_key(&peer) && self.findings.unconfirmed.has_room_for(&first.replica) {
-            self.findings.unconfirmed.add(first);
+    /// Notes the first writes that wait for the disk of a member. Its answer follows.
+    pub fn unconfirmed_reported(&mut self, peer: Addr, firsts: &VersionVector) {
+        for (replica, count) in firsts.iter() {
+            if self.open.contains_key(&peer) && self.findings.unconfirmed.has_room_for(replica) {
+                self.findings.unconfirmed.raise(replica, count);
+            }
+        }
+    }
+
+    /// Notes that a member has started with its disk. Its answer follows.
+    pub fn recovery_reported(&mut self, peer: Addr) {
+        if self.open.contains_key(&peer) && self.findings.recovered.last() != Some(&peer) {
+            self.findings.recovered.push(peer);
         }
     }
 
@@ -102,12 +121,17 @@ impl<W> Poll<W> {
     }
 
     /// Asks further members. Returns the waiters of a poll that has ended, with its findings.
-    pub fn advance(
+    pub(super) fn advance(
         &mut self,
         cx: &mut Context,
         has_member_list: bool,
     ) -> Option<(Vec<W>, Findings)> {
         let now = cx.now();
+        if self.relay_at.take_if(|at| *at <= now).is_some() && !self.open.is_empty() {
+            let step = PollStep::Question(self.open.keys().copied().collect());
+            let poll = RelayedPoll { asker: cx.me(), serial: (cx.own.incarnation(), now), step };
+            cx.flood(None, Envelope::Poll(Box::new(poll)));
+        }
         if self.waiters.is_empty() && self.open.is_empty() {
             (self.unasked, self.findings) = Default::default();
             if self.later.is_empty() {
@@ -135,10 +159,11 @@ impl<W> Poll<W> {
         self.findings.silent.extend(overdue.map(|(peer, _)| *peer));
         self.open.retain(|_, until| now < *until);
         while !self.unasked.is_empty()
-            && !Bound::Polled.is_reached(self.open.len(), MAX_OPEN)
+            && !Bound::Polled.is_reached(self.open.len(), MAX_POLLED)
             && let Some(peer) = self.unasked.pop()
         {
             self.open.insert(peer, now + ANSWER_TIME + 2 * cx.limits.allowance(&peer));
+            self.relay_at.get_or_insert(now + ANSWER_TIME / 2);
             cx.report(PeerEvent::ReplicaChosen(peer));
         }
         self.open
