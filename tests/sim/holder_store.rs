@@ -350,3 +350,21 @@ fn a_release_with_too_many_writers_still_names_the_holders_last_write() {
     lose_machine(&mut load, writer);
     assert!(is_stuck(&mut load, next, "job"));
 }
+
+#[test]
+fn giving_up_fails_while_it_would_change_nothing() {
+    let mut load = network(0, 4, None);
+    let [dying, next, frozen, _] = load.peers[..] else { unreachable!() };
+    take(&mut load, dying, "job");
+    load.world.crash(dying);
+    load.world.hang(frozen);
+    let (held, ..) = take(&mut load, next, "job");
+    let give_up = ToPeerMachine::GiveUpLostWrites { held: held.clone(), token: 1 };
+    load.world.command(next, give_up.clone());
+    reply(&mut load, next, |reply| {
+        matches!(reply, ToHost::Stored { reply: Err(StoreError::Behind), .. }).then_some(())
+    });
+    load.world.resume(frozen);
+    succeed(&mut load, next, give_up);
+    assert_eq!(as_holder(&mut load, next, &held, write()), Ok(0));
+}

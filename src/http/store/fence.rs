@@ -45,7 +45,9 @@ impl Fence {
         let (mut parameters, store) = (parameters_of(&uri)?, routes.peer.store());
         let fence = Self::take(&mut parameters)?;
         match (fence.names_claim(), flag_of(&mut parameters, "all")?) {
-            (true, false) => fence.apply(store).give_up_lost_writes().await?,
+            (true, false) => {
+                fence.run(store, async |store| store.give_up_lost_writes().await).await??
+            }
             (false, true) => store.give_up_all_lost_writes().await?,
             _ => {
                 return Err(bad(
@@ -114,6 +116,10 @@ fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiErro
              without them: `peer --attach ADDR give-up` inside `lock --fenced` gives them up, and so do one lock without \
              that option, and a holder's DELETE /lost-writes with its claim and token. After a restore, `peer --attach ADDR give-up --all` does that \
              for all locks"
+        ),
+        false if missing.count == 0 && !missing.silent.is_empty() => format!(
+            "this peer may lack writes of the last holders of {name:?}: {missing}. The writes of a member cannot be \
+             given up; if it stays silent, repair it or stop it"
         ),
         false => format!("this peer may lack writes of the last holders of {name:?}: {missing}"),
     };

@@ -57,7 +57,7 @@ impl PeerMachine {
                 self.calls.command(&mut self.cx, command, self.replica.own_past())
             }
             ToPeerMachine::StoreAsHolder { held, token, request, seen } => {
-                self.store_as_holder(HolderRequest { held, token, request, seen })
+                self.store_as_holder(HolderRequest { held, token, request: Some(request), seen })
             }
             ToPeerMachine::GiveUpLostWrites { held, token } => {
                 self.give_up_lost_writes(&held, token)

@@ -15,7 +15,8 @@ use crate::proto::machine::claims::{HeldName, MissingWrites};
 pub(super) struct HolderRequest {
     pub held: Vec<HeldName>,
     pub token: u64,
-    pub request: Request,
+    /// None for a holder that wants to give writes up, although none is known to be missing.
+    pub request: Option<Request>,
     pub seen: Option<Seen>,
 }
 
@@ -50,9 +51,20 @@ impl PeerMachine {
 
     pub(super) fn give_up_lost_writes(&mut self, held: &HeldName, token: u64) {
         let (cx, store) = (&mut self.cx, self.replica.store());
-        let data = self.claims.holder_mut(cx.now(), held).ok_or(StoreError::ClaimLost);
-        let result = data.map(|data| data.give_up_lost(cx, held, store));
-        cx.turn().stored(token, result.map(|()| Done::default()));
+        if self
+            .claims
+            .holder_mut(cx.now(), held)
+            .is_some_and(|data| data.give_up_lost(cx, held, store))
+        {
+            cx.turn().stored(token, Ok(Done::default()));
+        } else {
+            self.store_as_holder(HolderRequest {
+                held: vec![held.clone()],
+                token,
+                request: None,
+                seen: None,
+            });
+        }
     }
 
     /// Ends a turn, in which a poll or a grant may have ended.
@@ -73,6 +85,16 @@ impl PeerMachine {
     }
 
     fn serve_holder(&mut self, HolderRequest { held, token, request, seen }: HolderRequest) {
+        let Some(request) = request else {
+            // The writes of a silent member cannot be given up, so the step would change nothing.
+            let result = match held.first().and_then(|held| self.claims.holder(self.cx.now(), held))
+            {
+                None => Err(StoreError::ClaimLost),
+                Some(data) if data.has_silent() => Err(StoreError::Behind),
+                Some(_) => Ok(Done::default()),
+            };
+            return self.cx.turn().stored(token, result);
+        };
         let result = held.iter().try_for_each(|held| {
             let data = self.claims.holder_mut(self.cx.now(), held).ok_or(StoreError::ClaimLost)?;
             data.check(&mut self.cx, &held.name, self.replica.store())

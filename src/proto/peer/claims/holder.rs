@@ -246,14 +246,20 @@ impl HolderData {
     }
 
     /// Goes on without the missing writes that no member has. A missing write stands for earlier ones, which are unknown
-    /// here. So the holder needs each write that a member has instead.
-    pub fn give_up_lost(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
-        if !store.covers(&self.inherited.lacks) {
+    /// here. So the holder needs each write that a member has instead. Returns false if no write is known to be missing.
+    pub fn give_up_lost(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) -> bool {
+        let lacks_some = !store.covers(&self.inherited.lacks);
+        if lacks_some {
             self.stop_asking(cx, held.token);
             self.inheritance.needed = NeededWrites::of_all_members(self.inherited.had.clone());
             self.inherited = Inherited::unasked(cx.me(), self.inheritance.needed.clone());
             log(cx, GIVEN_UP, &held.name, held.token);
         }
+        lacks_some
+    }
+
+    pub fn has_silent(&self) -> bool {
+        self.inherited.has_silent()
     }
 
     /// The writes of the last holders that this replica may still lack.
