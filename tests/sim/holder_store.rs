@@ -87,7 +87,7 @@ fn one_hung_disk_neither_delays_nor_marks_the_grants_of_others() {
 }
 
 #[test]
-fn a_holders_write_on_a_stalled_disk_delays_one_grant_and_marks_none() {
+fn a_holders_write_on_a_stalled_disk_delays_one_grant_which_says_lost() {
     let mut load = network(0, 3, None);
     let [hung, one, other] = load.peers[..] else { unreachable!() };
     let (held, ..) = take(&mut load, hung, "job");
@@ -98,11 +98,14 @@ fn a_holders_write_on_a_stalled_disk_delays_one_grant_and_marks_none() {
     let delays = [one, other, one].map(|id| {
         let began = load.world.now;
         let (held, last_holder, is_incomplete) = take(&mut load, id, "job");
-        assert_eq!((last_holder, is_incomplete), (LastHolder::Released, false));
+        assert!(!is_incomplete);
         release(&mut load, id, held);
-        load.world.now.since(began).as_secs()
+        (load.world.now.since(began).as_secs(), last_holder)
     });
-    assert_eq!(delays, [5, 0, 0]);
+    assert_eq!(
+        delays,
+        [(5, LastHolder::Lost), (0, LastHolder::Released), (0, LastHolder::Released)]
+    );
 }
 
 /// Releases `job` at the first peer while a write there needs a second more for the disk.

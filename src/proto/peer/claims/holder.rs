@@ -120,6 +120,7 @@ impl Held {
     /// The release of this holder.
     pub fn release(&self, work: Work, local: &LocalWrites) -> Release {
         let is_finished = match (work, self.data.inheritance.last_holder) {
+            _ if self.data.has_untold_loss => Some(false),
             (Work::Finished, _) | (Work::NotBegun, LastHolder::Released) => Some(true),
             (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
             (Work::NotBegun, LastHolder::Unknown) => None,
@@ -188,6 +189,8 @@ pub(in crate::proto::peer) struct HolderData {
     was_refused: bool,
     /// Whether the store has served it. The release then names this peer's writes, whatever else the holder has declared.
     was_served: bool,
+    /// Whether a write was left behind only after the grant. The next holder is told instead.
+    has_untold_loss: bool,
 }
 
 impl HolderData {
@@ -199,6 +202,7 @@ impl HolderData {
             asking: None,
             was_refused: false,
             was_served: false,
+            has_untold_loss: false,
         }
     }
 
@@ -239,9 +243,8 @@ impl HolderData {
     }
 
     pub fn answered(&mut self, inherited: Inherited) {
-        if inherited.may_lack_confirmed {
-            self.inheritance.last_holder = LastHolder::Lost;
-        }
+        self.has_untold_loss |=
+            inherited.has_left_write_behind && self.inheritance.last_holder != LastHolder::Lost;
         (self.inherited, self.asking) = (inherited, None);
     }
 

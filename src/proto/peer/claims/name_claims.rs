@@ -713,7 +713,7 @@ impl NameClaims {
         };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");
         let (token, ttl, is_ordered) = (votes.token, waiter.need().ttl, waiter.data.is_some());
-        if inherited.may_lack_confirmed {
+        if inherited.has_left_write_behind {
             inheritance.last_holder = LastHolder::Lost;
         }
         let (last_holder, is_incomplete) = (inheritance.last_holder, inherited.missing().is_some());

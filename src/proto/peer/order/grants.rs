@@ -24,9 +24,9 @@ pub(crate) struct Inherited {
     pub had: VersionVector,
     pub lacks: VersionVector,
     missing: MissingWrites,
-    /// Whether an unconfirmed write was dropped without an answer of its writer. That peer may have confirmed it behind a
-    /// cut, so the last holder counts as lost.
-    pub may_lack_confirmed: bool,
+    /// Whether an unconfirmed write was dropped. It may still take effect, or its peer may have confirmed it behind a
+    /// cut. So the last holder counts as lost.
+    pub has_left_write_behind: bool,
     /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
     /// The writes that the next holder needs if this one runs, and so accepts an incomplete grant.
@@ -76,7 +76,7 @@ pub(crate) struct DataWaiter {
     silent: Vec<Addr>,
     /// The needed writes that no other member has. It is known only if all have answered.
     nowhere: VersionVector,
-    may_lack_confirmed: bool,
+    has_left_write_behind: bool,
     has_last_poll: bool,
 }
 
@@ -109,7 +109,7 @@ impl DataWaiter {
             closes_gap,
             silent: Vec::new(),
             nowhere: VersionVector::new(),
-            may_lack_confirmed: false,
+            has_left_write_behind: false,
             has_last_poll: false,
         }
     }
@@ -157,7 +157,8 @@ impl DataWaiter {
                 (*past, *unconfirmed) = (past.without(replica), unconfirmed.without(replica));
                 past.raise(replica, first.saturating_sub(1));
                 *all = true;
-                self.may_lack_confirmed |= findings.unconfirmed.get(replica) == 0;
+                let has_keys = !is_anchor_name(replica) && !is_seal_name(replica);
+                self.has_left_write_behind |= has_keys || findings.unconfirmed.get(replica) == 0;
             }
         }
     }
@@ -275,13 +276,13 @@ impl DataWaiter {
         }
         let missing = self.missing(cx, store, silent);
         let had = accepted.past.clone();
-        let may_lack_confirmed = self.may_lack_confirmed;
+        let has_left_write_behind = self.has_left_write_behind;
         let (given, accepted) = match (is_complete, self.waits()) {
             (true, _) => (accepted.clone(), accepted),
             (false, true) => (self.needed, accepted),
             (false, false) => (self.needed.clone(), self.needed),
         };
-        Inherited { had, lacks, missing, may_lack_confirmed, given, accepted }
+        Inherited { had, lacks, missing, has_left_write_behind, given, accepted }
     }
 }
 
