@@ -344,7 +344,7 @@ impl NameClaims {
             Some(held) if held.is_remote && held.ends.is_none() => {
                 held.report_end(cx, &self.name, LOST)
             }
-            _ => self.end_held(cx, common, RELEASED),
+            _ => self.end_held(cx, common, LOST),
         }
     }
 
