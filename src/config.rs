@@ -22,7 +22,8 @@ mod values;
 pub use args::{ArgsError, AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, may_list};
 pub use environment::{command, unknown_variables};
 pub(crate) use lock_args::{
-    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_OUTER, CLAIM_TOKEN, LockArgs,
+    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
+    CLAIM_TOKEN, LockArgs,
 };
 #[doc(hidden)]
 pub use options::{NodeOptions, PeerOptions, SeedOptions};

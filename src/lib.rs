@@ -45,6 +45,8 @@ pub mod net;
 #[doc(hidden)]
 pub mod node;
 mod os;
+#[cfg(feature = "http")]
+mod outer_lock;
 #[doc(hidden)]
 pub mod proto;
 #[warn(missing_docs)]

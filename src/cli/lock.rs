@@ -10,7 +10,7 @@ use std::net::Shutdown;
 use std::pin::pin;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::exit_reason::{ExitReason, warn};
@@ -21,10 +21,12 @@ use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
 use crate::config::{
-    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_OUTER, CLAIM_TOKEN, LockArgs,
+    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
+    CLAIM_TOKEN, LockArgs,
 };
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
+use crate::outer_lock::OuterLock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
 use crate::proto::message::claims::LEASES;
@@ -33,7 +35,7 @@ use crate::proto::message::claims::LEASES;
 const LINGER: Duration = Duration::from_secs(1);
 /// Time for the release of a name that may be lost. The peer may hang.
 const LAST_RELEASE: Duration = Duration::from_millis(500);
-/// Time for the answer to the request of [`keep_refusal`]. The peer holds it back while a member is silent.
+/// Time for the answer to the request of [`try_store`]. The peer holds it back while a member is silent.
 const FIRST_REFUSAL: Duration = Duration::from_millis(500);
 /// Longest time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
@@ -58,6 +60,9 @@ const LACKS_DATA: &str = "this peer may lack writes";
 const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
 /// The way on after `--require-data` has refused a run, if waiting does not help.
 const GIVE_UP: &str = "run lock once without --require-data to give those writes up";
+/// The way on for a process that has only inherited the variables of a lock.
+const LEAVE_FENCE: &str =
+    "unset RUMORMILL_CLAIM_FENCE if this process is no part of that lock's work";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 ///
@@ -110,36 +115,69 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     }
 }
 
-/// Lets the store refuse one request of an incomplete grant. Otherwise a command that ends before its first request
-/// would give the missing writes up. The request counts once it has arrived.
-async fn keep_refusal(client: &mut Client, name: &str, grant: &mut GrantStream) {
-    let path = format!("/kvs/-?claim={}&token={}", encoded(name), grant.token);
+/// Makes one request to the store under the grant and the `outer` locks. Returns the status if that is refused soon.
+async fn try_store(
+    client: &mut Client,
+    name: &str,
+    outer: &[OuterLock],
+    grant: &mut GrantStream,
+) -> Option<u16> {
+    let mut path = format!("/kvs/-?claim={}&token={}", encoded(name), grant.token);
+    if !outer.is_empty() {
+        path += &format!("&outer={}", encoded(&text_of(outer)));
+    }
     let mut request = pin!(timeout(FIRST_REFUSAL, client.ask("GET", &path, &Value::Null)));
     while grant.loss.is_none() {
         tokio::select! {
-            _ = &mut request => return,
+            answer = &mut request => return answer.ok()?.err()?.status(),
             () = grant.follow() => {}
         }
     }
+    None
 }
 
-/// The value of [`CLAIM_OUTER`] for the command: the fences under which this process runs. None if there are none.
-fn outer_fences() -> Option<String> {
-    let variable = |name| std::env::var(name).unwrap_or_default();
-    let name = variable(CLAIM_FENCE);
+/// The fenced locks under which this process runs.
+fn outer_locks() -> Result<Vec<OuterLock>, ExitReason> {
+    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+    let garbled = |name| {
+        ExitReason::running(format!(
+            "the command was not run, because {name} is {:?}; pass it on as lock has set it, or {LEAVE_FENCE}",
+            variable(name)
+        ))
+    };
+    let (name, outer, mut locks) = (variable(CLAIM_FENCE), variable(CLAIM_OUTER), Vec::new());
     if name.is_empty() {
-        return None;
+        return Ok(locks);
     }
-    let mut fences: Vec<(String, u64)> =
-        serde_json::from_str(&variable(CLAIM_OUTER)).unwrap_or_default();
-    // No grant has the token 0, so the store refuses if the token is missing.
-    fences.push((name, variable(CLAIM_TOKEN).parse().unwrap_or(0)));
-    serde_json::to_string(&fences).ok()
+    if !outer.is_empty() {
+        locks = serde_json::from_str(&outer).map_err(|_| garbled(CLAIM_OUTER))?;
+    }
+    let token = variable(CLAIM_TOKEN).parse().map_err(|_| garbled(CLAIM_TOKEN))?;
+    locks.push(OuterLock {
+        name: name.into(),
+        token,
+        keeps_children: variable(CLAIM_KEEPS_CHILDREN) == "true",
+    });
+    Ok(locks)
+}
+
+/// The value of [`CLAIM_OUTER`] for these locks.
+fn text_of(locks: &[OuterLock]) -> String {
+    let entry = |OuterLock { name, token, keeps_children }: &OuterLock| match keeps_children {
+        true => json!([name, token, true]),
+        false => json!([name, token]),
+    };
+    if locks.is_empty() {
+        String::new()
+    } else {
+        locks.iter().map(entry).collect::<Value>().to_string()
+    }
 }
 
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
+    let mut outer = outer_locks()?;
     let hangs = until_silent(client.clone(), &path, args.wait);
     let (mut grant, socket, is_outdated) = tokio::select! {
         granted = take(args, &path, &mut client) => granted?,
@@ -177,9 +215,24 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             args.name
         )));
     }
+    if !outer.is_empty() {
+        match try_store(&mut client, &args.name, &outer, &mut grant).await {
+            // A peer of release 0.1.6 knows no lock that keeps children.
+            Some(400) => outer.iter_mut().for_each(|lock| lock.keeps_children = false),
+            Some(412) => {
+                let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", Work::NotBegun)).await;
+                let names: Vec<String> =
+                    outer.iter().map(|lock| format!("{:?}", lock.name)).collect();
+                return Err(ExitReason::running(format!(
+                    "the command was not run, because it is inside the lock {}, and the grant is over; {LEAVE_FENCE}",
+                    names.join(" and ")
+                )));
+            }
+            _ => {}
+        }
+    }
     // A lock inside a fenced one is fenced too.
-    let outer = outer_fences();
-    let is_fenced = args.fenced || outer.is_some();
+    let is_fenced = args.fenced || !outer.is_empty();
     if grant.is_incomplete && !args.unordered {
         let (name, lacks) = (&args.name, "the peer may lack what the last holders of");
         let then = match is_fenced {
@@ -188,7 +241,9 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         };
         warn("peer", &format!("{lacks} {name:?} wrote; {then}; --require-data runs nothing then"));
         if is_fenced {
-            keep_refusal(&mut client, name, &mut grant).await;
+            // Otherwise a command that ends before its first request would give the missing writes up. The request
+            // counts once it has arrived.
+            try_store(&mut client, name, &[], &mut grant).await;
         }
     }
     guard.parent.pass_on(&socket)?;
@@ -200,7 +255,8 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     let variables = [
         (CLAIM_TOKEN, token.to_string()),
         (CLAIM_FENCE, fence),
-        (CLAIM_OUTER, outer.unwrap_or_default()),
+        (CLAIM_OUTER, text_of(&outer)),
+        (CLAIM_KEEPS_CHILDREN, args.keep_children.to_string()),
         (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
         (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
         (&input_check::variable(), String::new()),

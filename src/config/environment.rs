@@ -7,7 +7,8 @@ use clap::{Command, CommandFactory};
 
 use super::fleet_args::EVENT_VARIABLE;
 use super::lock_args::{
-    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_OUTER, CLAIM_TOKEN,
+    CLAIM_FENCE, CLAIM_INCOMPLETE, CLAIM_KEEPS_CHILDREN, CLAIM_LAST_HOLDER, CLAIM_OUTER,
+    CLAIM_TOKEN,
 };
 use crate::proto::base::sorted::sort;
 
@@ -42,10 +43,16 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
     let known: Vec<&str> = options.filter_map(|option| option.get_env()?.to_str()).collect();
     let is_wrong = |(name, value): &(String, String)| {
         let is_of_tests = cfg!(feature = "planted") && name.starts_with(PLANTED);
-        let is_for_command =
-            [CLAIM_TOKEN, CLAIM_FENCE, CLAIM_OUTER, CLAIM_LAST_HOLDER, CLAIM_INCOMPLETE]
-                .contains(&name.as_str())
-                || name.starts_with(EVENT_VARIABLE);
+        let is_for_command = [
+            CLAIM_TOKEN,
+            CLAIM_FENCE,
+            CLAIM_OUTER,
+            CLAIM_KEEPS_CHILDREN,
+            CLAIM_LAST_HOLDER,
+            CLAIM_INCOMPLETE,
+        ]
+        .contains(&name.as_str())
+            || name.starts_with(EVENT_VARIABLE);
         let is_known = is_of_tests || is_for_command || known.contains(&name.as_str());
         name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
     };

@@ -14,6 +14,8 @@ pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
 pub(crate) const CLAIM_FENCE: &str = "RUMORMILL_CLAIM_FENCE";
 /// The variable with the fences of the locks around that one, as the parameter `outer`. Empty if there are none.
 pub(crate) const CLAIM_OUTER: &str = "RUMORMILL_CLAIM_OUTER";
+/// The variable that is `true` if the lock of [`CLAIM_FENCE`] has `--keep-children`.
+pub(crate) const CLAIM_KEEPS_CHILDREN: &str = "RUMORMILL_CLAIM_KEEPS_CHILDREN";
 /// The variables that show how the last holder has ended, and whether writes of the last holders may be missing.
 pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
 pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";

@@ -11,24 +11,30 @@ use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, ok, parameters_of};
 use crate::http::routes::claims::{token_of, with_missing};
 use crate::node::Store;
+use crate::outer_lock::OuterLock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::claims::{HeldName, MissingWrites};
-use crate::proto::message::claims::FencingToken;
+use crate::proto::message::claims::{FencingToken, NamedClaim};
 
 /// The grants that a request names: the one of `?claim=` and `&token=`, and those of `&outer=`.
-pub struct Fence(Vec<HeldName>);
+pub struct Fence {
+    own: Option<HeldName>,
+    outer: Vec<OuterLock>,
+}
 
 impl Fence {
     /// Removes its parameters from a query.
     pub fn take(parameters: &mut SortedMap<String, String>) -> Result<Self, ApiError> {
         let outer = parameters.remove("outer");
         match (parameters.remove("claim"), token_of(parameters)?) {
-            (None, None) if outer.is_none() => Ok(Self(Vec::new())),
+            (None, None) if outer.is_none() => Ok(Self { own: None, outer: Vec::new() }),
             (Some(name), Some(token)) => {
-                let mut grants = outer.as_deref().map_or(Ok(Vec::new()), outer_grants)?;
-                grants.push(HeldName { name: name.into(), token: FencingToken(token) });
-                Ok(Self(grants))
+                let outer = outer.as_deref().map_or(Ok(Vec::new()), outer_locks)?;
+                Ok(Self {
+                    own: Some(HeldName { name: name.into(), token: FencingToken(token) }),
+                    outer,
+                })
             }
             _ => Err(bad(
                 "claim and token go together: the name that is held, and the token of its grant",
@@ -36,8 +42,30 @@ impl Fence {
         }
     }
 
-    fn apply(&self, store: Store) -> Store {
-        self.0.iter().cloned().fold(store, Store::for_holder)
+    /// Lets a store depend on the grants. None if an outer one is over.
+    ///
+    /// The peer checks a grant in the same turn as the request. That is impossible for a lock at another peer, and for one
+    /// that may be released meanwhile. So those are checked here, just before the request.
+    async fn apply(&self, mut store: Store) -> Result<Option<Store>, ApiError> {
+        for OuterLock { name, token, keeps_children } in self.outer.iter().cloned() {
+            let held = HeldName { name: Arc::clone(&name), token: FencingToken(token) };
+            let (grant, peer) = (held.clone(), &store.peer);
+            let (is_held_here, is_lost, is_behind) = peer
+                .look_now(move |peer, now| {
+                    let is_held = peer.claim_token(&grant.name) == Some(token);
+                    (is_held, peer.has_lost(now, &grant), peer.missing_for_holder(&grant).is_some())
+                })
+                .await?;
+            let is_held_elsewhere =
+                |claim: NamedClaim| claim.token == token && claim.holder != Some(peer.address());
+            if is_lost || is_behind || is_held_here && !keeps_children {
+                store = store.for_holder(held);
+            } else if !keeps_children && !peer.holder_of(name).await?.is_some_and(is_held_elsewhere)
+            {
+                return Ok(None);
+            }
+        }
+        Ok(Some(self.own.iter().cloned().fold(store, Store::for_holder)))
     }
 
     /// `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or those of all names.
@@ -59,7 +87,7 @@ impl Fence {
     }
 
     pub fn names_claim(&self) -> bool {
-        !self.0.is_empty()
+        self.own.is_some()
     }
 
     /// Makes a request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does. The outer error is the
@@ -72,7 +100,7 @@ impl Fence {
         if !self.names_claim() {
             return Ok(request(store).await);
         }
-        let store = self.apply(store);
+        let Some(store) = self.apply(store).await? else { return Ok(Err(StoreError::ClaimLost)) };
         let result = request(store.clone()).await;
         if matches!(result, Err(StoreError::Behind))
             && let Some((held, missing)) = store.missing_for_holder().await
@@ -94,14 +122,10 @@ impl Fence {
 }
 
 /// Reads the value of `outer`. It is JSON, because a name may have any character.
-fn outer_grants(text: &str) -> Result<Vec<HeldName>, ApiError> {
-    let grants: Vec<(Arc<str>, u64)> = serde_json::from_str(text).map_err(|_| {
+fn outer_locks(text: &str) -> Result<Vec<OuterLock>, ApiError> {
+    serde_json::from_str(text).map_err(|_| {
         bad(r#"outer is a JSON list of names with their tokens, such as [["job",17]]"#)
-    })?;
-    Ok(grants
-        .into_iter()
-        .map(|(name, token)| HeldName { name, token: FencingToken(token) })
-        .collect())
+    })
 }
 
 /// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.

@@ -59,7 +59,7 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Store {
-    pub(in crate::node) peer: PeerHandle,
+    pub(crate) peer: PeerHandle,
     copies: Copies,
     /// The grants on which each request depends.
     grants: Vec<HeldName>,

@@ -6,6 +6,7 @@
 
 use super::PeerMachine;
 use super::claims::HolderData;
+use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::{Done, Request, StoreError};
 use crate::proto::machine::claims::{HeldName, MissingWrites};
@@ -34,6 +35,12 @@ impl PeerMachine {
     #[doc(hidden)]
     pub fn are_copies_in_time(&self, held: &HeldName) -> bool {
         self.claims.is_in_time(self.cx.now(), held)
+    }
+
+    /// Whether a grant of this peer has lately ended against the will of its holder.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn has_lost(&self, now: Time, held: &HeldName) -> bool {
+        self.claims.has_lost(now, held)
     }
 
     pub(super) fn store_as_holder(&mut self, request: HolderRequest) {

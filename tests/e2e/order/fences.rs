@@ -82,6 +82,59 @@ fn a_command_inside_two_locks_fails_once_the_outer_one_is_lost() {
 }
 
 #[test]
+fn a_kept_child_writes_under_its_own_locks_unless_the_outer_one_was_lost() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let deploy = |then: &str| {
+        let script = format!("env | grep ^RUMORMILL_CLAIM > variables; {then}");
+        cluster.lock(peer, &["--fenced", "--keep-children"], &script).0
+    };
+    let work = |script: &str| {
+        let attach = format!("{} --attach {peer}", crate::support::process::PEER);
+        let line = format!("set -a; . ./variables; ATTACH='{attach}'; {script}");
+        let worker = crate::harness::output(&mut cluster.network.sandbox.sh(&line));
+        [worker.stdout, worker.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    assert_eq!(deploy("true"), 0);
+    assert_eq!(work("$ATTACH lock step -- $ATTACH put count 1"), ["created\n", ""]);
+    let [output, error] = work("RUMORMILL_CLAIM_OUTER='[[' $ATTACH lock step -- echo ran");
+    assert!(output.is_empty() && error.contains("RUMORMILL_CLAIM_OUTER is"), "{error}");
+    assert_eq!(deploy("$ATTACH release job; sleep 600"), 1);
+    let [output, error] = work("$ATTACH lock step -- echo ran");
+    assert!(
+        output.is_empty() && error.contains("lock \"job\"") && error.contains("unset"),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_inner_lock_at_another_peer_is_served_while_the_outer_one_is_held() {
+    let mut cluster = Cluster::on_loopback();
+    let peers = cluster.start_processes(0..2);
+    let outer = claim(peers[0], "");
+    let take_away = format!("{} --attach {} release job", crate::support::process::PEER, peers[0]);
+    let script = format!("$ATTACH put count 1; {take_away}; $ATTACH put count 2");
+    let mut inner = cluster.attach(peers[1], &["lock", "inner", "--", "sh", "-ec", &script]);
+    inner
+        .env("RUMORMILL_CLAIM_FENCE", "job")
+        .env("RUMORMILL_CLAIM_TOKEN", outer["token"].to_string());
+    assert_eq!(crate::harness::output(&mut inner).status.code(), Some(1));
+    assert_eq!(get(peers[1], "count"), 1);
+}
+
+#[test]
+fn a_lock_that_an_operator_releases_is_lost() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    claim(peer, "");
+    assert!(
+        crate::harness::output(&mut cluster.attach(peer, &["release", "job"])).status.success()
+    );
+    assert_eq!(claim(peer, "")["last_holder"], "lost");
+    cluster.network.wait_for("the loss", |log| log.events("claim lost").next().map(drop));
+}
+
+#[test]
 fn a_fenced_command_that_has_lost_its_token_writes_nothing() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];

@@ -168,6 +168,14 @@ impl PeerClaims {
         self.names.get_mut(&held.name)?.data_mut(now, held.token)
     }
 
+    /// Whether a grant of this peer has lately ended against the will of its holder.
+    pub fn has_lost(&self, now: Time, held: &HeldName) -> bool {
+        match self.names.get(&held.name).and_then(|claims| claims.votes_valid_until(held.token)) {
+            Some(_) => self.holder(now, held).is_none(),
+            None => self.common.lost.contains(&held.token),
+        }
+    }
+
     /// Whether no other holder can have got the name yet.
     pub fn is_in_time(&self, now: Time, HeldName { name, token }: &HeldName) -> bool {
         let until = self.names.get(name).and_then(|claims| claims.votes_valid_until(*token));

@@ -57,6 +57,8 @@ const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
 const TRY_ALONE: Duration = Duration::from_millis(20);
 /// Least bound on the wait for writes. The replica is checked for them after the step that begins the wait.
 const MIN_DATA_WAIT: Duration = Duration::from_millis(1);
+/// Maximum number of lost grants that are remembered. `lock` ends the command of each within its lease.
+const MAX_LOST: usize = 4_096;
 
 /// The state that the claims of all names share.
 #[derive(Debug, Default)]
@@ -71,6 +73,8 @@ pub(super) struct Common {
     pub is_synced: bool,
     /// The earliest time at which this peer was a member, or its replica had writes. None before both.
     pub known_since: Option<Time>,
+    /// The last grants that have ended against the will of their holders.
+    pub lost: VecDeque<FencingToken>,
     pub flaw: ClaimFlaw,
 }
 
@@ -373,6 +377,10 @@ impl NameClaims {
             let is_released = what == RELEASED && !held.is_lost;
             let work =
                 held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
+            if held.is_lost || !is_released && held.work.is_none() {
+                common.lost.push_front(held.votes.token);
+                common.lost.truncate(MAX_LOST);
+            }
             held.report_end(cx, &self.name, what);
             held.data.stop_asking(cx, held.votes.token);
             let mut release = held.release(work, &common.local);
