@@ -113,6 +113,8 @@ pub(super) struct Host<M: Hosted> {
     durable: u64,
     /// The time at which the disk counts as stalled, while a batch waits for it.
     stalls_at: Option<Time>,
+    /// When the disk has begun the commit that is under way.
+    commit_began: Time,
     is_stalled: bool,
     /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
@@ -158,6 +160,7 @@ impl<M: Hosted> Host<M> {
             submitted: 0,
             durable: 0,
             stalls_at: None,
+            commit_began: Time::default(),
             is_stalled: false,
             ended: None,
             last_look: None,
@@ -442,6 +445,11 @@ impl<M: Hosted> Host<M> {
                     self.log.push(Event::Note { severity: Severity::Info, what, keys });
                     self.handle(now, Input::DiskStalled(false));
                 }
+                let took = now.since(std::mem::replace(&mut self.commit_began, now));
+                // Two commits that end within one turn count as one.
+                if last > self.durable && !took.is_zero() {
+                    self.handle(now, Input::DiskSynced(took));
+                }
                 for batch in self.durable + 1..=last {
                     self.handle(now, Input::Persisted { batch });
                 }
@@ -565,7 +573,7 @@ impl<M: Hosted> Host<M> {
     fn write_changes(&mut self, now: Time) {
         if let (Some(writer), Some((last, _))) = (&self.writer, self.unwritten.last()) {
             if self.submitted == self.durable {
-                self.stalls_at = Some(now + DISK_STALL);
+                (self.stalls_at, self.commit_began) = (Some(now + DISK_STALL), self.clock.now());
             }
             debug_assert!(self.submitted < *last, "batches reach the disk in their order");
             self.submitted = *last;

@@ -27,9 +27,11 @@ use rumormill::proto::message::last_holders::{
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::needs::{Need, NeedyMember};
 use rumormill::proto::message::order::{Cargo, Notice, Ordered, TagOrder};
+use rumormill::proto::message::poll::{PollStep, RelayedPoll};
 use rumormill::proto::message::progress::{AnchorChain, Progress};
 use rumormill::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
+use rumormill::proto::message::slowness::{SlowReport, Slowness};
 use rumormill::proto::message::tags::TagSync;
 use rumormill::proto::message::{Broadcast, Envelope, Greeting, Hello, Members, Response, Tags};
 
@@ -135,6 +137,9 @@ kinds! {
     "ToClaimant::VoteUnconfirmed" Envelope::ToClaimant(ToClaimant::VoteUnconfirmed { .. }),
     "Custody::Blocked" Envelope::Custody(Custody::Blocked(_)),
     "Custody::Unconfirmed" Envelope::Custody(Custody::Unconfirmed(_)),
+    "Custody::Recovered" Envelope::Custody(Custody::Recovered),
+    "Poll" Envelope::Poll(_),
+    "Slow" Envelope::Slow(_),
     "Custody::History" Envelope::Custody(Custody::History(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
@@ -332,6 +337,28 @@ fn of_version_15() -> Vec<Envelope> {
     with_earlier_form.chain(new.map(Envelope::from)).collect()
 }
 
+fn of_version_16() -> Vec<Envelope> {
+    let (member, serial) = (addr(6001), (5, Time::from_micros(300)));
+    let poll = |step| Envelope::Poll(Box::new(RelayedPoll { asker: addr(6000), serial, step }));
+    let [lag, unsent, sync] = [9, 4, 1].map(Duration::from_secs);
+    vec![
+        Custody::Recovered.into(),
+        poll(PollStep::Question(vec![member])),
+        poll(PollStep::Answer {
+            member,
+            writes: clock(),
+            unconfirmed: clock(),
+            is_recovered: true,
+        }),
+        Envelope::Slow(Box::new(SlowReport {
+            peer: member,
+            serial,
+            slowness: Slowness { lag, unsent, sync },
+            hops: 2,
+        })),
+    ]
+}
+
 fn of_version_12() -> Vec<Envelope> {
     let dot = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
     let state = |is_stopping, replica| Custody::State(PeerState { is_stopping, replica }).into();
@@ -422,6 +449,7 @@ pub fn examples() -> Vec<Envelope> {
         pasts,
         of_version_14(),
         of_version_15(),
+        of_version_16(),
     ]
     .concat()
 }

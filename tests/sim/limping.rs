@@ -22,6 +22,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const TOLERATED: Duration = Duration::from_secs(2);
 /// The same for a newcomer. It waits for a while for the writes that only a limping member has.
 const TOLERATED_AT_START: Duration = Duration::from_secs(15);
+/// Time in which healthy members link up, if each way between them has led through limping ones.
+const NEW_LINKS: Duration = Duration::from_secs(40);
 const HEALTHY: Rates = Rates::mbit(100.0);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -115,6 +117,18 @@ impl<'a> Run<'a> {
         self.case.limping.iter().map(|place| self.net.peers[*place]).collect()
     }
 
+    fn are_healthy_linked(&self) -> bool {
+        let (world, mut unreached) = (&self.net.world, self.net.services.audience.clone());
+        let mut reached = vec![unreached.remove(0)];
+        while let Some(id) = reached.pop() {
+            let neighbours = world.nodes[id].peer().unwrap().neighbours();
+            reached.extend(
+                unreached.extract_if(.., |other| neighbours.contains(&world.nodes[*other].addr)),
+            );
+        }
+        unreached.is_empty()
+    }
+
     /// `sent` has the bytes a second that each node sends without the trouble.
     fn begin_trouble(&mut self, sent: &[f64]) {
         let received =
@@ -185,6 +199,10 @@ impl<'a> Run<'a> {
         let sent: Vec<f64> = (0..world.nodes.len()).map(|id| world.bytes_sent(id) / 10.0).collect();
         let limit = usual.longest_wait + TOLERATED;
         self.begin_trouble(&sent);
+        if !self.are_healthy_linked() {
+            self.watch(NEW_LINKS, NEW_LINKS)?;
+            self.longest_wait = Duration::ZERO;
+        }
         self.watch(10 * SECOND, limit)?;
         let before = self.exchanged();
         self.watch(40 * SECOND, limit)?;
@@ -254,4 +272,29 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
         let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
         assert!(took.is_some(), "{number}: {}", net.services.lockers[0].failure);
     });
+}
+
+#[test]
+fn each_node_names_only_the_member_with_the_slow_link_until_that_has_recovered() {
+    for (number, limp) in [(0, Limp::Downlink(0.6)), (1, Limp::Uplink(0.3))] {
+        let case = Case::of_five(limp, &[2]);
+        let mut run = Run::new(number, &case);
+        let slow = run.net.peers[2];
+        let all_name = |net: &Deployment, expected: &[NodeId]| {
+            net.world.nodes.iter().all(|node| {
+                let now = node.clock(net.world.now);
+                let named = node.peer().map_or_else(
+                    || node.seed().unwrap().slow_members(now),
+                    |peer| peer.slow_members(now),
+                );
+                named.iter().map(|(peer, _)| &net.world.places[peer]).eq(expected)
+            })
+        };
+        assert_eq!(run.net.run_until(20 * SECOND, |net| !all_name(net, &[])), None);
+        run.begin_trouble(&[25_000.0; 8]);
+        assert!(run.net.run_until(30 * SECOND, |net| all_name(net, &[slow])).is_some(), "{limp:?}");
+        run.net.world.set_rates(slow, HEALTHY);
+        assert!(run.net.run_until(15 * SECOND, |net| all_name(net, &[])).is_some(), "{limp:?}");
+        assert!(run.net.world.nodes[slow].peer().unwrap().lag() < SECOND);
+    }
 }

@@ -3,7 +3,10 @@
 //! A short queue is pushed. A long one is offered, so that the neighbour takes only what it has room for, and what it
 //! does not get elsewhere (docs/design/slow-links.md).
 
+use std::time::Duration;
+
 use super::crossing::STREAM_BYTES;
+use super::link::Link;
 use super::origins::rate_cost;
 use super::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::plumtree::Plumtree;
@@ -59,6 +62,19 @@ impl Plumtree {
 
     pub(crate) fn owes_any(&self) -> bool {
         !self.owing.is_empty()
+    }
+
+    /// Age of the oldest own message that is owed, and has been sent to no neighbour.
+    pub(crate) fn unsent_for(&self, now: Time) -> Duration {
+        let tag = self.author.tag();
+        let age = |link: &Link| {
+            let first = link.owed.origins().get(&tag)?.kept_from?;
+            let position =
+                self.list.positions_in(self.list.by_tag(&tag)?, first, u64::MAX - first).next()?;
+            let is_elsewhere = self.links.values().any(|other| other.known.get(position));
+            (!is_elsewhere).then_some(now.since(self.list.entry(position)?.received()))
+        };
+        self.owing.iter().filter_map(|conn| age(self.links.get(conn)?)).max().unwrap_or_default()
     }
 
     /// Sends the owed messages that need no offer, over the links that have room.

@@ -69,6 +69,10 @@ pub(super) struct OwedRange {
 }
 
 impl OwedRange {
+    pub fn numbers(&self) -> std::ops::Range<u64> {
+        self.next..self.end
+    }
+
     pub fn needs_offer(&self) -> bool {
         self.next < self.offered_below
     }

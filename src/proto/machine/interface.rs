@@ -46,6 +46,8 @@ pub enum Input<C> {
     Persisted { batch: u64 },
     /// The room that is left on the disk.
     DiskRoom(DiskRoom),
+    /// The disk has taken this long for one commit. [`Input::Persisted`] follows.
+    DiskSynced(Duration),
     /// Whether the disk has stopped confirming changes. It is given when that changes.
     DiskStalled(bool),
     /// The wall clock is now this many microseconds ahead of the time that the machine is given.

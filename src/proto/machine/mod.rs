@@ -21,6 +21,7 @@ pub mod members;
 pub mod network;
 pub mod operator;
 pub(crate) mod readiness;
+pub(super) mod slow_members;
 pub(super) mod time_limits;
 pub(super) mod turn;
 

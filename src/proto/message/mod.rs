@@ -35,6 +35,8 @@ pub mod seed;
 pub mod seed_lists;
 #[doc(hidden)]
 pub mod signal;
+#[doc(hidden)]
+pub mod slowness;
 pub mod tags;
 pub mod topic;
 mod transport;
@@ -137,6 +139,8 @@ pub enum Envelope {
     ListLookup(ListLookup),
     /// Asks members for their writes over the links, if new connections fail. Since protocol version 16.
     Poll(Box<poll::RelayedPoll>),
+    /// A member lags or has a slow disk, or has recovered. Since protocol version 16.
+    Slow(Box<slowness::SlowReport>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.

@@ -29,6 +29,7 @@ use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
+use crate::proto::machine::slow_members::SlowMembers;
 use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, OpenError};
@@ -58,6 +59,7 @@ pub(super) struct Context {
     pub connections: Connections,
     pub limits: TimeLimits,
     pub own_delay: OwnDelay,
+    pub slow_members: SlowMembers,
     /// True until the replica is synced for the first time.
     pub is_starting: bool,
     /// Whether this peer's own disk takes no writes, as its neighbours were last told.
@@ -84,6 +86,7 @@ impl Context {
         Self {
             limits: TimeLimits::new(config.detection.probe_timeout),
             own_delay: OwnDelay::default(),
+            slow_members: SlowMembers::default(),
             is_starting: true,
             is_blocked: false,
             config: Settings::new(config),

@@ -162,6 +162,9 @@ impl PeerMachine {
         writes: &VersionVector,
         is_whole: bool,
     ) {
+        if self.lag.wake_at().is_none() && !self.replica.store().covers(writes) {
+            self.lag.watch(self.cx.now());
+        }
         if !self.states.is_stopping(link.conn) || !self.data.is_synced() {
             self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole);
         }

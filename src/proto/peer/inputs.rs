@@ -2,6 +2,7 @@
 
 use super::connections::{Dial, Handshake, Session};
 use super::failure_detector::inquiries;
+use super::lag;
 use super::membership::authority::Authority;
 use super::membership::reachability::Reachability;
 use super::membership::seed_client::list_lookup;
@@ -67,12 +68,14 @@ impl PeerMachine {
                     self.replica.begin_sync(&mut self.cx.turn(), conn);
                 }
             }
-            // `handle` takes the last two, which run no timers.
-            Input::Tick | Input::DiskRoom(_) | Input::ClockSet { .. } => {}
+            // `handle` takes the last three, which run no timers.
+            Input::Tick | Input::DiskRoom(_) | Input::DiskSynced(_) | Input::ClockSet { .. } => {}
             Input::DiskStalled(is_stalled) => {
+                self.lag.watch(self.cx.now());
                 self.replica.set_disk_stalled(&mut self.cx.turn(), is_stalled)
             }
             Input::Persisted { batch } => {
+                self.lag.watch(self.cx.now());
                 let paths = self.paths();
                 self.replica.persisted(&mut self.cx.turn(), batch, &paths);
                 self.claims.writes_confirmed(&mut self.cx, &self.replica);
@@ -505,6 +508,12 @@ impl PeerMachine {
                 self.needs.received(cx, link, members)?;
                 self.gossip.set_checked(conn, self.needs.checks_signatures(link));
                 self.meet_needs();
+            }
+            Envelope::Slow(report) => {
+                lag::spread(cx, Some(conn), *report);
+                if report.peer == peer {
+                    self.fill_links();
+                }
             }
             Envelope::Poll(poll) => return self.poll_received(conn, poll),
             Envelope::Custody(message) => return self.custody_received(link, message),

@@ -16,6 +16,7 @@
 //! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
 //! | `tag_table`, `tag_fetch`, `waiting_tags` | the tags of all members; when a starting peer has them; which of them the program sees |
 //! | `member_needs` | the signatures and the form of metadata that some member needs of all |
+//! | `lag` | whether this peer is behind, or has a slow disk |
 //! | `member_watch` | the changes of members, for a host that follows them |
 //! | `claims` | the names that this peer holds or waits for |
 //! | `calls` | direct requests between programs |
@@ -45,6 +46,7 @@ mod hand_over;
 mod holder_store;
 mod inputs;
 mod inspect;
+mod lag;
 mod member_needs;
 mod member_watch;
 mod membership;
@@ -80,6 +82,7 @@ use self::failure_detector::FailureDetector;
 use self::hand_over::HandOver;
 use self::holder_store::HolderRequest;
 use self::inspect::Inspector;
+use self::lag::Lag;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
 use self::membership::authority::Authority;
@@ -118,6 +121,8 @@ use crate::proto::machine::network::Network;
 use crate::proto::machine::network::notes::SeedNotes;
 use crate::proto::membership::registry::Registry;
 use crate::proto::membership::tags::TagMap;
+use crate::proto::message::Envelope;
+use crate::proto::message::slowness::Slowness;
 
 pub use self::membership::shared_members::SharedMembers;
 pub use crate::compat::proto::peer::*;
@@ -201,6 +206,7 @@ pub struct PeerMachine {
     states: PeerStates,
     needs: MemberNeeds,
     copies: Copies,
+    lag: Lag,
     /// Set from the command to stop until the leave.
     hand_over: Option<HandOver>,
     inspector: Inspector,
@@ -318,6 +324,7 @@ impl PeerMachine {
             states: PeerStates::default(),
             needs: MemberNeeds::default(),
             copies: Copies::default(),
+            lag: Lag::default(),
             hand_over: None,
             inspector: Inspector::default(),
             ways_back: poll_relay::WaysBack::new(),
@@ -490,6 +497,22 @@ impl PeerMachine {
         all.map(|(peer, neighbour)| (*peer, neighbour.conn, neighbour.opened_here))
     }
 
+    /// Time by which this peer is behind the writes or messages of its neighbours.
+    #[doc(hidden)]
+    pub fn lag(&self) -> Duration {
+        self.lag.behind
+    }
+
+    /// The members that lag, or have a slow disk.
+    #[doc(hidden)]
+    pub fn slow_members(&self, now: Time) -> Vec<(Addr, Slowness)> {
+        self.cx
+            .slow_members
+            .all(now)
+            .filter(|(peer, _)| self.cx.members.alive(peer).is_some())
+            .collect()
+    }
+
     /// Counters of gossip.
     pub fn counters(&self) -> &Counters {
         self.gossip.counters()
@@ -533,6 +556,7 @@ enum Part {
     HandOver,
     Tags,
     Flow,
+    Lag,
 }
 
 /// The messages that were logged.
@@ -675,6 +699,7 @@ impl PeerMachine {
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
             (self.tags.wake_at(), Part::Tags),
             (self.next_offer.next(), Part::Flow),
+            (self.lag.wake_at(), Part::Lag),
         ];
         let set = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
         // Of timers due at the same time, `min_by_key` returns the first in the list.
@@ -723,6 +748,14 @@ impl PeerMachine {
             // Each turn ends with the offers that are due.
             Part::Flow => self.next_offer.cancel(),
             Part::Tags => self.tags.wake(&mut self.cx),
+            Part::Lag => {
+                if let Some(report) = self.lag.wake(cx, &self.gossip, &self.replica, &self.copies) {
+                    let seeds =
+                        cx.connections.matching(|session| matches!(session, Session::Seed(_)));
+                    cx.turn().send_many(seeds, Envelope::Slow(Box::new(report)));
+                    lag::spread(cx, None, report);
+                }
+            }
         }
     }
 
@@ -837,8 +870,10 @@ impl StateMachine for PeerMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        if let Input::DiskRoom(room) = input {
-            return self.replica.set_disk_room(room);
+        match input {
+            Input::DiskRoom(room) => return self.replica.set_disk_room(room),
+            Input::DiskSynced(took) => return self.lag.disk_synced(now, took),
+            _ => {}
         }
         self.cx.begin_turn(now, effects);
         match input {

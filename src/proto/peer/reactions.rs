@@ -221,6 +221,7 @@ impl PeerMachine {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
                 cx.is_starting = false;
+                self.lag.mark_synced(cx.now());
                 self.overlay.mark_started(cx);
                 self.update_rank();
             }

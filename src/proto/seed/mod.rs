@@ -92,6 +92,7 @@ use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::notes::SeedNotes;
+use crate::proto::machine::slow_members::SlowMembers;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Status};
@@ -136,6 +137,7 @@ struct SeedParts {
     claims: ClaimVotes,
     history: History,
     links: ReportedLinks,
+    slow_members: IgnoredInEq<SlowMembers>,
 }
 
 /// The parts that have timers. Timers due at the same time fire in this order.
@@ -168,6 +170,7 @@ impl SeedMachine {
             claims: ClaimVotes::default(),
             history: History::default(),
             links: ReportedLinks::default(),
+            slow_members: IgnoredInEq::default(),
         };
         Self {
             connections: SeedConnections::new(others, electorate.probe_timeout(), rng_seed),
@@ -391,7 +394,10 @@ impl SeedParts {
             Input::Closed { conn } => self.closed(cx, conn),
             Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
             // `handle` takes these, which run no timers.
-            Input::ClockSet { .. } | Input::DiskRoom(_) | Input::Arriving { .. } => {}
+            Input::ClockSet { .. }
+            | Input::DiskRoom(_)
+            | Input::DiskSynced(_)
+            | Input::Arriving { .. } => {}
             Input::DiskStalled(is_stalled) => {
                 cx.connections.set_disk_stalled(&mut cx.turn, is_stalled)
             }
@@ -592,6 +598,12 @@ impl SeedParts {
                     ),
                     Envelope::ListNews(ListNews::Forgotten(lists)) => {
                         self.lists.forgotten_received(cx, &lists);
+                        Ok(())
+                    }
+                    Envelope::Slow(report) if report.peer == session.peer => {
+                        if session.is_member(cx.registry) {
+                            self.slow_members.add(cx.turn.now, *report);
+                        }
                         Ok(())
                     }
                     Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
@@ -1013,7 +1025,7 @@ impl StateMachine for SeedMachine {
             Input::ClockSet { ahead } => {
                 return self.clock_set(&mut SeedTurn { now, ahead, effects });
             }
-            Input::DiskRoom(_) | Input::Arriving { .. } => return,
+            Input::DiskRoom(_) | Input::DiskSynced(_) | Input::Arriving { .. } => return,
             _ => {}
         }
         // A timer that is this late shows that the process was asleep.

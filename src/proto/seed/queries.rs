@@ -12,6 +12,7 @@ use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::{Record, Registry};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::topology::Topology;
+use crate::proto::message::slowness::Slowness;
 
 impl SeedMachine {
     /// Returns the number of names for which this seed has voted, and of the peers that wait for one.
@@ -83,6 +84,16 @@ impl SeedMachine {
     pub fn votes_for(&self, record: &Record) -> Vec<(Addr, Option<Signature>)> {
         let voters = self.electorate.voters(record).enumerate();
         voters.map(|(index, voter)| (voter, record.signatures.get(index).copied())).collect()
+    }
+
+    /// The members that lag, or have a slow disk.
+    #[doc(hidden)]
+    pub fn slow_members(&self, now: Time) -> Vec<(Addr, Slowness)> {
+        self.parts
+            .slow_members
+            .all(now)
+            .filter(|(peer, _)| self.registry().alive(peer).is_some())
+            .collect()
     }
 
     /// Returns the clocks of other processes that disagree with this one's.

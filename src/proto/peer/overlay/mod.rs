@@ -495,14 +495,16 @@ impl Overlay {
     }
 
     /// The number of older neighbours, unless data arrives through one of them. Each peer looks for such a neighbour, so
-    /// the healthy peers are connected among themselves, however many others hang or take no writes.
+    /// the healthy peers are connected among themselves, however many others hang, limp or take no writes.
     fn older_dead_ends(cx: &Context) -> Option<usize> {
         let mine = seniority(&cx.members, &cx.me());
+        let slowness = |peer: &Addr| cx.slow_members.of(cx.now(), peer);
         let mut count = 0;
         for (peer, neighbour) in cx.neighbours.iter() {
             if seniority(&cx.members, peer) < mine {
                 let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
-                if !neighbour.is_hanging && !is_blocked {
+                let limps = slowness(peer).is_slow() && slowness(&cx.me()).lag.is_zero();
+                if !neighbour.is_hanging && !is_blocked && !limps {
                     return None;
                 }
                 count += 1;

@@ -1,0 +1,72 @@
+//! The members that have lately reported that they limp. Seeds and peers show them to operators.
+
+use std::time::Duration;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::message::slowness::{SlowReport, Slowness};
+
+/// Interval at which a slow member repeats its report.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which a report counts. The next ones may be late, because they cross the slow member's link.
+const LIFETIME: Duration = Duration::from_secs(20);
+/// Maximum number of members whose reports are kept and passed on. So a network in which all lag gets little more work.
+const MAX_SLOW_MEMBERS: usize = 16;
+
+/// The last report of each member, and when it ends.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SlowMembers(SortedMap<Addr, (SlowReport, Time)>);
+
+impl SlowMembers {
+    /// Returns whether the report is news, and is kept.
+    pub fn add(&mut self, now: Time, report: SlowReport) -> bool {
+        self.0.retain(|_, (_, until)| now < *until);
+        let is_kept = match self.0.get(&report.peer) {
+            Some((last, _)) => last.serial < report.serial,
+            None => self.0.len() < MAX_SLOW_MEMBERS && report.slowness.is_slow(),
+        };
+        if is_kept {
+            self.0.insert(report.peer, (report, now + LIFETIME));
+        }
+        is_kept
+    }
+
+    pub fn of(&self, now: Time, peer: &Addr) -> Slowness {
+        let last = self.0.get(peer).filter(|(_, until)| now < *until);
+        last.map_or_else(Slowness::default, |(report, _)| report.slowness)
+    }
+
+    pub fn all(&self, now: Time) -> impl Iterator<Item = (Addr, Slowness)> {
+        self.0
+            .keys()
+            .map(move |peer| (*peer, self.of(now, peer)))
+            .filter(|(_, slowness)| slowness.is_slow())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_few_reports_are_passed_on_and_each_once() {
+        let report = |port, millis| SlowReport {
+            peer: ([127, 0, 0, 1], port).into(),
+            serial: (1, Time::from_millis(millis)),
+            slowness: Slowness { lag: LIFETIME, ..Slowness::default() },
+            hops: 0,
+        };
+        let (mut members, now) = (SlowMembers::default(), Time::default());
+        assert_eq!(
+            (1..100).filter(|port| members.add(now, report(*port, 5))).count(),
+            MAX_SLOW_MEMBERS
+        );
+        assert_eq!(
+            [4, 5, 6].map(|millis| members.add(now, report(1, millis))),
+            [false, false, true]
+        );
+        assert_eq!(members.all(now + LIFETIME).count(), 0);
+        assert!(members.add(now + LIFETIME, report(99, 7)));
+    }
+}
