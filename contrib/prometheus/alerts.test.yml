@@ -14,7 +14,21 @@ tests:
       - { series: 'rumormill_dropped_total{instance="p", limit="queue"}', values: "0+1x30" }
       - { series: 'rumormill_gossip_missed_total{instance="p"}', values: "0 0 0 5x5" }
       - { series: 'rumormill_ready{instance="p"}', values: "1 0 0 1 0x9" }
+      - { series: 'rumormill_lag_seconds{instance="p"}', values: "0 30 0 87x5" }
+      - { series: 'rumormill_disk_sync_seconds_sum{instance="p"}', values: "0+8x10" }
+      - { series: 'rumormill_disk_sync_seconds_count{instance="p"}', values: "0+10x10" }
     alert_rule_test:
+      - { eval_time: 4m, alertname: RumormillLagging, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: RumormillLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: p }
+            exp_annotations: { summary: "peer p is 87 s behind" }
+      - eval_time: 8m
+        alertname: RumormillSlowDisk
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: p }
+            exp_annotations: { summary: "the disk of p takes 800ms for a sync" }
       - { eval_time: 8m, alertname: RumormillNotReady, exp_alerts: [] }
       - eval_time: 10m
         alertname: RumormillNotReady

@@ -51,7 +51,8 @@ groups:
         annotations:
           summary: "peer {{ $labels.instance }} has no link, and so hears nothing"
       - alert: RumormillDropping
-        expr: sum by (instance, limit) (increase(rumormill_dropped_total{limit!~"eager_.*"}[10m])) > 0
+        # These limits only pace a busy network, or turn its list of messages over. A real loss raises the next alert.
+        expr: sum by (instance, limit) (increase(rumormill_dropped_total{limit!~"eager_.*|messages|own_unfetched|own_gone|gossip_flood|gossip_announced"}[10m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -61,6 +62,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "peer {{ $labels.instance }} was too slow or too long away for some messages"
+      - alert: RumormillLagging
+        expr: rumormill_lag_seconds >= 10
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "peer {{ $labels.instance }} is {{ $value }} s behind"
+      - alert: RumormillSlowDisk
+        expr: rate(rumormill_disk_sync_seconds_sum[5m]) / rate(rumormill_disk_sync_seconds_count[5m]) > 0.2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a sync"
       - alert: RumormillClockSkew
         expr: rumormill_clock_skew_seconds >= 10
         for: 10m

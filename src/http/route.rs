@@ -4,14 +4,19 @@
 //! below a path of its own, which the server does not know. So a route is recognised by the rest of its path. That decides only
 //! costs and limits. A rule of access is checked by its own handler, or needs the exact path.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::http::{Method, Uri};
 
 use super::answer::IMPORT;
+use crate::node::timings::Timings;
 
 /// The first segments of the routes whose further segments are chosen by clients.
 const TREES: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
+
+/// The times that this process has taken for the requests that [are timed](Route::is_timed).
+pub static REQUEST_TIMES: LazyLock<Timings> = LazyLock::new(Timings::default);
 
 /// The threads that serve a request (`lanes`). The limits on requests apply only to the bulk lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +68,11 @@ impl Route {
     /// The stream of a program that answers queries.
     const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
     const IMPORT: Self = Self { streams_body: true, ..Self::OTHER };
+
+    /// Whether a late answer shows a trouble. Claims and watches wait on purpose.
+    pub fn is_timed(self) -> bool {
+        self.lane != Lane::Claims && !self.waits_for_node
+    }
 
     pub fn of(method: &Method, uri: &Uri) -> Self {
         let mut segments = uri.path().split('/');

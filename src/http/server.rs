@@ -10,7 +10,7 @@ pub(super) mod stages;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -35,6 +35,7 @@ use self::stages::CurrentRoutes;
 use super::answer::OverLimit;
 use super::guards::auth::Gate;
 use super::guards::connection_limits::{ConnectionLimits, ConnectionSlot};
+use super::route::{REQUEST_TIMES, Route};
 use crate::proto::base::limits::Limit;
 
 /// Time that a client has to send the head of a request.
@@ -157,6 +158,7 @@ async fn serve_one(
 ) {
     let service = service_fn(|mut request: Request<Incoming>| {
         let (lane, permit) = Lane::of(&request);
+        let began = Route::of(request.method(), request.uri()).is_timed().then(Instant::now);
         let active = slot.request(lane);
         request.extensions_mut().insert(socket.clone());
         if lane != Lane::Bulk && !request.body().is_end_stream() {
@@ -176,6 +178,9 @@ async fn serve_one(
                 lasting_streams::answer(api.clone(), Arc::clone(room), request.map(Body::new))
                     .await;
             drop(permit);
+            if let Some(began) = began {
+                REQUEST_TIMES.add(began.elapsed());
+            }
             if stopping.is_cancelled() {
                 answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }

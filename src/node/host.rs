@@ -448,6 +448,7 @@ impl<M: Hosted> Host<M> {
                 let took = now.since(std::mem::replace(&mut self.commit_began, now));
                 // Two commits that end within one turn count as one.
                 if last > self.durable && !took.is_zero() {
+                    self.platform.syncs.add(took);
                     self.handle(now, Input::DiskSynced(took));
                 }
                 for batch in self.durable + 1..=last {

@@ -13,6 +13,7 @@ pub(crate) mod host;
 mod library;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timings;
 
 use std::io;
 use std::net::SocketAddr;

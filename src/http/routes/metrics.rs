@@ -3,13 +3,15 @@
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use crate::http::guards::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
+use crate::http::route::REQUEST_TIMES;
+use crate::node::timings::Timings;
 use crate::node::{Metric, MetricKind};
 
 /// The metrics with one name.
@@ -37,6 +39,26 @@ impl EncodeMetric for Family {
     }
 }
 
+/// The sum and the buckets of a histogram.
+#[derive(Debug)]
+struct Histogram((f64, Vec<(f64, u64)>));
+
+impl EncodeMetric for Histogram {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        let (sum, buckets) = &self.0;
+        encoder.encode_histogram::<NoLabelSet>(
+            *sum,
+            buckets.iter().map(|(_, count)| count).sum(),
+            buckets,
+            None,
+        )
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
 fn of_clients() -> impl Iterator<Item = Metric> {
     let memory = [
         (
@@ -57,7 +79,7 @@ fn of_clients() -> impl Iterator<Item = Metric> {
 }
 
 /// Answers a scrape.
-pub fn answer(mut metrics: Vec<Metric>) -> Response {
+pub fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
     metrics.extend(of_clients());
     let mut registry = Registry::with_prefix("rumormill");
     for family in metrics.chunk_by(|one, other| one.name == other.name) {
@@ -65,6 +87,13 @@ pub fn answer(mut metrics: Vec<Metric>) -> Response {
             registry.register(*name, *help, Family(*kind, family.to_vec()));
         }
     }
+    registry.register(
+        "disk_sync_seconds",
+        "Time of each commit to the disk, with its sync",
+        Histogram(syncs.read()),
+    );
+    let help = "Time until the answer to an HTTP request begins, without claims and watches, which wait on purpose";
+    registry.register("request_seconds", help, Histogram(REQUEST_TIMES.read()));
     let mut text = String::new();
     // Writing into a string cannot fail.
     let _ = encode(&mut text, &registry);

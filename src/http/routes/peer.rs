@@ -92,7 +92,7 @@ async fn ready(State(peer): State<PeerHandle>) -> Served {
 }
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {
-    Ok(metrics::answer(peer.for_urgent_work().metrics().await?))
+    Ok(metrics::answer(peer.for_urgent_work().metrics().await?, &peer.platform().syncs))
 }
 
 async fn seeds(State(peer): State<PeerHandle>) -> Served {

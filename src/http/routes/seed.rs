@@ -58,7 +58,7 @@ async fn ready(State(seed): State<SeedHandle>) -> Served {
 }
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {
-    Ok(metrics::answer(seed.for_urgent_work().metrics().await?))
+    Ok(metrics::answer(seed.for_urgent_work().metrics().await?, &seed.platform().syncs))
 }
 
 async fn seeds(State(seed): State<SeedHandle>) -> Served {

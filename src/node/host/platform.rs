@@ -16,6 +16,7 @@ use super::place::Place;
 use crate::clock::Clock;
 use crate::net::memory::Switch;
 use crate::net::transport::{Listener, Transport};
+use crate::node::timings::Timings;
 use crate::proto::base::mutex::lock;
 use crate::task::{self, Aborted};
 
@@ -23,6 +24,8 @@ use crate::task::{self, Aborted};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Platform {
     pub transport: Transport,
+    /// The times that the disk has taken for its commits.
+    pub syncs: Arc<Timings>,
     simulated: Option<Arc<Simulated>>,
 }
 
@@ -41,6 +44,7 @@ impl Platform {
         let rng = Mutex::new(SmallRng::seed_from_u64(rng_seed));
         Self {
             transport: Transport { in_memory: Some((switch, at.ip())), ..Transport::default() },
+            syncs: Arc::default(),
             simulated: Some(Arc::new(Simulated {
                 clock,
                 rng,
@@ -53,7 +57,7 @@ impl Platform {
     /// The same machine, for a node that counts its bytes from zero.
     pub fn for_new_node(&self) -> Self {
         let transport = Transport { traffic: Arc::default(), ..self.transport.clone() };
-        Self { transport, ..self.clone() }
+        Self { transport, syncs: Arc::default(), ..self.clone() }
     }
 
     /// The place of a simulated machine, which has one port and one disk.

@@ -97,6 +97,11 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
         obstacle: peer.obstacle(),
         incomplete: peer.incomplete_deliveries().collect(),
         counters: vec![
+            (
+                "gossip_published",
+                "Messages that this peer has published",
+                peer.rumors().published(),
+            ),
             ("gossip_received", "Messages accepted from others", gossip.received),
             ("gossip_duplicates", "Payloads that came again", gossip.duplicates),
             ("gossip_payloads_sent", "Payloads pushed or sent on request", gossip.payloads_sent),
@@ -132,6 +137,11 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
             "contacts_apart",
             "Named peers that belong to another network",
             number(peer.contacts_apart()),
+        ),
+        (
+            "lag_seconds",
+            "Time by which this peer is behind the writes or messages of its neighbours",
+            peer.lag().as_secs(),
         ),
         ("messages", "Gossip messages held", number(peer.rumors().list().len())),
         (

@@ -21,6 +21,11 @@ use crate::proto::message::burst::stamp;
 use crate::proto::message::id::MessageId;
 
 impl Plumtree {
+    /// Number of this peer's messages since its start.
+    pub(crate) fn published(&self) -> u64 {
+        self.author.last_number()
+    }
+
     /// Whether this peer has published as fast as other peers allow. A neighbour that takes no offers cannot make
     /// it wait, so it keeps to the rate of earlier releases then.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {

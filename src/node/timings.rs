@@ -1,0 +1,29 @@
+//! A histogram of durations, which one thread fills and another one reads.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The upper bounds of the buckets, in seconds.
+const BOUNDS: [f64; 14] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, f64::MAX];
+
+#[derive(Debug, Default)]
+pub(crate) struct Timings {
+    counts: [AtomicU64; BOUNDS.len()],
+    micros: AtomicU64,
+}
+
+impl Timings {
+    pub fn add(&self, time: Duration) {
+        let bucket = BOUNDS.partition_point(|bound| *bound < time.as_secs_f64());
+        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        self.micros.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// The sum in seconds, and the bound and the count of each bucket.
+    #[cfg(feature = "http")]
+    pub fn read(&self) -> (f64, Vec<(f64, u64)>) {
+        let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
+        (self.micros.load(Ordering::Relaxed) as f64 / 1e6, BOUNDS.into_iter().zip(counts).collect())
+    }
+}
