@@ -87,8 +87,12 @@ export const store = {
 };
 
 const ends = new Snapshot('links', 1000, ({ links: all }) => {
-  const row = ({ address, opened_here: opened, since, pushes, parent, congested, round_trip_us: trip, waiting_bytes: waiting }) => [link(address), opened ? 'here' : 'there', day(since),
-    parent ? 'pushed, towards the root' : pushes ? 'pushed' : 'announced', trip === null ? '–' : `${(trip / 1000).toFixed(2)} ms`, congested ? el('b', { class: 'suspect' }, `▲ ${waiting} bytes, reads slowly`) : `${waiting} bytes`];
+  const waiting = ({ congested, waiting_bytes: bytes, waiting_messages: messages, waiting_writes: writes }) => {
+    const words = `${bytes} bytes${messages ? `, ${count(messages, 'message')}` : ''}${writes ? `, ${count(writes, 'write')}` : ''}`;
+    return congested ? el('b', { class: 'suspect' }, `▲ ${words}, reads slowly`) : words;
+  };
+  const row = ({ address, opened_here: opened, since, mode, parent, round_trip_us: trip, ...backlog }) => [link(address), opened ? 'here' : 'there', day(since),
+    parent ? `${mode}, towards the root` : mode, trip === null ? '–' : `${(trip / 1000).toFixed(2)} ms`, waiting(backlog)];
   renew(byId('ends'), table(['neighbour', 'opened', 'since', 'messages', 'round trip', 'waiting'], all.map(row)));
 });
 const counters = new Snapshot('metrics', 2000, (text) => {

@@ -100,9 +100,21 @@ async fn seeds(State(peer): State<PeerHandle>) -> Served {
 }
 
 async fn links(State(peer): State<PeerHandle>) -> Served {
-    let (links, waiting) = (peer.look(views::links).await?, peer.waiting().await?);
-    let link = |link: &LinkView| json::link(link, waiting.get(&link.conn).copied().unwrap_or(0));
-    Ok(ok(&json!({ "links": links.iter().map(link).collect::<Value>() })))
+    let with_backlogs = |machine: &PeerMachine, now| {
+        let with_backlog =
+            |link: LinkView| (machine.backlog_of(now, &link.address, link.conn), link);
+        views::links(machine).into_iter().map(with_backlog).collect::<Vec<_>>()
+    };
+    let (links, queued) = (peer.look_now(with_backlogs).await?, peer.waiting().await?);
+    let links = links.into_iter().map(|(backlog, link)| {
+        let mut shown =
+            json::link(&link, backlog.bytes.max(queued.get(&link.conn).copied().unwrap_or(0)));
+        shown["mode"] = backlog.mode.into();
+        shown["waiting_messages"] = backlog.messages.into();
+        shown["waiting_writes"] = backlog.writes.into();
+        shown
+    });
+    Ok(ok(&json!({ "links": links.collect::<Value>() })))
 }
 
 async fn view(State(peer): State<PeerHandle>) -> Served {

@@ -64,6 +64,15 @@ impl Plumtree {
         !self.owing.is_empty()
     }
 
+    /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
+    pub(crate) fn backlog_of(&self, conn: Conn) -> (usize, usize) {
+        let ranges = self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins());
+        let owed = ranges.map(|(tag, range)| self.list.held_between(tag, range.numbers()));
+        owed.fold((0, self.uplink.under_way(conn) as usize), |sum, owed| {
+            (sum.0 + owed.0, sum.1 + owed.1)
+        })
+    }
+
     /// Age of the oldest own message that is owed, and has been sent to no neighbour.
     pub(crate) fn unsent_for(&self, now: Time) -> Duration {
         let tag = self.author.tag();

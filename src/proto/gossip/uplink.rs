@@ -405,6 +405,11 @@ impl Uplink {
         self.links.keys().any(|conn| self.is_link_busy(*conn))
     }
 
+    /// Bytes that wait for their receipt.
+    pub fn under_way(&self, conn: Conn) -> u64 {
+        self.links.get(&conn).map_or(0, Outflow::under_way)
+    }
+
     pub fn is_link_busy(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
     }

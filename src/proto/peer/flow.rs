@@ -11,14 +11,45 @@ use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::OpenPaths;
-use crate::proto::gossip::uplink::{NextOffer, Traffic};
+use crate::proto::gossip::uplink::{Mode, NextOffer, Traffic};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::{Exchange, Signal};
 use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, StoreSync};
 
+/// The data that a neighbour still has to get, for operators.
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    /// How new payloads go to it: `pushed`, `offered` or `announced`.
+    pub mode: &'static str,
+    pub messages: usize,
+    pub writes: u64,
+    /// Bytes of those messages, and of all payloads that are on their way.
+    pub bytes: usize,
+}
+
 impl PeerMachine {
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
+        let ((messages, bytes), store) = (self.gossip.backlog_of(conn), self.replica.store());
+        let writes = self
+            .copies
+            .at(peer)
+            .map_or(0, |theirs| store.count_unseen(store.context(), theirs, |_| true));
+        let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
+        let is_backed_up = self.gossip.uplink.mode(now, conn) == Mode::BackedUp;
+        let mode = if is_backed_up || is_eager && writes > 0 && self.replica.needs_offers(conn) {
+            "offered"
+        } else if is_eager {
+            "pushed"
+        } else {
+            "announced"
+        };
+        Backlog { mode, messages, writes, bytes }
+    }
+
     /// The links over which writes can be pushed now, and all links.
     pub(super) fn paths(&self) -> OpenPaths {
         self.gossip.paths(self.cx.now())

@@ -225,6 +225,11 @@ impl Replication {
         }
     }
 
+    /// Whether a neighbour lacks earlier writes, so that no new one is pushed to it.
+    pub(crate) fn needs_offers(&self, conn: Conn) -> bool {
+        self.feeds.links.get(&conn).is_some_and(|feed| feed.is_behind)
+    }
+
     /// Notes whether a neighbour wants a stream.
     pub(crate) fn set_stream(&mut self, conn: Conn, is_wanted: bool) {
         let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
