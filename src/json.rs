@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Map, Number, Value, json};
 
+use crate::proto::base::address::Addr;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::value::{self, Literal};
 use crate::proto::kv::write::Version;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::TagMap;
+use crate::proto::message::slowness::Slowness;
 use crate::views::{LinkView, MemberView, MessageView, SeedView, SeedsView};
 
 /// Formats microseconds since the Unix epoch as RFC 3339.
@@ -33,6 +35,16 @@ pub fn member(member: &MemberView) -> Value {
     let fields = MEMBER_FIELDS.into_iter().map(str::to_owned).zip(values);
     let tags = (!member.tags.is_empty()).then(|| ("tags".to_owned(), tags(&member.tags)));
     fields.chain(tags).collect::<Map<_, _>>().into()
+}
+
+/// Formats the members that lag, or have a slow disk.
+pub(crate) fn slow_members(members: &[(Addr, Slowness)]) -> Value {
+    let member = |(address, Slowness { lag, unsent, sync }): &(Addr, Slowness)| {
+        let [lag, unsent, sync] =
+            [lag, unsent, sync].map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        json!({ "address": address, "lag_ms": lag, "unsent_ms": unsent, "sync_ms": sync })
+    };
+    json!({ "members": members.iter().map(member).collect::<Value>() })
 }
 
 /// Formats the tags of a member as an object.

@@ -3,7 +3,7 @@
 import { Snapshot, byId, count, el, me, setMembers } from './parts.js';
 
 const RECENT = 600_000; // milliseconds for which a death counts as trouble
-const facts = { seeds: [], members: [], ready: [] };
+const facts = { seeds: [], members: [], ready: [], slow: [] };
 
 const fact = (trouble, words) => el('li', { class: trouble || undefined }, trouble ? `▲ ${words}` : words);
 function show(name, ...items) {
@@ -17,6 +17,14 @@ const members = new Snapshot('members', 3000, (said) => {
   const hasNewDeath = dead.some(({ gone }) => Date.now() - new Date(gone) < RECENT);
   show('members', fact(false, `${alive.length} alive`), fact(suspect.length && 'suspect', `${suspect.length} suspected`), fact(hasNewDeath && 'dead', `${dead.length} dead`));
 }, () => show('members', fact('suspect', 'members unknown')));
+
+const slow = new Snapshot('slow-members', 2000, ({ members: all }) => {
+  const seconds = (millis) => `${(millis / 1000).toFixed(millis < 3000 ? 1 : 0)} s`;
+  const troubles = ({ sync_ms: sync, lag_ms: lag, unsent_ms: unsent }) => [
+    sync && `has a slow disk, ${seconds(sync)} a sync`, lag && `is ${seconds(lag)} behind`, unsent && `has data unsent for ${seconds(unsent)}`,
+  ].filter(Boolean).join(' and ');
+  show('slow', all.map((member) => fact('suspect', `${member.address} ${troubles(member)}`)));
+}, () => show('slow'));
 
 const seeds = new Snapshot('seeds', 2000, ({ seeds: all }) => {
   const seed = ({ address, reachable }) => el('li', { class: reachable === false ? 'dead' : undefined },
@@ -41,7 +49,7 @@ export const health = {
   /** The state in words. Only that of a node in trouble has a colon. */
   state: 'connecting',
   readiness,
-  open() { [readiness, seeds, members].forEach((snapshot) => snapshot.start()); },
-  close() { [readiness, seeds, members].forEach((snapshot) => snapshot.stop()); },
+  open() { [readiness, seeds, members, slow].forEach((snapshot) => snapshot.start()); },
+  close() { [readiness, seeds, members, slow].forEach((snapshot) => snapshot.stop()); },
   hear({ event }) { if (/committed|^dead node confirmed|^suspect|^suspicion/.test(event)) members.soon(); },
 };

@@ -1,6 +1,6 @@
 // The key-value store of this replica, and the links of this peer.
 
-import { Snapshot, Stream, ask, byId, day, el, gently, isExact, link, me, renew, reveal, table } from './parts.js';
+import { Snapshot, Stream, ask, byId, count, day, el, gently, isExact, link, me, renew, reveal, table } from './parts.js';
 
 const PAGE = 100;
 let [after, chosen] = [[], undefined];

@@ -71,6 +71,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/seeds", get(seeds))
+        .route("/slow-members", get(slow_members))
         .route("/fingerprints", get(fingerprints))
         .route("/links", get(links))
         .route("/view", view)
@@ -93,6 +94,10 @@ async fn ready(State(peer): State<PeerHandle>) -> Served {
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {
     Ok(metrics::answer(peer.for_urgent_work().metrics().await?, &peer.platform().syncs))
+}
+
+async fn slow_members(State(peer): State<PeerHandle>) -> Served {
+    Ok(ok(&json::slow_members(&peer.look_now(PeerMachine::slow_members).await?)))
 }
 
 async fn seeds(State(peer): State<PeerHandle>) -> Served {

@@ -45,6 +45,7 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
         .route("/topology", get(topology))
         .route("/votes", get(votes))
         .route("/seeds", get(seeds))
+        .route("/slow-members", get(slow_members))
         .route("/fingerprints", get(fingerprints))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
@@ -59,6 +60,10 @@ async fn ready(State(seed): State<SeedHandle>) -> Served {
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {
     Ok(metrics::answer(seed.for_urgent_work().metrics().await?, &seed.platform().syncs))
+}
+
+async fn slow_members(State(seed): State<SeedHandle>) -> Served {
+    Ok(ok(&json::slow_members(&seed.look_now(SeedMachine::slow_members).await?)))
 }
 
 async fn seeds(State(seed): State<SeedHandle>) -> Served {

@@ -165,7 +165,7 @@ impl<M: Hosted> Handle<M> {
         self.shared.given_seeds.clone()
     }
 
-    pub(in crate::node) fn platform(&self) -> &Platform {
+    pub(crate) fn platform(&self) -> &Platform {
         &self.shared.platform
     }
 

@@ -10,7 +10,7 @@ use super::context::Context;
 use super::copies::Copies;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name::run_of;
-use crate::proto::base::time::Time;
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -77,6 +77,7 @@ pub(super) struct Lag {
     message_age: (Duration, Time),
     /// The durations of the last syncs, and when the latest has ended. One large commit makes no disk slow.
     syncs: ([Duration; 3], Time),
+    stalled_since: Option<Time>,
     /// When this peer was synced. It is not behind for earlier messages.
     synced: Option<Time>,
     /// Time by which this peer is behind, whatever the cause.
@@ -132,10 +133,11 @@ impl Lag {
         self.behind = missing.max(self.message_age.0);
         let (syncs, since_sync) = (self.syncs.0, now.since(self.syncs.1));
         let sync = match syncs.into_iter().min() {
-            _ if replica.is_disk_stalled() => since_sync.min(SYNC_LIFETIME),
             Some(quickest) if since_sync < SYNC_LIFETIME => quickest,
             _ => Duration::ZERO,
         };
+        track_since(&mut self.stalled_since, replica.is_disk_stalled(), now);
+        let sync = self.stalled_since.map_or(sync, |since| SAMPLE_INTERVAL + now.since(since));
         let at_least =
             |time, least| if time >= least && !cx.is_starting { time } else { Duration::ZERO };
         let slowness = Slowness {
