@@ -233,6 +233,8 @@ pub(crate) enum FleetCommand {
     },
     /// Prints the fingerprints of the network keys that the node has
     Fingerprints,
+    /// Prints each link of the peer, with its mode and the data that waits for it
+    Links,
 }
 
 #[derive(Subcommand, Clone, Debug, PartialEq)]
@@ -257,7 +259,7 @@ pub(crate) enum TagChange {
 }
 
 /// The first words of the commands in [`FleetCommand`], except `publish`.
-pub(crate) const FLEET_WORDS: [&str; 4] = ["fingerprints", "query", "tag", "tags"];
+pub(crate) const FLEET_WORDS: [&str; 5] = ["fingerprints", "links", "query", "tag", "tags"];
 
 impl FleetCommand {
     /// The value of `--wait`.

@@ -32,6 +32,7 @@ sync                  one anti-entropy round now
 watch [PREFIX]        changes of keys as they come, until Ctrl-C
 events                the log as it comes, until Ctrl-C
 seeds                 the seed list in force
+links                 each neighbour, how data goes to it, and what waits for it
 fingerprints          the fingerprints of the network keys
 ready                 whether this process can be relied on, and why; waits a moment until it can
 member IP:PORT        at a seed: its record and history, with reasons

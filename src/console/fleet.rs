@@ -1,4 +1,4 @@
-//! Runs the commands for tags, queries, topics and keys, and formats their answers.
+//! Runs the commands for tags, queries, topics, links and keys, and formats their answers.
 
 use std::time::Duration;
 
@@ -103,6 +103,7 @@ pub async fn execute(
         FleetCommand::Publish { .. } => (published(answer), None),
         FleetCommand::Members { .. } => (members(answer), None),
         FleetCommand::Fingerprints => (fingerprints(&answer["keys"]), None),
+        FleetCommand::Links => (links(&answer["links"]), None),
     };
     show(output);
     failure.map_or(Ok(()), |text| Err(Failure { text, is_mistake: false }))
@@ -169,6 +170,7 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
         FleetCommand::Members { filter } => {
             ("GET", format!("/members?former=false{}", parameters_of(filter)), Value::Null)
         }
+        FleetCommand::Links => ("GET", "/links".to_owned(), Value::Null),
         FleetCommand::Fingerprints => ("GET", "/fingerprints".to_owned(), Value::Null),
     };
     client.ask(method, &path, &body).await
@@ -187,6 +189,12 @@ fn tags(tags: &Value) -> Output {
     let pairs = tags.as_object().into_iter().flatten();
     let lines = pairs.map(|(name, value)| format!("{}={}", printable(name), plain(value)));
     Output::text(tags.clone(), lines.collect::<Vec<_>>().join("\n"))
+}
+
+fn links(links: &Value) -> Output {
+    let fields =
+        ["address", "mode", "round_trip_us", "waiting_messages", "waiting_writes", "waiting_bytes"];
+    Output::text(links.clone(), table(all(links), &fields))
 }
 
 fn fingerprints(keys: &Value) -> Output {
