@@ -64,6 +64,8 @@ pub(super) struct Frames {
     /// For each node, in address order, the number of its newest message that the sender received
     /// directly.
     pub held: Vec<u64>,
+    /// The sender's clock in milliseconds, and its echo of the receiver's if it has one.
+    pub clocks: Vec<u64>,
 }
 
 /// Why a request is refused.
@@ -171,12 +173,16 @@ impl Fields<'_> {
     }
 
     fn frames(&self) -> Result<Frames, MaelstromError> {
-        let held = self.body.get("held").and_then(Value::as_array);
+        let numbers = |name| {
+            let list = self.body.get(name).and_then(Value::as_array);
+            list.into_iter().flatten().map_while(Value::as_u64).collect()
+        };
         Ok(Frames {
             frames: self.list("frames")?,
             mark: self.body.get("mark").and_then(DeliveryMark::read),
             asks: self.body.get("asks").and_then(Value::as_bool).unwrap_or_default(),
-            held: held.into_iter().flatten().map_while(Value::as_u64).collect(),
+            held: numbers("held"),
+            clocks: numbers("clocks"),
         })
     }
 

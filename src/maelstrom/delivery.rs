@@ -10,6 +10,9 @@
 //! sent through the other nodes, which relay them one hop. The first relay that brings a reply
 //! becomes the detour. All bodies use it until a message arrives directly again.
 //!
+//! Each body echoes the other node's clock, as TCP's timestamps do (RFC 7323). All time limits grow with the round
+//! trips that these show, so a slow network or a busy machine causes no retransmissions.
+//!
 //! Duplicates are never passed to the machine. An unreachable node costs the others a bounded
 //! number of messages and buffered bodies.
 //!
@@ -29,6 +32,12 @@ const REORDER_WINDOW: Duration = Duration::from_millis(400);
 /// A body counts as lost if the other node's messages still do not ack it after this
 /// time.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Round trip for which the time limits here are made, with its variation.
+const USUAL_ROUND_TRIP: Duration = Duration::from_millis(400);
+/// Time that is added to those limits until a round trip is measured.
+const FIRST_SLACK: Duration = Duration::from_secs(2);
+/// Maximum time that is added to them. A body that was held up in a partition shows no round trip.
+const MAX_SLACK: Duration = Duration::from_secs(10);
 /// How long recovery mode lasts after a loss.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Maximum delay of an explicitly requested ack. This delay plus the network latency in both
@@ -122,6 +131,10 @@ struct Route {
     detours_from: Time,
     /// Load as a leaky bucket: the time at which it will be empty. Each frame adds [`LOAD_PER_FRAME`].
     load: Time,
+    /// The clock in the other node's last body, in milliseconds, and when that arrived.
+    clock: Option<(u64, Time)>,
+    /// Time by which an answer may be later than on a usual network.
+    slack: Duration,
 }
 
 /// Bodies to send directly to node `to`, and also through each relay in `over`.
@@ -135,7 +148,7 @@ pub(super) struct Parcel {
 impl Route {
     /// Whether nothing has arrived directly for a while.
     fn is_silent(&self, now: Time) -> bool {
-        now.since(self.heard_at) >= ACK_TIMEOUT
+        now.since(self.heard_at) >= ACK_TIMEOUT + self.slack
     }
 
     /// Records that a body arrived, either directly or through the relay `over`.
@@ -190,7 +203,7 @@ impl Route {
             true => self.open.values().find(|open| open.asks),
             false => self.open.values().next_back().filter(|open| open.asks),
         };
-        open.map(|open| open.sent + ACK_TIMEOUT).filter(|at| *at >= self.careful)
+        open.map(|open| open.sent + ACK_TIMEOUT + self.slack).filter(|at| *at >= self.careful)
     }
 
     fn is_careful(&self, now: Time) -> bool {
@@ -201,7 +214,9 @@ impl Route {
     /// have arrived while its ack is still pending.
     fn lost(&mut self, now: Time) {
         if !self.is_careful(now) {
-            self.open.values_mut().for_each(|open| open.again = now + RETRANSMIT_BACKOFF.first);
+            self.open
+                .values_mut()
+                .for_each(|open| open.again = now + RETRANSMIT_BACKOFF.first + self.slack);
         }
         self.careful = now + RECOVERY_TIME;
     }
@@ -271,7 +286,7 @@ impl Route {
         let last = mark.beyond.last().copied().unwrap_or(mark.up_to);
         self.open.retain(|number, _| *number > mark.up_to && !mark.beyond.contains(number));
         let is_lost = |(number, open): (&u64, &Unconfirmed)| {
-            let since = now.since(open.sent);
+            let since = now.since(open.sent + self.slack);
             since >= ACK_TIMEOUT || (*number < last && since >= REORDER_WINDOW)
         };
         if !self.is_careful(now) && self.open.iter().any(is_lost) {
@@ -297,6 +312,8 @@ pub(super) struct Deliveries {
     /// Number of nodes that are older than this one.
     older: usize,
     ways: SortedMap<String, Route>,
+    /// The round trip to the other nodes. It rises at once, and falls slowly.
+    round_trip: Option<Duration>,
 }
 
 impl Deliveries {
@@ -305,12 +322,34 @@ impl Deliveries {
     pub fn new(run_id: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
-        Self { run_id: run_id >> 11, others, older, ways: SortedMap::new() }
+        Self { run_id: run_id >> 11, others, older, ways: SortedMap::new(), round_trip: None }
     }
 
     fn way(&mut self, to: &str) -> &mut Route {
         let is_older = self.others.iter().take(self.older).any(|other| other == to);
-        self.ways.entry(to.to_owned()).or_insert_with(|| Route { is_older, ..Route::default() })
+        let slack = self.slack();
+        self.ways.entry(to.to_owned()).or_insert_with(|| Route {
+            is_older,
+            slack,
+            ..Route::default()
+        })
+    }
+
+    fn slack(&self) -> Duration {
+        self.round_trip
+            .map_or(FIRST_SLACK, |time| (2 * time).saturating_sub(USUAL_ROUND_TRIP).min(MAX_SLACK))
+    }
+
+    /// Handles the clocks of a body that has arrived directly: that of its sender, and the echo of this node's.
+    pub fn measure(&mut self, now: Time, from: &str, clocks: &[u64]) {
+        self.way(from).clock = clocks.first().map(|theirs| (*theirs, now));
+        if let Some(echo) = clocks.get(1) {
+            let sample = Duration::from_millis(now.millis().saturating_sub(*echo)).min(MAX_SLACK);
+            self.round_trip =
+                Some(self.round_trip.map_or(sample, |old| sample.max((old * 7 + sample) / 8)));
+            let slack = self.slack();
+            self.ways.values_mut().for_each(|way| way.slack = slack);
+        }
     }
 
     /// Wraps frames for node `to` in a numbered body. `asks` requests an ack even outside recovery
@@ -329,11 +368,11 @@ impl Deliveries {
             frames: frames.clone(),
             asks,
             sent: now,
-            again: now + RETRANSMIT_BACKOFF.first,
+            again: now + RETRANSMIT_BACKOFF.first + way.slack,
             repeats: 0,
         };
         way.open.insert(number, open);
-        let body = Self::body(run_id, way, number, frames, asks);
+        let body = Self::body(now, run_id, way, number, frames, asks);
         Parcel {
             to: to.to_owned(),
             bodies: vec![body],
@@ -341,7 +380,14 @@ impl Deliveries {
         }
     }
 
-    fn body(run_id: u64, way: &mut Route, number: u64, frames: Vec<Value>, asks: bool) -> Value {
+    fn body(
+        now: Time,
+        run_id: u64,
+        way: &mut Route,
+        number: u64,
+        frames: Vec<Value>,
+        asks: bool,
+    ) -> Value {
         // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
         // because the missing bodies may never arrive.
         if way.gap.is_none() {
@@ -350,6 +396,9 @@ impl Deliveries {
         way.acknowledge = None;
         let mark = DeliveryMark { run_id, number, ..way.heard.clone() };
         let mut body = json!({"type": "frames", "frames": frames, "mark": mark.json()});
+        // The echo leaves out the time for which this node has kept it.
+        let echo = way.clock.map(|(theirs, at)| theirs.saturating_add(now.millis() - at.millis()));
+        body["clocks"] = [now.millis()].into_iter().chain(echo).collect();
         if asks {
             body["asks"] = true.into();
         }
@@ -393,10 +442,11 @@ impl Deliveries {
     /// Returns the reply timeout for node `to`, normally `within`. It is longer in recovery mode,
     /// where both request and reply may need retransmitting.
     pub fn reply_timeout(&self, now: Time, to: &str, within: Duration) -> Duration {
-        match self.ways.get(to) {
-            Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.longest * 2),
-            _ => within,
-        }
+        self.slack()
+            + match self.ways.get(to) {
+                Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.longest * 2),
+                _ => within,
+            }
     }
 
     /// Returns when the next ack or retransmission is due.
@@ -437,11 +487,11 @@ impl Deliveries {
                     continue;
                 }
                 open.repeats += 1;
-                open.again = now + RETRANSMIT_BACKOFF.after(open.repeats);
+                open.again = now + RETRANSMIT_BACKOFF.after(open.repeats) + way.slack;
                 repeats = open.repeats.max(repeats);
                 said.push((*number, open.frames.clone(), open.asks));
             }
-            if repeats > 1 && now.since(way.detour_at) >= ACK_TIMEOUT {
+            if repeats > 1 && now.since(way.detour_at) >= ACK_TIMEOUT + way.slack {
                 // The detour does not work any more.
                 way.detour = None;
             }
@@ -456,7 +506,8 @@ impl Deliveries {
             if said.is_empty() {
                 continue;
             }
-            let body = |(number, frames, asks)| Self::body(self.run_id, way, number, frames, asks);
+            let body =
+                |(number, frames, asks)| Self::body(now, self.run_id, way, number, frames, asks);
             let bodies = said.into_iter().map(body).collect();
             due.push(Parcel { to: to.clone(), bodies, over });
         }
@@ -471,8 +522,9 @@ mod tests {
     const START: Time = Time::from_millis(1_000);
 
     fn pair() -> (Deliveries, Deliveries) {
-        let new = |run_id: u64, other: &str, older| {
-            Deliveries::new(run_id << 11, vec![other.to_owned()], older)
+        let new = |run_id: u64, other: &str, older| Deliveries {
+            round_trip: Some(Duration::ZERO),
+            ..Deliveries::new(run_id << 11, vec![other.to_owned()], older)
         };
         (new(1, "other", 0), new(2, "one", 1))
     }
@@ -598,7 +650,10 @@ mod tests {
         let new = |run_id: u64, me: usize| {
             let mut others = all.to_vec();
             others.remove(me);
-            Deliveries::new(run_id << 11, others, me)
+            Deliveries {
+                round_trip: Some(Duration::ZERO),
+                ..Deliveries::new(run_id << 11, others, me)
+            }
         };
         let (mut hub, mut node) = (new(1, 0), new(4, 3));
         let sent = node.send(START, "hub", frames(1), true);

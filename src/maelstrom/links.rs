@@ -317,6 +317,9 @@ impl NodeLinks {
                 sightings.are_elsewhere(now, sighting, src);
             }
         }
+        if over.is_none() {
+            self.delivery.measure(now, src, &body.clocks);
+        }
         let mark = body.mark.as_ref();
         if mark.is_some_and(|mark| !self.delivery.hear(now, src, over, mark, body.asks)) {
             return (inputs, complaint);

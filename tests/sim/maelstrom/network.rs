@@ -63,6 +63,10 @@ impl Network {
     }
 
     pub fn with(many: usize, options: Options, number: u64) -> Self {
+        Self::with_latency(many, options, number, ms(100))
+    }
+
+    fn with_latency(many: usize, options: Options, number: u64, latency: Duration) -> Self {
         let names: Vec<String> = (0..many).map(|place| format!("n{place}")).collect();
         let mut network = Self {
             now: START,
@@ -71,7 +75,7 @@ impl Network {
             wakes: vec![None; many],
             lines: SortedMap::new(),
             sequence: 0,
-            latency: ms(100),
+            latency,
             loss: 0.0,
             every: 0,
             sent: SortedMap::new(),
@@ -299,6 +303,21 @@ fn without_a_batch_a_broadcast_takes_the_shortest_way() {
 fn with_a_long_batch_a_broadcast_costs_little() {
     let (each, median, most) = figures(ms(500));
     assert!(each <= 1.1 && median <= ms(600) && most <= ms(1_000), "{each} {median:?} {most:?}");
+}
+
+#[test]
+fn a_longer_delay_costs_few_further_messages() {
+    let [usual, longer @ ..] = [100, 300, 700].map(|latency| {
+        let mut network =
+            Network::with_latency(large(), Options::new(DEFAULT_BATCH), 1, ms(latency));
+        network.run_for(ms(1_000));
+        network.load(ms(10_000));
+        network.run_for(ms(10_000));
+        println!("{latency} ms: {} messages, {:?}", network.messages, network.latencies());
+        assert_eq!(network.lost(), 0);
+        network.messages
+    });
+    assert!(longer.iter().all(|messages| *messages < 2 * usual));
 }
 
 /// Maelstrom adds its nodes one after another, and sends a node nothing but `init` before all are
