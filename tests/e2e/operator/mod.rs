@@ -1,6 +1,7 @@
 //! Failures that an operator has to deal with, with real processes: signals, full disks, damaged
 //! files, too many clients, strangers at a port.
 
+mod alerts;
 mod attach;
 mod console;
 mod contrib;
