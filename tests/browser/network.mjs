@@ -28,14 +28,14 @@ const running = new Set();
 process.on('exit', () => running.forEach((child) => child.kill('SIGKILL')));
 
 export class Network {
-  static async start({ seeds = 3, peers = 12, options = [] } = {}) {
+  static async start({ seeds = 3, peers = 12, options = [], disks = false } = {}) {
     const network = new Network();
     network.place = mkdtempSync(join(tmpdir(), 'rumormill-browser-'));
-    network.options = ['--ephemeral', ...options];
+    network.options = disks ? options : ['--ephemeral', ...options];
     const ports = await Promise.all(Array.from({ length: seeds }, freePort));
     writeFileSync(join(network.place, 'config.txt'), ports.map((port) => `127.0.0.1:${port}\n`).join(''));
     network.seeds = await Promise.all(ports.map((port) => network.node('seed', port)));
-    network.peers = await Promise.all(Array.from({ length: peers }, () => network.peer()));
+    network.peers = await Promise.all(Array.from({ length: peers }, async () => network.peer(disks ? await freePort() : 0)));
     return network;
   }
 

@@ -3,7 +3,7 @@
 // in README.md.
 
 import assert from 'node:assert/strict';
-import { execFileSync } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { mkdirSync, readFileSync, statSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
@@ -449,6 +449,30 @@ test('the labels of the charts do not overlap, whatever the range', async () => 
     assert.deepEqual(collisions((await labels(page)).charts), [], `up to ${most}`);
   }
   await page.context().close();
+});
+
+test('the first page of a seed and of a peer names a member with a slow disk, and one that lags', async (t) => {
+  const own = await Network.start({ seeds: 1, peers: 4, disks: true });
+  const [writer, , slow, late] = own.peers;
+  const pages = [await open(own.seeds[0], ''), await open(writer, '')];
+  for (const peer of own.peers) await until('ready', async () => (await ask(peer, 'ready')).ready);
+  const tracer = spawn('strace', ['-f', '-e', 'trace=fsync,fdatasync', '-e', 'inject=fsync,fdatasync:delay_exit=800000', '-p', `${slow.child.pid}`], { stdio: 'ignore' });
+  t.after(async () => {
+    for (const page of pages) await page.context().close();
+    tracer.kill();
+    await own.stop();
+  });
+  const areNamed = async (words) => (await Promise.all(pages.map((page) => page.locator('#health').textContent()))).every((text) => text.includes(words));
+  await until('the slow disk', async () => await ask(writer, 'kvs/key', 'PUT', { value: 1 }) && areNamed(`${slow.address} has a slow disk`), 60_000);
+  // A first message shows the publisher's clock. The next one arrives five seconds late.
+  await ask(writer, 'gossip', 'POST', { payload: 'prompt' });
+  await until('it has arrived', async () => (await ask(late, 'gossip')).messages.length);
+  late.child.kill('SIGSTOP');
+  await ask(writer, 'gossip', 'POST', { payloads: Array(20).fill('late') });
+  setTimeout(() => late.child.kill('SIGCONT'), 5000);
+  await until('the lag', () => areNamed(`${late.address} is `), 60_000);
+  await pages[0].screenshot({ path: join(shots, 'slow-members.png') });
+  assert.deepEqual(await violations(pages[0]), []);
 });
 
 test('nothing went wrong in any page, and nobody else was asked', async () => {
