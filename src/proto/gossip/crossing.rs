@@ -14,7 +14,7 @@ use crate::proto::message::signal::Signal;
 use crate::proto::message::{Runs, Tag};
 
 /// Time for which the tree may take longer than another far link.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and the tree may cross twice.
 const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.

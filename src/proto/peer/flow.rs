@@ -11,6 +11,7 @@ use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::OpenPaths;
+use crate::proto::gossip::crossing::PATIENCE;
 use crate::proto::gossip::uplink::{Mode, NextOffer, Traffic};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
@@ -214,7 +215,13 @@ impl PeerMachine {
         match &message {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => self.gossip.uplink.end_offer(conn),
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
-                self.replica.set_patience(conn, self.gossip.patience(conn));
+                // A new replica knows no rates yet, and would fetch a whole snapshot from a slow member.
+                let is_avoided = self.cx.is_starting
+                    && self.cx.slow_members.of(self.cx.now(), &link.addr).is_slow();
+                self.replica.set_patience(
+                    conn,
+                    self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE)),
+                );
             }
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);

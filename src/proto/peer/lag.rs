@@ -82,8 +82,8 @@ pub(super) struct Lag {
     synced: Option<Time>,
     /// Time by which this peer is behind, whatever the cause.
     pub behind: Duration,
-    /// When the last report was sent, if that said that this peer is slow.
-    reported: Option<Time>,
+    /// The last report, if that said that this peer is slow.
+    reported: Option<SlowReport>,
 }
 
 impl Lag {
@@ -94,6 +94,13 @@ impl Lag {
     /// Takes samples from now on, until nothing is missing.
     pub fn watch(&mut self, now: Time) {
         self.next_sample.set_if_unset(now + SAMPLE_INTERVAL);
+    }
+
+    /// Warns a new neighbour if this peer is slow.
+    pub fn link_up(&self, cx: &mut Context, conn: Conn) {
+        if let Some(report) = self.reported {
+            cx.turn().send(conn, Envelope::Slow(Box::new(report)));
+        }
     }
 
     pub fn mark_synced(&mut self, now: Time) {
@@ -155,11 +162,18 @@ impl Lag {
         {
             self.watch(now);
         }
-        let is_due =
-            self.reported.map_or(slowness.is_slow(), |at| now.since(at) >= REPORT_INTERVAL);
+        let is_due = self
+            .reported
+            .map_or(slowness.is_slow(), |last| now.since(last.serial.1) >= REPORT_INTERVAL);
         is_due.then(|| {
-            self.reported = slowness.is_slow().then_some(now);
-            SlowReport { peer: cx.me(), serial: (cx.own.incarnation(), now), slowness, hops: 0 }
+            let report = SlowReport {
+                peer: cx.me(),
+                serial: (cx.own.incarnation(), now),
+                slowness,
+                hops: 0,
+            };
+            self.reported = slowness.is_slow().then_some(report);
+            report
         })
     }
 

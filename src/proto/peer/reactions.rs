@@ -262,6 +262,7 @@ impl PeerMachine {
         self.meet_needs();
         self.replica.send_anchors(&mut self.cx.turn(), conn);
         self.send_first_state(conn);
+        self.lag.link_up(&mut self.cx, conn);
         let cx = &mut self.cx;
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
