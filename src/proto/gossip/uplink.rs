@@ -114,6 +114,8 @@ struct Outflow {
     marks: VecDeque<Mark>,
     last_mark: Time,
     last_receipt: Time,
+    /// Whether that receipt was late. None before the first one.
+    was_late: Option<bool>,
     /// The serial of the last mark.
     serial: u64,
     /// Whether a receipt was requested in this turn.
@@ -592,7 +594,7 @@ impl Uplink {
             if mark.was_offered && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
-            (link.confirmed, link.last_receipt) = (mark.total, now);
+            (link.confirmed, link.last_receipt, link.was_late) = (mark.total, now, Some(was_late));
             (link.marked_count, link.passed) = (link.marked_count - mark.count, 0);
             link.marks.pop_front();
             link.window.confirm(now, link.confirmed, was_late);
@@ -686,16 +688,27 @@ impl Uplink {
         if ready.is_empty() {
             return NextOffer::Wait(later);
         }
-        let (pace, mut load) = (self.pace(now), 0);
-        let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
-        let rate = pace.rate / if self.next_trial.is_some() { u64::from(SLOW_FACTOR) } else { 1 };
-        for (bytes, until) in counted.filter_map(|(_, link)| link.load(now, rate)) {
-            load += bytes;
-            wake(until);
-        }
-        let load = usize::try_from(load).unwrap_or(usize::MAX);
-        ready.retain(|(_, conn, _)| {
-            !Bound::OfferWindow.is_reached(load, SHARED_WINDOW) || pace.is_slow(*conn)
+        let pace = self.pace(now);
+        let mut has_room = |rate| {
+            let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
+            let loads = counted.filter_map(|(_, link)| link.load(now, rate));
+            let load: u64 = loads.inspect(|(_, until)| wake(*until)).map(|(bytes, _)| bytes).sum();
+            !Bound::OfferWindow.is_reached(load as usize, SHARED_WINDOW)
+        };
+        // The median may be that of a limping neighbour, because only long transfers show a rate. So a link whose own
+        // receipts were not late waits for the others no longer than they would take at the assumed rate.
+        let slow = |rate| rate / u64::from(SLOW_FACTOR);
+        let [for_late, for_unused, for_prompt] = match self.next_trial {
+            Some(_) => [has_room(slow(pace.rate)); 3],
+            None => {
+                [0, slow(ASSUMED_RATE), ASSUMED_RATE].map(|least| has_room(pace.rate.max(least)))
+            }
+        };
+        ready.retain(|(_, conn, link)| match link.was_late {
+            _ if pace.is_slow(*conn) => true,
+            Some(true) => for_late,
+            None => for_unused,
+            Some(false) => for_prompt,
         });
         let prefers_one =
             self.next_trial.map_or(self.served_in_order < SERVED_IN_ORDER, |at| now < at);
