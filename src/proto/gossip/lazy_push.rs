@@ -11,7 +11,7 @@ use super::list::MAX_MESSAGES_OF_PEER;
 use super::owed::{Debt, MAX_OFFERED};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::{count_of, gather, is_sane, lowest, without};
-use super::uplink::{GOSSIP_BYTES, LARGE, Mode};
+use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY, Mode};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
@@ -138,8 +138,11 @@ impl Plumtree {
     }
 
     fn graft_delay(&self) -> Duration {
-        let slowest = self.links.values().filter_map(|link| link.round_trip).max();
-        let delay = slowest.unwrap_or(FIRST_ROUND_TRIP).saturating_mul(GRAFT_ROUND_TRIPS);
+        let round_trips = || self.links.values().filter_map(|link| link.round_trip);
+        // A queue on all links is this peer's own. A long one on a single link shows a neighbour that limps.
+        let usual = round_trips().min().unwrap_or_default().max(self.uplink.longest_round_trip());
+        let slowest = round_trips().max().unwrap_or(FIRST_ROUND_TRIP).min(usual + MAX_DELAY);
+        let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
         delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
 
