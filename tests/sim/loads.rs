@@ -347,3 +347,11 @@ fn a_burst_of_nearly_a_full_list_is_accepted_at_once_on_a_thin_link() {
     assert_eq!(run.programs[2].accepted.len(), 15_000);
     assert_eq!(run.finish().broken, [""; 0]);
 }
+
+#[test]
+fn a_subscriber_gets_all_new_messages_although_its_request_reaches_a_neighbour_late() {
+    let mut load = Load { mbit: Some(1.0), ..Load::flood(2, 2, 20, 10_000) };
+    load.publishers[0] = Publisher { peer: 0, count: 1, sizes: vec![900_000], rate: None };
+    load.publishers[1] = Publisher { peer: 1, count: 150, sizes: vec![20_000], rate: Some(30.0) };
+    assert_eq!(run("behind a large message", 0, &load).broken, [""; 0]);
+}

@@ -131,7 +131,8 @@ impl PeerMachine {
                 self.with_order(|order, cx, from| order.first_new_received(cx, from, tag, number));
             }
             (Session::Neighbour(_), Ordered::WantsNew(age)) => {
-                self.gossip.set_new_since(conn, self.cx.now().saturating_sub(age));
+                let sent = self.cx.now().saturating_sub(self.pings.last_delay(conn));
+                self.gossip.set_new_since(conn, sent.saturating_sub(age));
             }
             (Session::Neighbour(_), Ordered::Moving(notices)) => {
                 self.with_order(|order, cx, from| order.notices_received(cx, from, notices));

@@ -566,6 +566,7 @@ impl PeerMachine {
                 self.connection_lost(conn, false);
             }
             Base(Message::Ping(number)) => {
+                self.pings.ping_received(cx.now(), conn, number);
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);

@@ -41,6 +41,15 @@ pub(super) struct Pings {
     quiet_ping: Option<Time>,
     /// The neighbours that were busy when they sent their next pong.
     busy: SortedSet<Conn>,
+    transits: SortedMap<Conn, Transit>,
+}
+
+/// The microseconds from the time in a neighbour's ping to its arrival. They include the difference of the two clocks.
+#[derive(Clone, Copy, Debug)]
+struct Transit {
+    least: i64,
+    last: i64,
+    arrived: Time,
 }
 
 impl Pings {
@@ -115,6 +124,23 @@ impl Pings {
         self.measures
     }
 
+    pub fn ping_received(&mut self, now: Time, conn: Conn, number: u64) {
+        let last = now.micros().wrapping_sub(number).cast_signed();
+        // Clocks drift apart by less than a microsecond in each millisecond.
+        let drifted = |before: &Transit| {
+            before.least.saturating_add(now.since(before.arrived).as_millis() as i64)
+        };
+        let least = self.transits.get(&conn).map_or(last, drifted).min(last);
+        self.transits.insert(conn, Transit { least, last, arrived: now });
+    }
+
+    /// The time that a neighbour's last ping has spent in queues.
+    pub fn last_delay(&self, conn: Conn) -> Duration {
+        Duration::from_micros(
+            self.transits.get(&conn).map_or(0, |transit| transit.last.abs_diff(transit.least)),
+        )
+    }
+
     pub fn mark_busy(&mut self, conn: Conn) {
         self.busy.insert(conn);
     }
@@ -126,6 +152,7 @@ impl Pings {
 
     pub fn link_down(&mut self, conn: Conn) {
         self.busy.remove(&conn);
+        self.transits.remove(&conn);
         self.reassured.remove(&conn);
     }
 

@@ -21,12 +21,13 @@ use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::Tag;
 use crate::proto::message::order::Ordered;
 use crate::proto::peer::context::Context;
+use crate::proto::peer::pings::ping;
 
 /// Bytes of arriving messages after which the waiting ones are checked for being dropped soon.
 const RISK_CHECK_BYTES: usize = 1 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
-/// Time that the request for new messages may spend on its link. Without it the first of them could count as old.
+/// Time that the request for new messages may spend on an empty link. Without it the first of them could count as old.
 const REQUEST_DELAY: Duration = Duration::from_secs(1);
 
 impl DeliveryOrder {
@@ -167,6 +168,8 @@ impl DeliveryOrder {
         };
         if self.new.since < Some(time) && !self.new.origins.iter().any(is_fetched) {
             self.new.since = Some(time);
+            // It shows the neighbours how long the request has waited in queues. A new link begins with one anyway.
+            ping(cx, cx.links());
             self.request_new_first(cx, cx.links());
         }
     }
@@ -189,7 +192,7 @@ impl DeliveryOrder {
         tag: Tag,
         number: u64,
     ) {
-        // A neighbour that got the request late takes some new messages for old ones. The subscribers may have had the first.
+        // A neighbour of an earlier release that got the request late takes some new messages for old ones. The subscribers may have had the first.
         let held = self.new.since.and_then(|since| from.gossip.lowest_after(&tag, since));
         let number = number.min(held.unwrap_or(u64::MAX));
         let origins = &mut self.new.origins;
