@@ -19,7 +19,7 @@ use crate::proto::message::custody::Custody;
 use crate::proto::message::signal::Signal;
 
 /// Time beyond the history for which a message is held, so that it can be delivered, read and requested.
-pub(crate) const KEPT_LONGER: Duration = Duration::from_secs(30);
+const KEPT_LONGER: Duration = Duration::from_secs(30);
 
 impl Plumtree {
     /// Sends the history over a new link, unless it has the full length.
@@ -57,12 +57,14 @@ impl Plumtree {
         }
     }
 
-    /// Drops the messages from before the history, unless a neighbour waits for them. An own message stays until
-    /// another member has it, so that a stop can pass it on or warn.
+    /// Drops the messages from before the history, unless a neighbour or a subscriber waits for them. An own message
+    /// stays until another member has it, so that a stop can pass it on or warn.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
         if self.history >= MAX_AGE {
             return;
         }
+        // Streams may still read the messages that were delivered since the last time.
+        let lately = std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
         let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
         let present = self.links.keys().filter_map(|conn| self.evidence(*conn)).collect::<Vec<_>>();
@@ -70,7 +72,12 @@ impl Plumtree {
             let mut holders = present.iter().chain(&self.handed.former);
             let is_elsewhere = message.origin.tag != self.author.tag()
                 || holders.any(|holder| holder.shows(*position, message.received()));
-            is_elsewhere && !self.links.values().any(|link| link.owes(*position))
+            let mut lines = [&lately, &self.undelivered]
+                .into_iter()
+                .filter_map(|all| all.get(&message.origin.tag));
+            is_elsewhere
+                && lines.all(|line| message.number() < line.first)
+                && !self.links.values().any(|link| link.owes(*position))
         };
         for position in old.filter(is_free).map(|(position, _)| position).collect::<Vec<_>>() {
             self.list.evict_at(position);

@@ -200,6 +200,8 @@ pub struct Plumtree {
     /// The links to which messages are owed.
     pub(super) owing: SortedSet<Conn>,
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
+    /// The same when the history was last trimmed.
+    pub(super) undelivered_at_trim: SortedMap<Tag, Undelivered>,
     /// Time for which this peer waits for a neighbour that defers every offer.
     pub(super) stall_limit: Duration,
     /// The time until which the last comparisons have used up their share of the processor.
@@ -237,6 +239,7 @@ impl Plumtree {
             downlink: DownlinkRate::default(),
             owing: SortedSet::new(),
             undelivered: SortedMap::new(),
+            undelivered_at_trim: SortedMap::new(),
             stall_limit: Duration::MAX,
             compared_until: Time::default(),
             missed: MissedMessages::default(),

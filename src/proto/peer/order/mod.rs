@@ -34,7 +34,6 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::gossip::delivered::Arrival;
-use crate::proto::gossip::history::KEPT_LONGER;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::kv::replica::Replication;
@@ -537,10 +536,9 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
         Item::Call(ReceivedCall { time_left, .. }) => {
             (since + limit.min(*time_left / 2)).min(waiting.since + time_left.mul_f64(0.8))
         }
-        // The list drops it at its maximum age, or after the history.
+        // The list drops it at its maximum age.
         Item::Message(arrival, _) => {
-            let kept_until = arrival.at + cx.config.history + KEPT_LONGER / 2;
-            (since + limit).min(arrival.published() + (MAX_AGE - AGE_ERROR / 2)).min(kept_until)
+            (since + limit).min(arrival.published() + (MAX_AGE - AGE_ERROR / 2))
         }
         _ => since + limit,
     }
