@@ -63,7 +63,7 @@ pub struct Event(Text);
 
 impl Event {
     pub fn id(mut self, id: impl Display) -> Self {
-        self.0.push(&format!("id: {id}\n"));
+        self.0.push("id: ").display(id).push("\n");
         self
     }
 
@@ -81,6 +81,17 @@ impl Event {
     /// Sets data that is JSON text already.
     pub fn text(mut self, data: Text) -> Self {
         self.0.push("data: ").append(data).push("\n");
+        self
+    }
+
+    /// Adds a further event, whose JSON is written in place.
+    pub fn then_with(mut self, id: impl Display, write: impl FnOnce(&mut Text)) -> Self {
+        if !self.0.is_empty() {
+            self.0.push("\n");
+        }
+        self = self.id(id);
+        write(self.0.push("data: "));
+        self.0.push("\n");
         self
     }
 

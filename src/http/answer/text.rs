@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::fmt::Display;
+use std::io::Write;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -42,6 +44,12 @@ impl Text {
     /// Appends text that needs no escapes.
     pub fn push(&mut self, text: &str) -> &mut Self {
         self.last.extend_from_slice(text.as_bytes());
+        self
+    }
+
+    pub fn display(&mut self, value: impl Display) -> &mut Self {
+        // Writing to memory cannot fail.
+        let _ = write!(self.last, "{value}");
         self
     }
 

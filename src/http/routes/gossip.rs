@@ -175,9 +175,9 @@ fn watch(
                 events = events.then(position(cursor));
             }
             for (cursor, (message, by_origin, by_age, mark)) in messages {
-                let (mut text, by_age) = (Text::default(), has_clock.then_some(by_age));
-                write_message(&mut text, &message, mark, Some(Published { by_origin, by_age }));
-                events = events.then(Event::default().id(&cursor).text(text));
+                let published = Published { by_origin, by_age: has_clock.then_some(by_age) };
+                events = events
+                    .then_with(cursor, |text| write_message(text, &message, mark, Some(published)));
             }
             if has_clock && let Some(opened) = feed.take_synced() {
                 let data = json!({ "clock": opened.micros() });
@@ -213,7 +213,7 @@ fn write_message(
     if let Some(time) = published.and_then(|published| published.by_age) {
         text.name("clock").json(&time.micros());
     }
-    text.name("id").json(&message.id.to_string());
+    text.name("id").push("\"").display(message.id).push("\"");
     if mark.is_some() {
         text.name("incomplete").push("true");
     }

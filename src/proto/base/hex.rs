@@ -1,6 +1,6 @@
 //! Bytes as hexadecimal digits.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 /// Shows bytes as lower-case hexadecimal digits, two for each.
 #[derive(Clone, Copy, Debug)]
@@ -8,10 +8,17 @@ pub struct Hex<'a>(pub &'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        nibbles
-            .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-            .try_for_each(|digit| f.write_char(digit))
+        // Streams write the id of each message, so that takes only one call of the formatter.
+        self.0.chunks(32).try_for_each(|bytes| {
+            let mut digits = [[0; 2]; 32];
+            for (pair, byte) in digits.iter_mut().zip(bytes) {
+                *pair =
+                    [byte >> 4, byte & 15].map(|nibble| b"0123456789abcdef"[usize::from(nibble)]);
+            }
+            f.write_str(
+                str::from_utf8(digits[..bytes.len()].as_flattened()).map_err(|_| fmt::Error)?,
+            )
+        })
     }
 }
 
