@@ -163,7 +163,7 @@ fn draw_size(rng: &mut SmallRng) -> usize {
     rng.random_range(near * 3 / 4..near * 5 / 4)
 }
 
-/// What one subscriber has got.
+/// Counts the deliveries to one subscriber, and the faults among them.
 #[derive(Clone, Debug, Default)]
 pub struct Subscriber {
     /// For each publishing peer, the number of its last message.

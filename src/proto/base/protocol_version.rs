@@ -15,7 +15,7 @@ pub const VERSION_13: ProtocolVersion = ProtocolVersion(13);
 pub const VERSION_14: ProtocolVersion = ProtocolVersion(14);
 /// Adds the unconfirmed writes of a release, and the report of a disk that takes no writes.
 pub const VERSION_15: ProtocolVersion = ProtocolVersion(15);
-/// Allows more messages in one offer.
+/// Adds longer offers, polls over the links, and the reports of slow members.
 pub const VERSION_16: ProtocolVersion = ProtocolVersion(16);
 
 /// Lowest version that this build speaks.
@@ -57,7 +57,7 @@ pub(crate) enum Ability {
     OffersNewFirst,
     /// Says where the messages of an origin start also over a connection for one comparison.
     AnswersGuests,
-    /// Takes offers of so many small messages that they fill a long link.
+    /// Accepts offers of up to `MAX_OFFERED` messages.
     TakesLongOffers,
 }
 

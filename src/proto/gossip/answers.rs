@@ -140,6 +140,11 @@ impl Plumtree {
         // This neighbour is the next source of the messages that are on their way from others.
         self.add_source(turn, conn, *tag, without(&lacking, &needed), RECHECK);
         let count = count_of(&wanted) as usize;
+        debug_assert!(
+            count == 0
+                || first.is_some_and(|first| (count - 1) * cost < self.room_for(now, tag, first)),
+            "a peer requests more messages than it has room for"
+        );
         if let Some(link) = self.links.get_mut(&conn)
             && count > 0
         {

@@ -198,12 +198,21 @@ impl Plumtree {
     /// Owes messages that the other side lacks according to its request or a comparison.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
         let Some(link) = self.links.get_mut(&conn) else { return };
+        let kept = |link: &Link| {
+            link.owed
+                .origins()
+                .values()
+                .filter_map(|range| range.kept_from)
+                .fold(0, u64::wrapping_add)
+        };
+        let before = if cfg!(debug_assertions) { kept(link) } else { 0 };
         for position in positions {
             let Some(entry) = self.list.entry(*position) else { continue };
             link.known.clear(*position);
             link.owed.add((entry.origin.tag, entry.number()), *position, debt, now);
             self.owing.insert(conn);
         }
+        debug_assert!(debt != Debt::Repair || kept(link) == before, "a repair adds to a backlog");
         if self.owes_any() {
             self.watch_backlogs(now);
         }
