@@ -27,6 +27,10 @@ impl Servers {
         Self { running: arguments.into_iter().map(start).collect(), _dir: dir }
     }
 
+    pub fn pids(&self) -> Vec<u32> {
+        self.running.iter().map(Process::pid).collect()
+    }
+
     pub fn first_pid(&self) -> u32 {
         self.running[0].pid()
     }

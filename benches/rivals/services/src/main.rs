@@ -1,7 +1,7 @@
 //! The programs against etcd over gRPC, and against NATS. The systems take turns, each time with new processes.
 //!
 //! `benches/all services` runs it. The arguments are the folder with `seed` and `peer`, and optionally the number of rounds
-//! and the names of rows. It needs Debian's `etcd-server`, `nats-server` and `protobuf-compiler`.
+//! and the names of rows. It needs Debian's `etcd-server`, `nats-server`, `openssl` and `protobuf-compiler`.
 
 mod etcd;
 mod locks;
@@ -34,7 +34,9 @@ enum Row {
         clients: usize,
         used: usize,
     },
-    Messages,
+    Messages {
+        has_jetstream: bool,
+    },
     /// So many clients take one lock in turn. Each has a peer of its own, or one of etcd's members.
     Turns {
         clients: usize,
@@ -47,7 +49,7 @@ const LOCKS: &[(Kind, &str)] = &[(Kind::Lock, "a second")];
 const PUTS: &[(Kind, &str)] =
     &[(Kind::Put(1), "a second, one disk"), (Kind::Put(2), "a second, two disks")];
 
-const ROWS: [(&str, Row); 11] = [
+const ROWS: [(&str, Row); 12] = [
     ("lock", Row::Requests { kinds: LOCKS, clients: 16, used: 1 }),
     ("lock-spread", Row::Requests { kinds: LOCKS, clients: 16, used: MEMBERS }),
     ("lock-alone", Row::Requests { kinds: LOCKS, clients: 1, used: 1 }),
@@ -58,7 +60,8 @@ const ROWS: [(&str, Row); 11] = [
     ("counter", Row::Turns { clients: 8, counts: true }),
     ("counter-3", Row::Turns { clients: 3, counts: true }),
     ("watchers", Row::Watchers),
-    ("messages", Row::Messages),
+    ("messages", Row::Messages { has_jetstream: false }),
+    ("jetstream", Row::Messages { has_jetstream: true }),
 ];
 
 async fn rate(cluster: Cluster, kind: Kind, clients: usize, used: usize) -> f64 {
@@ -77,7 +80,7 @@ async fn ours(launch: &Launch, row: Row) -> Figures {
             }
             return figures;
         }
-        Row::Messages => {
+        Row::Messages { .. } => {
             let launch = Launch { options: &["--log-level", "warn"], ..launch.clone() };
             let cluster = Cluster::start(&launch, RECEIVERS).await;
             let mut streams = Vec::new();
@@ -88,7 +91,9 @@ async fn ours(launch: &Launch, row: Row) -> Figures {
             }
             let mut publisher =
                 load::Worker::connect(cluster.peers[0].addr, 0, Kind::PublishMany).await;
-            subscribers::rate(streams, b'{', TIME, async || publisher.step().await).await
+            let rate = subscribers::rate(streams, b'{', TIME, async || publisher.step().await);
+            let pids: Vec<u32> = cluster.peers.iter().map(|peer| peer.process.pid()).collect();
+            return nats::with_processor_time(&pids, rate).await;
         }
         Row::Turns { clients, counts } => {
             let cluster = Cluster::start(launch, clients).await;
@@ -107,7 +112,9 @@ async fn theirs(launch: &Launch, row: Row) -> Figures {
             let rate = etcd.run(kind, clients, used, TIME).await;
             return kinds.iter().map(|(_, unit)| (rate, *unit)).collect();
         }
-        Row::Messages => nats::rate(&launch.scratch, RECEIVERS, TIME).await,
+        Row::Messages { has_jetstream } => {
+            return nats::rate(&launch.scratch, RECEIVERS, TIME, has_jetstream).await;
+        }
         Row::Turns { clients, counts } => {
             let etcd = Etcd::start(&launch.scratch, MEMBERS).await;
             let servers: Vec<_> = etcd.members.iter().copied().cycle().take(clients).collect();
