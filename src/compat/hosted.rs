@@ -205,7 +205,9 @@ impl Machine for PeerMachine {
     }
 
     fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
-        peer_turn(self, now, interface::Input::Arriving { conn }, effects);
+        // Such a host counts no bytes, so the link is taken for a fast one.
+        let bytes = crate::proto::kv::value::MAX_VALUE;
+        peer_turn(self, now, interface::Input::Arriving { conn, bytes }, effects);
     }
 
     fn wake_at(&self) -> Option<Time> {

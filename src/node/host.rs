@@ -381,7 +381,7 @@ impl<M: Hosted> Host<M> {
             Inbound::Messages { conn, messages, turn: _turn } => {
                 self.on_messages(now, conn, messages)
             }
-            Inbound::Arriving { conn } => self.handle(now, Input::Arriving { conn }),
+            Inbound::Arriving { conn, bytes } => self.handle(now, Input::Arriving { conn, bytes }),
             Inbound::Incoming { opened, hello, slots } => {
                 let version = opened.version;
                 match self.conns.accept(opened, &hello, slots) {

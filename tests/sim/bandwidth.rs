@@ -197,7 +197,7 @@ impl Flow {
 enum Outcome {
     Sent(Envelope),
     Lost(Envelope),
-    Arriving,
+    Arriving(usize),
     Congested,
     Relieved,
     Overfull,
@@ -389,7 +389,7 @@ impl World {
         if self.now >= flow.reported + REPORT_INTERVAL {
             flow.reported = self.now;
             if flow.rate > 0.0 {
-                report(Outcome::Arriving);
+                report(Outcome::Arriving(flow.begun_sent as usize));
             }
         }
         true
@@ -416,7 +416,7 @@ impl World {
                     checks.lost(side, &message);
                 }
             }
-            Outcome::Arriving => self.propagate_part(link, 1 - from),
+            Outcome::Arriving(bytes) => self.propagate_part(link, 1 - from, bytes),
             Outcome::Congested => self.report_congestion(side, true),
             Outcome::Relieved => self.report_congestion(side, false),
             Outcome::Overfull => self.abort(side),

@@ -68,7 +68,7 @@ fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
         Input::Closed { conn } => ToSeed::Closed { conn },
         Input::Congested { conn } => ToSeed::Congested { conn },
         Input::Relieved { conn } => ToSeed::Relieved { conn },
-        Input::Arriving { conn } => ToSeed::Arriving { conn },
+        Input::Arriving { conn, bytes } => ToSeed::Arriving { conn, bytes },
         Input::DiskSynced(took) => ToSeed::DiskSynced(took),
         Input::DiskRoom(room) => ToSeed::DiskRoom(room),
         Input::DiskStalled(is_stalled) => ToSeed::DiskStalled(is_stalled),

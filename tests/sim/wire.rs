@@ -515,13 +515,13 @@ impl World {
     }
 
     /// Carries a part of a message to an end of a link, in order with the whole messages.
-    pub(super) fn propagate_part(&mut self, link: usize, end: usize) {
+    pub(super) fn propagate_part(&mut self, link: usize, end: usize, bytes: usize) {
         let at = (self.now + self.crosses(link)).max(self.links[link].floor[end]);
         self.links[link].floor[end] = at;
-        self.schedule(at, Action::Part { link, end });
+        self.schedule(at, Action::Part { link, end, bytes });
     }
 
-    pub(super) fn part_arrives(&mut self, link: usize, end: usize) {
+    pub(super) fn part_arrives(&mut self, link: usize, end: usize, bytes: usize) {
         let End { node, conn, phase } = self.links[link].ends[end];
         let is_held = self.is_blocked(link, end) || !self.links[link].held[end].is_empty();
         if phase == Phase::Open
@@ -529,7 +529,7 @@ impl World {
             && !is_held
             && !self.has_black_hole(link, end)
         {
-            self.give(node, Input::Arriving { conn });
+            self.give(node, Input::Arriving { conn, bytes });
         }
     }
 

@@ -67,7 +67,7 @@ pub enum Action {
     /// A message reaches an end of a link.
     Frame { link: usize, end: usize, message: Envelope },
     /// A part of a message reaches an end of a link.
-    Part { link: usize, end: usize },
+    Part { link: usize, end: usize, bytes: usize },
     /// The flows over limited links have to be updated.
     Transmit,
     /// The messages that a partition has held back are sent again.
@@ -247,6 +247,9 @@ impl World {
                         self.replica_disks.entry(node).or_default().sync(batch);
                         self.report_room(node);
                     }
+                    if let Some(took) = self.slow_disks.get(&node) {
+                        self.give(node, Input::DiskSynced(*took));
+                    }
                     self.give(node, Input::Persisted { batch });
                 }
             }
@@ -269,7 +272,7 @@ impl World {
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::CheckDial { link } => self.check_dial(link),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
-            Action::Part { link, end } => self.part_arrives(link, end),
+            Action::Part { link, end, bytes } => self.part_arrives(link, end, bytes),
             Action::Transmit => self.transmit(),
             Action::Resend { link, end } => self.resend(link, end),
             Action::Close { link, end } => self.close_arrives(link, end),

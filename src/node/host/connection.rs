@@ -393,7 +393,9 @@ async fn read_messages<M: Hosted>(
         if messages.is_empty() {
             if incomplete.get_or_insert_with(Instant::now).elapsed() >= ARRIVING_INTERVAL {
                 incomplete = Some(Instant::now());
-                inbox.send(Inbound::Arriving { conn }).await.ok()?;
+                let bytes =
+                    buffer.len() + source.sealed.as_ref().map_or(0, |(_, sealed)| sealed.len());
+                inbox.send(Inbound::Arriving { conn, bytes }).await.ok()?;
             }
         } else {
             incomplete = None;

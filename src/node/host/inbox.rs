@@ -34,7 +34,7 @@ pub enum Inbound<M: Hosted> {
     /// is dropped.
     Messages { conn: Conn, messages: Vec<Envelope>, turn: OwnedSemaphorePermit },
     /// Bytes of a message have arrived over a connection, but not the whole message.
-    Arriving { conn: Conn },
+    Arriving { conn: Conn, bytes: usize },
     /// A connection has ended.
     Closed { conn: Conn, reason: Option<String> },
     /// A connection that was blocked accepts bytes again.

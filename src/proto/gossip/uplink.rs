@@ -58,7 +58,7 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
-pub(crate) const ASSUMED_RATE: u64 = 1_250_000;
+const ASSUMED_RATE: u64 = 1_250_000;
 /// Time for which a neighbour's rate is compared with that of others.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// A neighbour is slow if the median rate is more than this many times its own.

@@ -30,9 +30,9 @@ pub enum Input<C> {
     OpenFailed { conn: Conn, error: OpenFailure },
     /// A message has arrived over an open connection.
     Received { conn: Conn, message: Envelope },
-    /// Bytes of a message have arrived over a connection, but not the whole message. It is repeated
+    /// So many bytes of a message have arrived over a connection, but not the whole message. It is repeated
     /// every 100 ms or so for as long as that is true.
-    Arriving { conn: Conn },
+    Arriving { conn: Conn, bytes: usize },
     /// An open connection has ended without this machine requesting it.
     Closed { conn: Conn },
     /// The queue of a connection has passed its high-water mark. Messages should not be pushed over

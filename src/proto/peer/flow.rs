@@ -221,6 +221,7 @@ impl PeerMachine {
                 self.replica.set_patience(
                     conn,
                     self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE)),
+                    self.gossip.uplink.round_trips(conn),
                 );
             }
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
@@ -275,14 +276,14 @@ impl PeerMachine {
     }
 
     /// Handles the arrival of a part of a message. It shows that the sender is alive.
-    pub(super) fn part_arrived(&mut self, conn: Conn) {
+    pub(super) fn part_arrived(&mut self, conn: Conn, bytes: usize) {
         let now = self.cx.now();
         match self.cx.connections.get(conn) {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_heard(&mut self.cx, &peer);
                 self.contact.reset(now);
                 self.gossip.arriving(now, conn);
-                self.replica.arriving(now, conn);
+                self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
             Some(Session::Seed(seed)) => self.seed_heard(seed),

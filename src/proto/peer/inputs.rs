@@ -48,7 +48,7 @@ impl PeerMachine {
             }
             Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
             Input::Received { conn, message } => self.received(conn, message),
-            Input::Arriving { conn } => self.part_arrived(conn),
+            Input::Arriving { conn, bytes } => self.part_arrived(conn, bytes),
             Input::Closed { conn } => self.connection_lost(conn, true),
             Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {
                 self.calls.congested(conn)

@@ -22,11 +22,8 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::crossing::STREAM_BYTES;
 use crate::proto::gossip::downlink::fetch_rate;
-use crate::proto::gossip::uplink::{
-    ASSUMED_RATE, LARGE, MAX_DELAY, SLOW_FACTOR, Traffic, Uplink, duration_of,
-};
+use crate::proto::gossip::uplink::{LARGE, MAX_DELAY, SLOW_FACTOR, Traffic, Uplink, duration_of};
 use crate::proto::kv::durability::DeferredAction;
-use crate::proto::kv::value::MAX_VALUE;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
 
@@ -39,6 +36,10 @@ const FRUITLESS_PAUSE: Duration = Duration::from_secs(1);
 const SOURCE_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum time for which one source excludes the others. It allows for the largest write at 70 kbit/s.
 const MAX_SOURCE_TIME: Duration = Duration::from_secs(120);
+/// Time that a source has for its first bytes before it can count as slow. It covers a sync, or a lost packet.
+const SOURCE_START: Duration = Duration::from_millis(250);
+/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1 Mbit/s.
+const LEAST_RATE: u64 = 125_000;
 /// Maximum bytes of writes that wait for one stream. Most share their memory with the store. A neighbour that
 /// is further behind gets offers again.
 const MAX_STREAM_QUEUE: usize = 64 << 20;
@@ -89,9 +90,10 @@ struct Feed {
     patience: Option<Duration>,
     awaited: Option<Awaited>,
     is_stopping: bool,
-    /// Bytes a second of the last fetch from it, and of the last one that has taken more than a moment.
+    /// Bytes a second of the last fetch from it.
     rate: Option<u64>,
-    late_rate: Option<u64>,
+    /// The time that each wait for it has to allow for its distance.
+    round_trips: Duration,
 }
 
 /// The writes of an offer that was declined in favour of the tree.
@@ -123,8 +125,9 @@ struct Source {
     offered: VersionVector,
     since: Time,
     progress: Time,
-    /// Bytes of the writes that have arrived.
+    /// Bytes of the writes that have arrived, and of the message that is arriving.
     bytes: u64,
+    arriving: u64,
 }
 
 impl Source {
@@ -169,6 +172,7 @@ impl Feeds {
     /// Counts writes that have arrived over a link.
     pub fn count_received(&mut self, conn: Conn, writes: &[Arc<Write>]) {
         if let Some(source) = self.sources.get_mut(&conn) {
+            source.arriving = 0;
             source.bytes += writes.iter().map(|write| write.size() as u64).sum::<u64>();
         }
     }
@@ -177,32 +181,25 @@ impl Feeds {
     fn end_source(&mut self, now: Time, conn: Conn) -> bool {
         let Some(Source { since, bytes, .. }) = self.sources.remove(&conn) else { return false };
         let (feed, took) = (self.links.entry(conn).or_default(), now.since(since));
-        let rate = Some(fetch_rate(bytes, took));
-        if took > MAX_DELAY {
-            (feed.rate, feed.late_rate) = (rate, rate);
-        } else {
-            // A short fetch shows only that the link is at least that fast.
-            feed.rate = feed.rate.max(rate);
-        }
+        let rate = fetch_rate(bytes, took);
+        // A short fetch shows only that the link is at least that fast.
+        feed.rate =
+            if took > MAX_DELAY { Some(rate) } else { feed.rate.max(Some(rate.max(LEAST_RATE))) };
         true
     }
 
-    /// The time from which all sources are known to be much slower than the neighbour at `conn`.
+    /// The time from which all sources are much slower than the neighbour at `conn`, unless more of their bytes arrive.
     ///
     /// If this replica's own link is the limit, all neighbours have similar rates, and a second fetch would only bring
     /// the same writes again.
     fn outrun_at(&self, conn: Conn) -> Option<Time> {
-        let slow = self.links.get(&conn)?.rate.unwrap_or(ASSUMED_RATE) / u64::from(SLOW_FACTOR);
-        // No transfer is much larger than one value. Those under way share this replica's link.
-        let longest =
-            duration_of((MAX_VALUE * self.sources.len()) as u64, slow).max(SOURCE_SILENCE);
+        let slow = self.links.get(&conn)?.rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
         let mut latest = Time::default();
         for (other, source) in self.sources.iter().filter(|(other, _)| **other != conn) {
-            let time = match self.links.get(other)?.late_rate {
-                Some(before) if before < slow => MAX_DELAY,
-                _ => longest,
-            };
-            latest = latest.max(source.since + time);
+            let start = source.since + SOURCE_START + self.links.get(other)?.round_trips;
+            latest = latest.max(
+                start + duration_of((source.bytes + source.arriving).max(LARGE as u64 / 2), slow),
+            );
         }
         Some(latest)
     }
@@ -241,9 +238,15 @@ impl Replication {
         }
     }
 
-    /// Sets how long the offers of a neighbour are declined in favour of the tree.
-    pub(crate) fn set_patience(&mut self, conn: Conn, patience: Option<Duration>) {
-        self.feeds.links.entry(conn).or_default().patience = patience;
+    /// Sets how long the offers of a neighbour are declined in favour of others, and the allowance for its distance.
+    pub(crate) fn set_patience(
+        &mut self,
+        conn: Conn,
+        patience: Option<Duration>,
+        round_trips: Duration,
+    ) {
+        let feed = self.feeds.links.entry(conn).or_default();
+        (feed.patience, feed.round_trips) = (patience, round_trips);
     }
 
     /// Passes on durable writes. `from` is the link over which they have arrived.
@@ -356,6 +359,7 @@ impl Replication {
                         since: turn.now,
                         progress: turn.now,
                         bytes: 0,
+                        arriving: 0,
                     };
                     self.timers.set_earlier(ReplicaTimer::SourceSilent, source.end());
                     self.feeds.sources.insert(conn, source);
@@ -538,9 +542,9 @@ impl Replication {
     }
 
     /// Notes that a part of a message has arrived over a link.
-    pub(crate) fn arriving(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn arriving(&mut self, now: Time, conn: Conn, bytes: usize) {
         if let Some(source) = self.feeds.sources.get_mut(&conn) {
-            (source.progress, self.last_part) = (now, now);
+            (source.progress, source.arriving, self.last_part) = (now, bytes as u64, now);
         }
         if self.transfers.is_fetching_from(conn) {
             self.last_part = now;

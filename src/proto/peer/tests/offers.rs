@@ -82,7 +82,7 @@ fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
     for _ in 0..40 {
         stage.pass(Duration::from_millis(500));
         stage.hear(other, Message::Ping(0));
-        stage.give(Input::Arriving { conn: one });
+        stage.give(Input::Arriving { conn: one, bytes: 1 });
     }
     assert_eq!(stage.sent_any(is_want), 0);
     assert!(!stage.peer.suspects(&addr(1)), "its frame has been arriving for 20 s");
