@@ -296,6 +296,11 @@ impl Context {
         self.neighbours.values().map(|neighbour| neighbour.conn).collect()
     }
 
+    /// Whether a member has lately reported that it lags, or has a slow disk.
+    pub fn is_slow(&self, peer: &Addr) -> bool {
+        self.slow_members.of(self.now, peer).is_slow()
+    }
+
     /// Passes a message to all neighbours that understand it, except the one `from` which it has come.
     pub fn flood(&mut self, from: Option<Conn>, message: Envelope) {
         let mut links = self.links();

@@ -216,8 +216,7 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => self.gossip.uplink.end_offer(conn),
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
                 // A new replica knows no rates yet, and would fetch a whole snapshot from a slow member.
-                let is_avoided = self.cx.is_starting
-                    && self.cx.slow_members.of(self.cx.now(), &link.addr).is_slow();
+                let is_avoided = self.cx.is_starting && self.cx.is_slow(&link.addr);
                 self.replica.set_patience(
                     conn,
                     self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE)),

@@ -492,12 +492,13 @@ impl DataState {
                 since = since.min(first);
             }
         }
-        let stalled: Vec<&Report> =
-            stalled.iter().filter_map(|peer| self.reports.get(peer)).collect();
+        let of_healthy = stalled.iter().filter(|peer| !cx.is_slow(peer));
+        let of_healthy: Vec<&Report> =
+            of_healthy.filter_map(|peer| self.reports.get(peer)).collect();
         // A replica that stops takes no more writes.
         self.is_behind = if stalled.is_empty() || cx.own.is_stopping() {
             false
-        } else if share_missing_write(store, &stalled) {
+        } else if share_missing_write(store, &of_healthy) {
             true
         } else if self.waits_until(now, since + PATIENCE) {
             cx.members.size() <= 2
@@ -609,6 +610,8 @@ impl DataState {
         let lacking_of = |of_blocked| {
             let is_blocked = |peer| starting.blocked.contains(peer) && !cx.is_blocked;
             let reports = self.reports.lacking().filter(|(peer, _)| is_blocked(peer) == of_blocked);
+            // A replica that has the data of another one does not wait for a limping member.
+            let reports = reports.filter(|(peer, _)| !(has_proof && cx.is_slow(peer)));
             reports.map(|(_, report)| report).collect::<Vec<_>>()
         };
         let mut lacking = lacking_of(false);
