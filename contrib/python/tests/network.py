@@ -51,7 +51,7 @@ def in_thread(call: Callable[[], Any]) -> "Future[Any]":
 def file_of_page(name: str) -> str:
     """A file of docs/python.md, as it is printed."""
     page = (Path(__file__).parents[3] / "docs/python.md").read_text()
-    return page.split(f"This is `{name}`:\n\n```python\n")[1].split("```")[0]
+    return page.split(f"`{name}`:\n\n```python\n")[1].split("```")[0]
 
 
 def answers(url: str) -> bool:
