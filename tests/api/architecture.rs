@@ -429,13 +429,18 @@ fn anchor_of(heading: &str) -> String {
     words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
-#[test]
-fn each_link_of_a_page_leads_to_a_file_and_a_heading() {
+/// The pages of the manual, without the guide that rustdoc shows.
+fn manual() -> Vec<PathBuf> {
     let pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
     let mut pages = pages.map(|name| root().join(name)).to_vec();
     files(&root().join("docs"), ".md", &mut pages);
+    pages
+}
+
+#[test]
+fn each_link_of_a_page_leads_to_a_file_and_a_heading() {
     let mut broken = Vec::new();
-    for page in pages {
+    for page in manual() {
         let text = fs::read_to_string(&page).unwrap();
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         // The published package has no examples.
@@ -457,11 +462,8 @@ fn each_link_of_a_page_leads_to_a_file_and_a_heading() {
 /// zsh takes no comment at its prompt, and passes the words to the command.
 #[test]
 fn no_command_to_paste_has_a_comment() {
-    let pages = ["README.md", "CONTRIBUTING.md", "SECURITY.md"];
-    let mut pages = pages.map(|name| root().join(name)).to_vec();
-    files(&root().join("docs"), ".md", &mut pages);
     let mut found = Vec::new();
-    for page in pages {
+    for page in manual() {
         let text = fs::read_to_string(&page).unwrap();
         let mut language = None;
         for line in text.lines() {
@@ -470,6 +472,22 @@ fn no_command_to_paste_has_a_comment() {
             }
             let is_command = language.map_or(line.starts_with("    "), |name| name == "sh");
             if is_command && line.split(' ').any(|word| word == "#") {
+                found.push(format!("{}: {line}", page.display()));
+            }
+        }
+    }
+    assert_eq!(found, [""; 0]);
+}
+
+#[test]
+fn no_line_of_prose_is_longer_than_120_characters() {
+    let mut found = Vec::new();
+    for page in manual().into_iter().chain([root().join("src/guide.md")]) {
+        let text = fs::read_to_string(&page).unwrap();
+        let outside_of_fences = text.split("```").step_by(2).flat_map(str::lines);
+        for line in outside_of_fences {
+            let is_prose = !line.starts_with('|') && !line.starts_with("    ");
+            if is_prose && line.chars().count() > 120 {
                 found.push(format!("{}: {line}", page.display()));
             }
         }
