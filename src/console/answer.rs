@@ -145,7 +145,15 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
         }
         Command::Release(name) => {
             let path = format!("/claims/{}", encoded(name));
-            Output::said("released", client.ask("DELETE", &path, &Value::Null).await?)
+            let answer =
+                match client.ask("DELETE", &format!("{path}?force=true"), &Value::Null).await {
+                    // A peer before release 0.1.7 does not know the parameter.
+                    Err(error) if error.status() == Some(400) => {
+                        client.ask("DELETE", &path, &Value::Null).await
+                    }
+                    answer => answer,
+                };
+            Output::said("released", answer?)
         }
         Command::Claims => claims(get(client, "/claims").await?),
         Command::Sync => {

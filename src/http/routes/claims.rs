@@ -338,8 +338,12 @@ async fn release(
     if !body[METADATA].is_null() {
         wait_for_past(&peer, &body).await?;
     }
+    let is_forced = flag_of(parameters, "force")?;
+    if is_forced && token.is_some() {
+        return Err(bad("force takes the lock from any holder; with a token, use finished=false"));
+    }
     report_work(&peer, &name, token, parameters).await?;
-    if !peer.release(Arc::clone(&name), token).await? {
+    if !peer.release(Arc::clone(&name), token, is_forced).await? {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),
             None => ApiError::new(StatusCode::NOT_FOUND, "this peer does not hold that name"),

@@ -155,9 +155,9 @@ pub enum ClaimCommand {
     Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Give up the name if it was granted with this token.
     Release { name: Arc<str>, token: FencingToken },
-    /// As `Release`. Without a token, take the name from any claim that holds it at this peer. Answered
-    /// with [`ClaimReply::Ended`].
-    End { request: RequestId, name: Arc<str>, token: Option<FencingToken> },
+    /// As `Release`. Without a token, end any claim that holds the name at this peer. With `is_forced`, that claim
+    /// counts as lost. Answered with [`ClaimReply::Ended`].
+    End { request: RequestId, name: Arc<str>, token: Option<FencingToken>, is_forced: bool },
     /// Set what the next holder is told, however this claim ends.
     Finish { held: HeldName, work: Work },
     /// End the claim or the watch of this request, whether it is still pending or was granted.

@@ -135,6 +135,16 @@ fn a_lock_that_an_operator_releases_is_lost() {
 }
 
 #[test]
+fn a_holder_that_releases_without_its_token_has_not_lost_the_lock() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    claim(peer, "");
+    let answer = send(peer, "DELETE /claims/job", &["Host: localhost"], b"", TIMEOUT).unwrap();
+    assert_eq!(answer.status, 200);
+    assert_eq!(claim(peer, "")["last_holder"], "released");
+}
+
+#[test]
 fn a_fenced_command_that_has_lost_its_token_writes_nothing() {
     let mut cluster = Cluster::on_loopback();
     let peer = cluster.start_processes(0..1)[0];

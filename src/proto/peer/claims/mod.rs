@@ -215,13 +215,18 @@ impl PeerClaims {
                     reply(cx, request, Err(ClaimError::Over));
                 }
             }
-            ClaimCommand::Release { name, token } => self.end(cx, &name, Some(token)),
-            ClaimCommand::End { request, name, token } => {
+            ClaimCommand::Release { name, token } => {
+                self.change(cx, &name, |claims, cx, common| claims.release(cx, common, token));
+            }
+            ClaimCommand::End { request, name, token, is_forced } => {
                 // A claim whose time is over is not held, also if its timer is late.
                 self.wake(cx);
                 let held = self.token_of(&name);
                 let was_held = held.is_some() && (token.is_none() || token == held);
-                self.end(cx, &name, token);
+                self.change(cx, &name, |claims, cx, common| match token {
+                    Some(token) => claims.release(cx, common, token),
+                    None => claims.revoke(cx, common, is_forced),
+                });
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
             ClaimCommand::Finish { held, work } => {
@@ -232,14 +237,6 @@ impl PeerClaims {
             ClaimCommand::Look { request, name, watches } => self.look(cx, request, name, watches),
         }
         self.wake(cx);
-    }
-
-    /// Gives up the name if it was granted with this token. Without one, takes it from its holder.
-    fn end(&mut self, cx: &mut Context, name: &Arc<str>, token: Option<FencingToken>) {
-        self.change(cx, name, |claims, cx, common| match token {
-            Some(token) => claims.release(cx, common, token),
-            None => claims.revoke(cx, common),
-        });
     }
 
     /// Ends the claim or the watch of this command.

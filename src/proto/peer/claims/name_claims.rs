@@ -342,13 +342,14 @@ impl NameClaims {
         });
     }
 
-    /// Takes the name from its holder. A client that follows its claim is given time to stop.
-    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common) {
+    /// Takes the name from its holder. A client that follows its claim is given time to stop. Unless `is_forced`, the
+    /// request may be the holder's own, and so counts as a release.
+    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common, is_forced: bool) {
         match &mut self.held {
             Some(held) if held.is_remote && held.ends.is_none() => {
                 held.report_end(cx, &self.name, LOST)
             }
-            _ => self.end_held(cx, common, LOST),
+            _ => self.end_held(cx, common, if is_forced { LOST } else { RELEASED }),
         }
     }
 
