@@ -31,7 +31,7 @@ pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
                 error => error,
             })?;
             let address = fleet.attach.as_deref().unwrap_or_default();
-            let client = client_of(address, fleet.http_token_file.as_deref());
+            let client = client_of(address, fleet.http_token_file.as_deref()).map(with_fence);
             handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
         }
     }
@@ -40,22 +40,26 @@ pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
 /// The client for `peer --attach`.
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
     let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
-    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
-    // A fence without its token stays a fence, so the peer refuses each request to the store.
-    let client = match variable(CLAIM_FENCE) {
-        name if name.is_empty() => client,
-        name => client.fenced(&name, &variable(CLAIM_TOKEN), &variable(CLAIM_OUTER)),
-    };
     let Some(file) = token_file else { return Ok(client) };
     let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
+}
+
+/// Lets the requests to the store depend on the locks under which this process runs. `lock` names its grants itself.
+fn with_fence(client: Client) -> Client {
+    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+    // A fence without its token stays a fence, so the peer refuses each request to the store.
+    match variable(CLAIM_FENCE) {
+        name if name.is_empty() => client,
+        name => client.fenced(&name, &variable(CLAIM_TOKEN), &variable(CLAIM_OUTER)),
+    }
 }
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
 /// starts no part of a node, so a single command takes a few milliseconds.
 fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
     let (ConsoleArgs { args, wait, .. }, command) = (console, one_command::command_of(console)?);
-    let mut client = client_of(&args.attach, args.http_token_file.as_deref())?;
+    let mut client = with_fence(client_of(&args.attach, args.http_token_file.as_deref())?);
     let style = if args.json { Style::Json } else { Style::People };
     let running = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
