@@ -8,7 +8,7 @@ from collections import deque
 
 from ._connection import Connection, Limit
 from ._line import Lane, Waiters
-from ._process import PerProcess, Worker
+from ._process import PerProcess, Worker, file_limit
 from ._renewals import Renewals
 from ._steps import pause, run
 from ._waiting import LONGEST_SLEEP, now
@@ -17,8 +17,15 @@ from ._waiting import LONGEST_SLEEP, now
 # kinds together have to leave a program 100 of the 256 files that macOS allows.
 _WIDE = 16
 _NARROW = 8
+# Connections for the renewals of locks while those are late: one for so many files of the process, up to a limit.
+_FILES_PER_RENEWER = 16
+_MOST_RENEWERS = 256
 # Time in seconds after which the idle connections of a burst are closed.
 _SPARE = 5.0
+
+
+def _most_renewers() -> int:
+    return min(file_limit() // _FILES_PER_RENEWER, _MOST_RENEWERS)
 
 
 def _close_all(connections: deque[Connection]) -> None:
@@ -36,7 +43,7 @@ class Pool:
         self.reads, self.writes, self.copied_writes, self.fenced = (Lane(_WIDE) for _ in range(4))
         self.tries, self.releases, self.unregistrations = (Lane(_NARROW) for _ in range(3))
         # One request renews many registrations, but only one lock.
-        self.locks, self.registrations = Renewals(_NARROW), Renewals(1)
+        self.locks, self.registrations = Renewals(_NARROW, _most_renewers), Renewals(1)
         #: The line of each lock that has waiters.
         self.waiters: dict[str, Waiters] = {}
         #: The limit of each request that waits for a lock at the peer.

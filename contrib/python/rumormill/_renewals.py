@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ._errors import log
@@ -11,6 +12,8 @@ from ._waiting import LONGEST_PAUSE, Wakeup, now
 
 # Share of its ttl by which a renewal may be early, so that many are done together.
 _EARLY = 1 / 12
+# Share of its ttl by which a renewal is late when its thread passes some leases to a further one.
+_LATE = 1 / 12
 
 
 class Lease:
@@ -34,13 +37,14 @@ class Lease:
 class _Renewer:
     """One thread and its leases."""
 
-    def __init__(self) -> None:
+    def __init__(self, relieve: Callable[[_Renewer], bool]) -> None:
         self.leases: set[Lease] = set()
+        self._relieve = relieve
         self._worker, self._wakeup = Worker("renewals"), Wakeup()
         self._has_news = False
 
-    def add(self, lease: Lease) -> None:
-        self.leases.add(lease)
+    def add(self, *leases: Lease) -> None:
+        self.leases.update(leases)
         self._has_news = True
         self._wakeup.notify()
         self._worker.ensure(self.leases, self._step)
@@ -57,6 +61,8 @@ class _Renewer:
         if due := [lease for lease in leases if lease.due <= time]:
             # The lease that would end first leads.
             first = min(due, key=lambda lease: lease.due + lease.ttl * 2 / 3)
+            if len(due) > 1 and time > first.due + _LATE * first.ttl and self._relieve(self):
+                return
             others = [lease for lease in leases - {first} if lease.due - _EARLY * lease.ttl <= time]
             try:
                 first.renew_with(sorted(others, key=lambda lease: lease.due))
@@ -68,18 +74,51 @@ class _Renewer:
 
 
 class Renewals:
-    """Spreads leases of one kind over some threads. Each thread needs one connection, and waits in no lane."""
+    """Spreads leases of one kind over some threads. Each thread needs one connection, and waits in no lane.
 
-    def __init__(self, threads: int) -> None:
-        self._renewers = [_Renewer() for _ in range(threads)]
+    The renewal of a lock takes a round trip to the seeds, so a thread manages only 12 a second if those are 80 ms away.
+    A thread that falls behind passes half of its leases to a further one, up to `most_threads`.
+    """
+
+    def __init__(self, threads: int, most_threads: Callable[[], int] | None = None) -> None:
+        self._usual, self._most_threads = threads, most_threads
+        self._renewers = [_Renewer(self._relieve) for _ in range(threads)]
+        # Only the threads of renewals take the mutex, so no signal handler can wait for it.
+        self._relieving, self._has_warned = threading.Lock(), False
 
     def threads(self) -> int:
         return len([renewer for renewer in self._renewers if renewer.leases])
 
     def add(self, lease: Lease) -> None:
         lease.plan()
-        min(self._renewers, key=lambda renewer: len(renewer.leases)).add(lease)
+        running = [renewer for renewer in self._renewers[self._usual :] if renewer.leases]
+        min(self._renewers[: self._usual] + running, key=lambda renewer: len(renewer.leases)).add(lease)
 
     def remove(self, lease: Lease) -> None:
         for renewer in self._renewers:
             renewer.remove(lease)
+
+    def _relieve(self, late: _Renewer) -> bool:
+        """Returns whether another thread has taken leases. Only the thread of `late` calls it, between two renewals."""
+        if not self._most_threads:
+            return False
+        with self._relieving:
+            helper = min(self._renewers, key=lambda renewer: len(renewer.leases))
+            if helper.leases and len(self._renewers) < self._most_threads():
+                self._renewers.append(helper := _Renewer(self._relieve))
+            surplus = max(len(late.leases) - len(helper.leases), 0) // 2
+            moved = sorted(late.leases.copy(), key=lambda lease: lease.due)[1::2][:surplus]
+            if not moved:
+                if helper.leases and not self._has_warned:
+                    self._has_warned = True
+                    text = "this client renews its locks late, although it uses all %d connections for that; "
+                    log.warning(text + "hold fewer, give them a longer ttl, or raise ulimit -n", len(self._renewers))
+                return False
+            try:
+                helper.add(*moved)
+            except RuntimeError:
+                # The process can start no further thread.
+                helper.leases.difference_update(moved)
+                return False
+            late.leases.difference_update(moved)
+            return True
