@@ -177,13 +177,12 @@ class Peer:
     def ask(self, method: str, path: str, query: Query, body: Any = None, limit: Limit | None = None) -> Steps[Any]:
         """As `send`, once it is the turn of this request of the program."""
         pool, limit = self.pool, limit or Silence()
+        request, has_copies = self.send(method, path, query, body, limit), query.get("copies", 1) != 1
         if "claim" in query:
-            lane = pool.fenced
-        elif method == "GET":
-            lane = pool.reads
-        else:
-            lane = pool.writes if query.get("copies", 1) == 1 else pool.copied_writes
-        return lane.run(self.send(method, path, query, body, limit), limit)
+            request = pool.fenced.run(request, limit)
+            return pool.fenced_copies.run(request, limit) if has_copies else request
+        lane = pool.reads if method == "GET" else pool.copied_writes if has_copies else pool.writes
+        return lane.run(request, limit)
 
     def send(
         self,

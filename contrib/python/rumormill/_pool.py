@@ -41,6 +41,8 @@ class Pool:
         self._idle: deque[Connection] = deque()
         weakref.finalize(self, _close_all, self._idle).atexit = False
         self.reads, self.writes, self.copied_writes, self.fenced = (Lane(_WIDE) for _ in range(4))
+        #: Writes that wait for copies enter this lane before `fenced`, so they leave other holders some turns.
+        self.fenced_copies = Lane(_WIDE - _NARROW // 2)
         self.tries, self.releases, self.unregistrations = (Lane(_NARROW) for _ in range(3))
         # One request renews many registrations, but only one lock.
         self.locks, self.registrations = Renewals(_NARROW, _most_renewers), Renewals(1)

@@ -156,6 +156,15 @@ class LineTest(PeerCase):
             self.assertEqual([await held.store.put("key", 1), await held.store.get("key")], [True, 1])
         self.assertEqual(await take(client, "job"), "released")
 
+    @in_loop
+    async def test_a_holder_waits_behind_no_write_that_lacks_its_copies(self, client: aio.Client) -> None:
+        async with client.lock("job", ttl=60) as held:
+            query = {"claim": "job", "token": held.token, "copies": 2}
+            for steps in [client._peer.ask("DELETE", "/kvs/x", query) for _ in range(50)]:
+                next(steps)
+                self.addCleanup(steps.close)
+            self.assertIsNone(await asyncio.wait_for(held.store.get("key"), TIMEOUT))
+
     def test_the_tasks_of_a_stopped_loop_hold_up_nobody(self) -> None:
         client = aio.connect(self.peer.address)
         with contextlib.closing(asyncio.new_event_loop()) as loop:
