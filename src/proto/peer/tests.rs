@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use super::connections::Dial;
 use super::*;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_10, VERSION_11, VERSION_13};
+use crate::proto::base::protocol_version::{
+    ProtocolVersion, VERSION_10, VERSION_11, VERSION_13, VERSION_16,
+};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
@@ -15,6 +17,7 @@ use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
+use crate::proto::message::order::Ordered;
 use crate::proto::message::{
     Answer, AntiEntropy, Broadcast, Detection, Envelope, Gossip, Message, Purpose, Refusal,
     Refused, Response, Role, ToPeer, ToSeed, Welcome,
@@ -497,6 +500,29 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
     }
     let again = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));
     assert!(sent + again <= conns.len(), "{sent} pushed and {again} sent on request");
+}
+
+#[test]
+fn a_peer_asks_the_sender_where_to_start_if_the_neighbour_with_the_longer_history_has_nothing() {
+    let mut stage = Stage::new(4, 0);
+    let (sender, longer) = (stage.link_in(VERSION_16, 1), stage.link_in(VERSION_16, 2));
+    stage.hear(sender, Custody::History(Duration::from_secs(10)));
+    // The origin has run for longer than this peer, so its first messages may be gone.
+    let gossip = Gossip { life: stage.now.millis() - 60_000, offset: 60_000, ..stage.gossip(5) };
+    let tag = crate::proto::message::id::tag(&gossip.origin, gossip.life);
+    let is_asked = |stage: &Stage, wanted| {
+        let question = Envelope::from(Ordered::AskStart(tag));
+        stage.effects.iter().any(|effect| {
+            matches!(effect, Effect::Send { conn, message } if *conn == wanted && *message == question)
+        })
+    };
+    let delivered = |stage: &Stage| stage.peer.rumors().deliveries().numbers().end;
+    stage.hear(sender, Ordered::Gossip(gossip, VersionVector::new()));
+    assert!(is_asked(&stage, longer) && !is_asked(&stage, sender));
+    stage.hear(longer, Ordered::Start(tag, u64::MAX));
+    assert_eq!((is_asked(&stage, sender), delivered(&stage)), (true, 0));
+    stage.hear(sender, Ordered::Start(tag, 5));
+    assert_eq!(delivered(&stage), 1);
 }
 
 #[test]

@@ -149,7 +149,7 @@ impl DeliveryOrder {
 
     /// Handles the answer.
     pub fn start_received(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, number: u64) {
-        self.sequences.start(cx, from.gossip, tag, number);
+        self.sequences.answered(cx, from.gossip, tag, number);
         self.advance(cx, from, LineId::Publisher(tag));
     }
 }

@@ -15,6 +15,8 @@ use crate::proto::peer::context::Context;
 
 /// Number of origins from which those that the list has forgotten are dropped.
 const FEW_ORIGINS: usize = 64;
+/// The answer of a neighbour that has no message of an origin.
+const NO_START: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 struct Sequence {
@@ -26,6 +28,8 @@ struct Sequence {
     has_delivered: bool,
     /// The links that wait for the start.
     askers: Vec<Conn>,
+    /// The link over which the first message has arrived, while another one is asked for the start.
+    unasked_sender: Option<Conn>,
 }
 
 #[derive(Debug, Default)]
@@ -73,8 +77,19 @@ impl Sequences {
         if number == 1 || is_later_run {
             return self.start(cx, gossip, tag, 1);
         }
-        let mut sources = gossip.link_with_longer_history(from).into_iter().chain([from]);
-        if !sources.any(|conn| self.ask(cx, tag, conn)) {
+        if gossip.link_with_longer_history(from).is_some_and(|conn| self.ask(cx, tag, conn)) {
+            self.origins.entry(tag).and_modify(|sequence| sequence.unasked_sender = Some(from));
+        } else if !self.ask(cx, tag, from) {
+            self.start(cx, gossip, tag, number);
+        }
+    }
+
+    /// Handles a neighbour's answer where to start. If it has no message of the origin yet, the sender is asked instead.
+    pub fn answered(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
+        let sender = self.origins.get_mut(&tag).and_then(|sequence| sequence.unasked_sender.take());
+        let is_asked_again =
+            number == NO_START && sender.is_some_and(|conn| self.ask(cx, tag, conn));
+        if !is_asked_again {
             self.start(cx, gossip, tag, number);
         }
     }
@@ -115,11 +130,11 @@ impl Sequences {
             None => None,
         };
         let lowest = gossip.lowest_compared(cx.now(), conn, &tag).into_iter().chain(next).min();
-        cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(u64::MAX)));
+        cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(NO_START)));
     }
 
     /// Sets the first number of an origin, unless a message was delivered.
-    pub fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
+    fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
         if let Some(sequence) =
             self.origins.get_mut(&tag).filter(|sequence| !sequence.has_delivered)
         {
