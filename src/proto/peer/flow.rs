@@ -115,6 +115,7 @@ impl PeerMachine {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
         self.gossip.ping_answered(now, link.conn, took);
+        self.replica.ping_answered(&mut self.cx.turn(), link.conn, took);
         let longer =
             self.update_round_trip(link, |measured| measured.add(now, took, is_quiet)).flatten();
         // The other side may never be quiet enough to find that out.

@@ -4,7 +4,8 @@
 //! offered when the uplink has room. A replica accepts one offer at a time, and gets a frame of the writes
 //! beyond its context. So no write is on its way to it twice (docs/design/slow-links.md). A neighbour that stops cannot
 //! wait for its turn, so its offer is accepted beside others if it has further writes. Nor does a neighbour wait for a
-//! source that is much slower than itself.
+//! source that is much slower than itself. The cause may be this replica's own link, over which a second fetch would only
+//! bring the same writes again. So that neighbour first has to answer a ping promptly.
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
 //!
@@ -24,8 +25,8 @@ use crate::proto::gossip::crossing::STREAM_BYTES;
 use crate::proto::gossip::downlink::fetch_rate;
 use crate::proto::gossip::uplink::{LARGE, MAX_DELAY, SLOW_FACTOR, Traffic, Uplink, duration_of};
 use crate::proto::kv::durability::DeferredAction;
-use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
+use crate::proto::message::{Breach, Message};
 
 /// Pause before the next offer to a neighbour that has declined one.
 const DECLINED_PAUSE: Duration = Duration::from_millis(20);
@@ -38,6 +39,9 @@ const SOURCE_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SOURCE_TIME: Duration = Duration::from_secs(120);
 /// Time that a source has for its first bytes before it can count as slow. It covers a sync, or a lost packet.
 const SOURCE_START: Duration = Duration::from_millis(250);
+/// Time beyond the round trips within which the answer to a ping shows that no queue has formed before this peer. Two
+/// packets take as long at 1 Mbit/s.
+const PROMPT_ANSWER: Duration = Duration::from_millis(25);
 /// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1 Mbit/s.
 const LEAST_RATE: u64 = 125_000;
 /// Maximum bytes of writes that wait for one stream. Most share their memory with the store. A neighbour that
@@ -94,6 +98,9 @@ struct Feed {
     rate: Option<u64>,
     /// The time that each wait for it has to allow for its distance.
     round_trips: Duration,
+    /// When it was last pinged beside a slow source, and the time of the last ping that it has answered promptly.
+    pinged: Time,
+    prompt_ping: Time,
 }
 
 /// The writes of an offer that was declined in favour of the tree.
@@ -188,10 +195,15 @@ impl Feeds {
         true
     }
 
+    /// Whether the neighbour at `conn` has answered a ping promptly while all other sources were sending.
+    fn is_prompt(&self, conn: Conn) -> bool {
+        let pinged = self.links.get(&conn).map_or(Time::default(), |feed| feed.prompt_ping);
+        self.sources
+            .iter()
+            .all(|(other, source)| *other == conn || source.since + SOURCE_START <= pinged)
+    }
+
     /// The time from which all sources are much slower than the neighbour at `conn`, unless more of their bytes arrive.
-    ///
-    /// If this replica's own link is the limit, all neighbours have similar rates, and a second fetch would only bring
-    /// the same writes again.
     fn outrun_at(&self, conn: Conn) -> Option<Time> {
         let slow = self.links.get(&conn)?.rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
         let mut latest = Time::default();
@@ -352,7 +364,7 @@ impl Replication {
         }
         match step {
             Exchange::Offer(theirs) => {
-                let accepts = self.accepts(turn.now, conn, theirs);
+                let accepts = self.accepts(turn, conn, theirs);
                 if accepts {
                     let source = Source {
                         offered: theirs.clone(),
@@ -406,9 +418,20 @@ impl Replication {
         self.invite_offers(turn.now);
     }
 
-    fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+    /// Handles the answer to a ping, which has taken this long.
+    pub(crate) fn ping_answered(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, took: Duration) {
+        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+        if feed.prompt_ping < feed.pinged && took <= PROMPT_ANSWER + feed.round_trips {
+            feed.prompt_ping = turn.now.saturating_sub(took);
+            // The neighbour then repeats its offer.
+            self.send_context(turn, conn, false);
+        }
+    }
+
+    fn accepts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) -> bool {
+        let now = turn.now;
         let (is_pushed, awaits_room) = (self.feeds.is_pushed(now), self.awaits_room(now));
-        let outrun_at = self.feeds.outrun_at(conn);
+        let (outrun_at, is_prompt) = (self.feeds.outrun_at(conn), self.feeds.is_prompt(conn));
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
         feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
@@ -420,14 +443,20 @@ impl Replication {
             return false;
         }
         let mut others = self.feeds.sources.iter().filter(|(other, _)| **other != conn).peekable();
-        let mut has_source = others.peek().is_some() && outrun_at.is_none_or(|at| now < at);
+        let is_outrun = outrun_at.is_some_and(|at| at <= now);
+        let mut has_source = others.peek().is_some() && !(is_outrun && is_prompt);
         if has_source && feed.is_stopping {
             let mut expected = self.store.context().clone();
             others.for_each(|(_, source)| expected.merge(&source.offered));
             has_source = self.store.is_as_far(&expected, theirs);
         }
         if has_source && let Some(at) = outrun_at {
-            self.timers.set_earlier(ReplicaTimer::SourceOutrun, at);
+            if !is_outrun {
+                self.timers.set_earlier(ReplicaTimer::SourceOutrun, at);
+            } else if feed.pinged + SOURCE_START <= now {
+                feed.pinged = now;
+                turn.send(conn, Message::Ping(turn.wall().micros()));
+            }
         }
         if has_source || self.transfers.is_fetching_well(now) || self.jobs.is_merging() {
             return false;

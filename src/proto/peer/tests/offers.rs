@@ -92,18 +92,36 @@ fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
     assert!(matches!(wants[..], [(conn, _)] if *conn == other), "{wants:?}");
 }
 
+/// Offers some writes, and returns the answer.
+fn answer(stage: &mut Stage, conn: Conn) -> Option<Exchange> {
+    let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
+    stage.hear(conn, Exchange::Offer(context));
+    stage.take_sent().into_iter().find_map(|(_, message)| match message {
+        Envelope::Exchange(step) => Some(step),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_replica_fetches_beside_a_slow_source_only_if_its_own_link_has_no_queue() {
+    for (answer_millis, is_accepted) in [(1, true), (300, false)] {
+        let mut stage = Stage::new(4, 0);
+        let (slow, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+        assert!(matches!(answer(&mut stage, slow), Some(Exchange::Accept(_))));
+        stage.pass(Duration::from_millis(500));
+        assert!(matches!(answer(&mut stage, other), Some(Exchange::Decline(_))));
+        let ping = stage.now.micros();
+        stage.pass(Duration::from_millis(answer_millis));
+        stage.hear(other, Message::Pong(ping));
+        let second = answer(&mut stage, other);
+        assert_eq!(matches!(second, Some(Exchange::Accept(_))), is_accepted, "{answer_millis} ms");
+    }
+}
+
 #[test]
 fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     let mut stage = Stage::new(4, 0);
     let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
-    let answer = |stage: &mut Stage, conn| {
-        let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
-        stage.hear(conn, Exchange::Offer(context));
-        stage.take_sent().into_iter().find_map(|(_, message)| match message {
-            Envelope::Exchange(step) => Some(step),
-            _ => None,
-        })
-    };
     let (accept, decline) =
         (Exchange::Accept(VersionVector::new()), Exchange::Decline(VersionVector::new()));
     assert_eq!(answer(&mut stage, one), Some(accept.clone()));
