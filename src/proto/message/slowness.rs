@@ -22,6 +22,11 @@ impl Slowness {
     pub fn is_slow(&self) -> bool {
         *self != Self::default()
     }
+
+    /// Whether data is held up on its way to or from the peer.
+    pub(crate) fn is_late(&self) -> bool {
+        !self.lag.is_zero() || !self.unsent.is_zero()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

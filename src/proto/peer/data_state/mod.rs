@@ -492,7 +492,8 @@ impl DataState {
                 since = since.min(first);
             }
         }
-        let of_healthy = stalled.iter().filter(|peer| !cx.is_slow(peer));
+        // A slow disk does not keep a member from sending.
+        let of_healthy = stalled.iter().filter(|peer| !cx.slow_members.of(now, peer).is_late());
         let of_healthy: Vec<&Report> =
             of_healthy.filter_map(|peer| self.reports.get(peer)).collect();
         // A replica that stops takes no more writes.

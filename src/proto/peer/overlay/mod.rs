@@ -498,12 +498,14 @@ impl Overlay {
     /// the healthy peers are connected among themselves, however many others hang, limp or take no writes.
     fn older_dead_ends(cx: &Context) -> Option<usize> {
         let mine = seniority(&cx.members, &cx.me());
-        let slowness = |peer: &Addr| cx.slow_members.of(cx.now(), peer);
+        // A further link does not help a peer that is slow itself. If all disks are slow, each would link to all others.
+        let own = cx.slow_members.of(cx.now(), &cx.me());
+        let keeps_up = own.lag.is_zero() && own.sync.is_zero();
         let mut count = 0;
         for (peer, neighbour) in cx.neighbours.iter() {
             if seniority(&cx.members, peer) < mine {
                 let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
-                let limps = slowness(peer).is_slow() && slowness(&cx.me()).lag.is_zero();
+                let limps = keeps_up && cx.is_slow(peer);
                 if !neighbour.is_hanging && !is_blocked && !limps {
                     return None;
                 }
