@@ -133,7 +133,7 @@ impl<W> Poll<W> {
             cx.flood(None, Envelope::Poll(Box::new(poll)));
         }
         if self.waiters.is_empty() && self.open.is_empty() {
-            (self.unasked, self.findings) = Default::default();
+            (self.unasked, self.findings, self.relay_at) = Default::default();
             if self.later.is_empty() {
                 return None;
             }
