@@ -224,7 +224,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
                 let names: Vec<String> =
                     outer.iter().map(|lock| format!("{:?}", lock.name)).collect();
                 return Err(ExitReason::running(format!(
-                    "the command was not run, because it is inside the lock {}, and the grant is over; {LEAVE_FENCE}",
+                    "the command was not run, because it is inside the lock {}, and the grant is over or of another network; {LEAVE_FENCE}",
                     names.join(" and ")
                 )));
             }
@@ -252,15 +252,19 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
     let fence = if is_fenced { args.name.clone() } else { String::new() };
     // A lock inside the command is a part of a run that has begun.
-    let variables = [
+    let check = input_check::variable();
+    let mut variables = vec![
         (CLAIM_TOKEN, token.to_string()),
         (CLAIM_FENCE, fence),
         (CLAIM_OUTER, text_of(&outer)),
-        (CLAIM_KEEPS_CHILDREN, args.keep_children.to_string()),
         (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
         (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
-        (&input_check::variable(), String::new()),
+        (&check, String::new()),
     ];
+    // A program of release 0.1.6 warns of this variable, so it is set only if needed.
+    if args.keep_children || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
+        variables.push((CLAIM_KEEPS_CHILDREN, args.keep_children.to_string()));
+    }
     let End { code, was_revoked, work } =
         guard.run(&args.command, &variables, &rules, &mut grant).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
