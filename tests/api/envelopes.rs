@@ -140,6 +140,7 @@ kinds! {
     "Custody::Recovered" Envelope::Custody(Custody::Recovered),
     "Poll" Envelope::Poll(_),
     "Slow" Envelope::Slow(_),
+    "EarlierIncarnation" Envelope::EarlierIncarnation(_),
     "Custody::History" Envelope::Custody(Custody::History(_)),
     "Ordered::WantsNew" Envelope::Ordered(it) if matches!(**it, Ordered::WantsNew(_)),
 }
@@ -356,6 +357,7 @@ fn of_version_16() -> Vec<Envelope> {
             slowness: Slowness { lag, unsent, sync },
             hops: 2,
         })),
+        Envelope::EarlierIncarnation(5),
     ]
 }
 

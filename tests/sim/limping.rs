@@ -275,6 +275,60 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
 }
 
 #[test]
+fn a_lost_holder_that_is_back_with_a_backup_does_not_answer_for_a_silent_member() {
+    let mut net = Deployment::new(0, 3, Listing::Addresses, 4);
+    let (holder, next, member) = (net.peers[1], net.peers[2], net.peers[3]);
+    let backup = net.world.copy_replica_disk(holder);
+    net.restart(&[holder]);
+    net.run_for(2 * SECOND);
+    net.services.add_leader(holder);
+    net.run_for(3 * SECOND);
+    net.world.hang(member);
+    net.world.crash(holder);
+    net.world.restore_replica_disk(holder, backup);
+    net.world.start(holder);
+    net.services.lockers.clear();
+    let crashed = net.world.now;
+    net.services.add_leader(next);
+    let is_served = |net: &Deployment| net.services.lockers[0].served > crashed;
+    assert_eq!(net.run_until(10 * SECOND, is_served), None);
+    net.world.resume(member);
+    assert!(net.run_until(10 * SECOND, is_served).is_some());
+}
+
+/// A network in which each sync of each peer takes 0.3 s, and all of them write.
+fn with_slow_disks(peers: usize) -> Deployment {
+    let mut net = Deployment::new(0, 3, Listing::Addresses, peers);
+    net.services.posting = Posting { interval: 14 * STEP, value_bytes: 4_000, padding: 0 };
+    for id in net.peers.clone() {
+        net.world.slow_disks.insert(id, Duration::from_millis(300));
+        net.services.add_poster(id);
+    }
+    net
+}
+
+#[test]
+fn slow_disks_at_all_peers_add_no_links() {
+    let mut net = with_slow_disks(10);
+    let links = |net: &Deployment| -> usize {
+        net.world.neighbours_of(&net.peers).iter().map(|(_, neighbours)| neighbours.len()).sum()
+    };
+    let before = links(&net);
+    net.run_for(40 * SECOND);
+    assert!(links(&net) <= before + 4, "{} ends of links after {before}", links(&net));
+}
+
+#[test]
+fn a_peer_that_gets_no_writes_is_unready_although_its_neighbours_have_slow_disks() {
+    let mut net = with_slow_disks(4);
+    net.run_for(10 * SECOND);
+    let stuck = net.peers[3];
+    net.world.conditions.black_hole |= 1 << stuck;
+    let is_behind = |net: &Deployment| net.obstacle(stuck).is_some_and(|why| why.contains("write"));
+    assert!(net.run_until(90 * SECOND, is_behind).is_some(), "{:?}", net.obstacle(stuck));
+}
+
+#[test]
 fn each_node_names_only_the_member_with_the_slow_link_until_that_has_recovered() {
     for (number, limp) in [(0, Limp::Downlink(0.6)), (1, Limp::Uplink(0.3))] {
         let case = Case::of_five(limp, &[2]);

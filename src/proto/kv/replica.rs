@@ -16,6 +16,7 @@ use super::view::View;
 pub use super::write::Edit;
 use super::write::{Version, Write};
 pub use crate::compat::proto::kv_replica::*;
+use crate::proto::base::address::Incarnation;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::limits::Limit;
@@ -161,7 +162,10 @@ pub struct Replication {
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
-    is_recovered: bool,
+    /// The incarnations of the run at this address that has left the disk, and of the present run.
+    kept_runs: Option<(Incarnation, Incarnation)>,
+    /// The latest incarnation before the present run that a seed has named.
+    earlier_incarnation: Option<Incarnation>,
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
@@ -193,7 +197,8 @@ impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
             is_name_kept: !store.name().is_empty(),
-            is_recovered: false,
+            kept_runs: None,
+            earlier_incarnation: None,
             revision: 0,
             earlier_runs: VersionVector::new(),
             store,
@@ -313,8 +318,13 @@ impl Replication {
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
-        let address = |name| replica_name::run_of(name).map(|(address, _)| address);
-        self.is_recovered = self.is_name_kept && address(self.store.name()) == address(&fresh_name);
+        if let Some((kept_at, kept)) = replica_name::run_of(self.store.name())
+            && let Some((at, present)) = replica_name::run_of(&fresh_name)
+            && self.is_name_kept
+            && kept_at == at
+        {
+            self.kept_runs = Some((kept, present));
+        }
         self.rename(turn, fresh_name);
         // The clients of the last run may have read them.
         self.mark_all_shown();
@@ -323,10 +333,17 @@ impl Replication {
         self.schedule_expiry();
     }
 
-    /// Whether this replica has started with the disk of a synced run at its address. A write leaves only once it is on
-    /// that disk, so no other member has further writes of this address.
+    /// Notes an incarnation that a seed has known when this peer registered.
+    pub(crate) fn note_earlier_incarnation(&mut self, earlier: Incarnation) {
+        if self.kept_runs.is_some_and(|(_, present)| earlier < present) {
+            self.earlier_incarnation = self.earlier_incarnation.max(Some(earlier));
+        }
+    }
+
+    /// Whether this replica has started with the disk of the last run at its address, and not with a backup of an earlier
+    /// one. A write leaves only once it is on that disk, so no other member has further writes of this address.
     pub(crate) fn is_recovered(&self) -> bool {
-        self.is_recovered
+        self.kept_runs.zip(self.earlier_incarnation).is_some_and(|((kept, _), last)| last <= kept)
     }
 
     fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {

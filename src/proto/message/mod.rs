@@ -141,6 +141,8 @@ pub enum Envelope {
     Poll(Box<poll::RelayedPoll>),
     /// A member lags or has a slow disk, or has recovered. Since protocol version 16.
     Slow(Box<slowness::SlowReport>),
+    /// The incarnation that a seed has known before the one that registers. Since protocol version 16.
+    EarlierIncarnation(address::Incarnation),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.

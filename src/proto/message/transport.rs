@@ -108,7 +108,7 @@ impl Envelope {
                 Progress::Size { .. } => (VERSION_14, AHEAD),
                 Progress::AskSize => (VERSION_14, IN_TURN),
             },
-            Self::Poll(_) | Self::Slow(_) => (VERSION_16, AHEAD),
+            Self::Poll(_) | Self::Slow(_) | Self::EarlierIncarnation(_) => (VERSION_16, AHEAD),
             Self::Needs(_) => (VERSION_13, AHEAD),
             Self::ListLookup(_) => (VERSION_13, IN_TURN),
             Self::Ordered(message) => match **message {

@@ -321,6 +321,10 @@ impl PeerMachine {
                 self.gossip.expect_since(cx.now(), ended);
                 Ok(())
             }
+            (Session::Seed(_), Envelope::EarlierIncarnation(earlier)) => {
+                self.replica.note_earlier_incarnation(earlier);
+                Ok(())
+            }
             (Session::Neighbour(peer), message) => {
                 self.link_received(Remote { conn, addr: peer }, message)
             }
@@ -600,6 +604,7 @@ impl PeerMachine {
             | Envelope::ToClaimant(_)
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
+            | Envelope::EarlierIncarnation(_)
             | Envelope::DiskStalled(_)
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)

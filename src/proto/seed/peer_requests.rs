@@ -393,6 +393,7 @@ fn register(
     if let Some(known) = known {
         let ended = known.ended_before(cx.turn.wall(), cx.electorate.suspect_timeout());
         cx.turn.send(request.conn, Envelope::EarlierRun { ended });
+        cx.turn.send(request.conn, Envelope::EarlierIncarnation(known.incarnation));
     }
     propose(cx, request, ChangeKind::Join, at, peer, identity, incarnation);
 }
