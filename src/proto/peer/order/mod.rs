@@ -186,7 +186,9 @@ impl OriginQueue {
                 notices.add_own(now, Cargo::Message(tag, numbers.start));
             }
         }
-        let is_awaited = |cargo: &Cargo| matches!(cargo, Cargo::Message(of, number) if *of == tag && numbers.contains(number));
+        // The sender serves its other neighbours with the message before, and only then goes on with the missing one.
+        let in_line = numbers.start.saturating_sub(u64::from(!numbers.is_empty()))..numbers.end;
+        let is_awaited = |cargo: &Cargo| matches!(cargo, Cargo::Message(of, number) if *of == tag && in_line.contains(number));
         self.progress = self.progress.max(notices.last_of(is_awaited).unwrap_or_default());
     }
 }
