@@ -153,8 +153,12 @@ impl SeedConnections {
     }
 
     /// Dials the seeds once more whose dials are long overdue. The first dial keeps its place in the queue of a busy seed,
-    /// but another program may have accepted it before the seed started.
+    /// but another program may have accepted it before the seed started. If several seeds are all silent they are busy,
+    /// and further dials of a whole fleet would only add to their work.
     pub fn dial_overdue(&mut self, cx: &mut Context) {
+        if self.seeds.len() > 1 && self.seeds.values().all(|known| known.dialling.is_some()) {
+            return;
+        }
         for (seed, known) in self.seeds.iter_mut().filter(|(_, known)| known.dialling.is_some()) {
             if cx.now() >= known.dialled + SPARE_DIALS.after(known.spares) {
                 (known.spares, known.dialled) = (known.spares + 1, cx.now());
