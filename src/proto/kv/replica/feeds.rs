@@ -81,7 +81,7 @@ impl StreamQueue {
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
-    /// Bytes that the neighbour gets if it accepts the open offer.
+    /// Bytes that the neighbour gets if it accepts an offer. None once it has got them.
     offered: Option<usize>,
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
@@ -384,7 +384,8 @@ impl Replication {
             Exchange::Decline(theirs) => {
                 let Some(feed) = self.feeds.links.get_mut(&conn) else { return Ok(()) };
                 feed.is_behind &= !self.store.is_covered_by(theirs);
-                (feed.offered, feed.next_offer) = (None, turn.now + DECLINED_PAUSE);
+                // An offer that was repeated over a slow link may still be accepted.
+                feed.next_offer = turn.now + DECLINED_PAUSE;
             }
             Exchange::End => {
                 if self.feeds.end_source(turn.now, conn) {
