@@ -412,6 +412,12 @@ impl Uplink {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
+    /// The bytes that a link has last carried in a second, but enough to measure it again. Unlimited until it is measured.
+    pub fn bytes_of_a_second(&self, conn: Conn) -> usize {
+        let rate = self.links.get(&conn).map(|link| link.served_rate.0).filter(|rate| *rate > 0);
+        rate.and_then(|rate| usize::try_from(rate).ok()).unwrap_or(usize::MAX).max(WINDOW)
+    }
+
     pub fn is_link_busy(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
     }

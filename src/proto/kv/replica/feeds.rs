@@ -101,6 +101,8 @@ struct Feed {
     /// When it was last pinged beside a slow source, and the time of the last ping that it has answered promptly.
     pinged: Time,
     prompt_ping: Time,
+    /// The time that its last answer to a ping has taken, with all queues.
+    ping_time: Duration,
 }
 
 /// The writes of an offer that was declined in favour of the tree.
@@ -135,11 +137,14 @@ struct Source {
     /// Bytes of the writes that have arrived, and of the message that is arriving.
     bytes: u64,
     arriving: u64,
+    /// The time for which its bytes may wait in queues. Behind a thin link, all sources would seem silent without it.
+    queueing: Duration,
 }
 
 impl Source {
     fn end(&self) -> Time {
-        let end = self.progress + SOURCE_SILENCE + self.progress.since(self.since) / 2;
+        let end =
+            self.progress + SOURCE_SILENCE + self.queueing + self.progress.since(self.since) / 2;
         end.min(self.since + MAX_SOURCE_TIME)
     }
 }
@@ -347,8 +352,10 @@ impl Replication {
         cwnd: usize,
     ) {
         self.feeds.owing.remove(&conn);
-        self.feeds.links.entry(conn).or_default().offered = Some(FRAME + cwnd);
-        uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
+        // Only a whole frame is applied, and all else on the link waits behind it.
+        let bytes = FRAME.min(uplink.bytes_of_a_second(conn));
+        self.feeds.links.entry(conn).or_default().offered = Some(bytes + cwnd);
+        uplink.begin_offer(turn, Traffic::Writes, conn, bytes, false);
         turn.send(conn, Exchange::Offer(self.deliverable()));
     }
 
@@ -372,6 +379,11 @@ impl Replication {
                         progress: turn.now,
                         bytes: 0,
                         arriving: 0,
+                        queueing: self
+                            .feeds
+                            .links
+                            .get(&conn)
+                            .map_or(Duration::ZERO, |feed| 2 * feed.ping_time),
                     };
                     self.timers.set_earlier(ReplicaTimer::SourceSilent, source.end());
                     self.feeds.sources.insert(conn, source);
@@ -422,6 +434,7 @@ impl Replication {
     /// Handles the answer to a ping, which has taken this long.
     pub(crate) fn ping_answered(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, took: Duration) {
         let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+        feed.ping_time = took;
         if feed.prompt_ping < feed.pinged && took <= PROMPT_ANSWER + feed.round_trips {
             feed.prompt_ping = turn.now.saturating_sub(took);
             // The neighbour then repeats its offer.
