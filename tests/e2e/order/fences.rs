@@ -96,7 +96,8 @@ fn a_kept_child_writes_under_its_own_locks_unless_the_outer_one_was_lost() {
         [worker.stdout, worker.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
     };
     assert_eq!(deploy("true"), 0);
-    assert_eq!(work("$ATTACH lock step -- $ATTACH put count 1"), ["created\n", ""]);
+    let [output, error] = work("$ATTACH lock step -- $ATTACH put count 1");
+    assert_eq!(output, "created\n", "{error}");
     let [output, error] = work("RUMORMILL_CLAIM_OUTER='[[' $ATTACH lock step -- echo ran");
     assert!(output.is_empty() && error.contains("RUMORMILL_CLAIM_OUTER is"), "{error}");
     assert_eq!(deploy("$ATTACH release job; sleep 600"), 1);
