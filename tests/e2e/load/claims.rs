@@ -21,9 +21,16 @@ fn a_claim_with_metadata_in_its_body_is_served_while_other_requests_are_refused(
     let seen = peer.ask("PUT /kvs/k", &json!({ "value": 1 })).1["causal-metadata"].clone();
     let body = format!("{:3000}", json!({ "causal-metadata": seen }).to_string());
     let waits = request("GET /kvs/k", r#"{"causal-metadata": {"127.0.0.1:1@5": 1}}"#);
-    let _crowd = Crowd::start(addr, 160, Waits, waits);
+    let mut crowds = vec![Crowd::start(addr, 160, Waits, waits.clone())];
     let is_busy = || peer.ask("GET /tags", &Value::Null).0 == 503;
-    until("the peer refuses requests", || is_busy().then_some(()));
+    until("the peer refuses requests", || {
+        let is_full = is_busy();
+        // This question may have had the last place while the rest of the crowd was refused.
+        if !is_full && crowds.len() < 16 {
+            crowds.push(Crowd::start(addr, 1, Waits, waits.clone()));
+        }
+        is_full.then_some(())
+    });
     let (status, grant) = ask_json(addr, "PUT /claims/job?ttl=10m&wait=1m", &body);
     assert_eq!(status, 200, "{grant}");
     for line in ["PUT /claims/job?ttl=10m&", "DELETE /claims/job?"] {
