@@ -16,6 +16,8 @@ use crate::proto::message::{Runs, Tag};
 pub(super) const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
+/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1 Mbit/s.
+pub(crate) const LEAST_RATE: u64 = 125_000;
 /// Time of fetching over which the rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(2);
 /// Least time by which the fetched bytes are divided.

@@ -45,6 +45,7 @@ mod fetching;
 mod progress;
 mod renaming;
 mod shortage;
+mod sources;
 mod steps;
 pub(crate) mod upkeep;
 
@@ -156,6 +157,7 @@ pub struct Replication {
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
+    sources: sources::Sources,
     shortage: Option<shortage::Shortage>,
     /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
     offered_size: u64,
@@ -213,6 +215,7 @@ impl Replication {
             jobs: steps::Jobs::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
+            sources: sources::Sources::default(),
             shortage: None,
             offered_size: 0,
             announcements: progress::Announcements::default(),
@@ -641,7 +644,8 @@ impl Replication {
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
-        if self.feeds.link_down(conn) {
+        self.feeds.link_down(conn);
+        if self.sources.link_down(conn) {
             self.invite_offers(self.now);
         }
         self.neighbours.link_down(conn);
@@ -734,7 +738,7 @@ impl Replication {
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
         self.note_deletes(turn.now, &writes);
-        self.feeds.count_received(conn, &writes);
+        self.sources.count_received(conn, &writes);
         if self.durability.is_far_behind() {
             turn.over_limit(Limit::Unwritten, None);
             return Ok(());
@@ -850,6 +854,7 @@ impl Replication {
         self.counters.received += applied.len() as u64;
         let keys = self.persist_applied(turn, &applied);
         self.notify_follower(turn, (keys, 0));
+        self.sources.mark_applied(turn.now, conn);
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.

@@ -82,7 +82,7 @@ impl Replication {
                 }
                 *due = raised;
                 // While pushes arrive, these writes are probably on their way too.
-                let waits = self.feeds.is_pushed(turn.now)
+                let waits = self.sources.is_pushed(turn.now)
                     || self.neighbours.was_just_asked(turn.now, conn);
                 match waits {
                     true => self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY),
