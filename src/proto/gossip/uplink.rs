@@ -36,6 +36,8 @@ pub(super) const WINDOW: usize = 32 << 10;
 const SHARED_WINDOW: usize = LARGE;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
 const LONG_TRANSFER: u64 = 24 << 10;
+/// Factor by which a frame of writes may exceed the longest transfer before it.
+const FRAME_GROWTH: u64 = 4;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
@@ -116,6 +118,8 @@ struct Outflow {
     last_receipt: Time,
     /// Whether that receipt was late. None before the first one.
     was_late: Option<bool>,
+    /// Bytes of the next frame of writes. None before the first receipt.
+    frame: Option<u64>,
     /// The serial of the last mark.
     serial: u64,
     /// Whether a receipt was requested in this turn.
@@ -412,10 +416,11 @@ impl Uplink {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
-    /// The bytes that a link has last carried in a second, but enough to measure it again. Unlimited until it is measured.
-    pub fn bytes_of_a_second(&self, conn: Conn) -> usize {
-        let rate = self.links.get(&conn).map(|link| link.served_rate.0).filter(|rate| *rate > 0);
-        rate.and_then(|rate| usize::try_from(rate).ok()).unwrap_or(usize::MAX).max(WINDOW)
+    /// The bytes that a link is known to carry within a second. Like TCP's window they begin small, and grow with each
+    /// transfer.
+    pub fn frame_bytes(&self, conn: Conn) -> usize {
+        let frame = self.links.get(&conn).and_then(|link| link.frame);
+        frame.map_or(LARGE, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
     }
 
     pub fn is_link_busy(&self, conn: Conn) -> bool {
@@ -597,8 +602,11 @@ impl Uplink {
             if mark.was_offered {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
+            let rate = rate_of(bytes, now.since(since));
+            let grown = link.frame.unwrap_or(0).max(FRAME_GROWTH * bytes).max(LARGE as u64);
+            link.frame = Some(if was_late { grown.min(rate) } else { grown });
             if mark.was_offered && bytes >= LONG_TRANSFER {
-                link.served_rate = (rate_of(bytes, now.since(since)), now);
+                link.served_rate = (rate, now);
             }
             (link.confirmed, link.last_receipt, link.was_late) = (mark.total, now, Some(was_late));
             (link.marked_count, link.passed) = (link.marked_count - mark.count, 0);

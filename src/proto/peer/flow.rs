@@ -215,6 +215,10 @@ impl PeerMachine {
         let conn = link.conn;
         match &message {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => self.gossip.uplink.end_offer(conn),
+            // The offer may have waited behind payloads, whose receipt has now shown the rate of the link.
+            ReplicaMessage::Exchange(Exchange::Accept(_)) => {
+                self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(conn));
+            }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
                 // A new replica knows no rates yet, and would fetch a whole snapshot from a slow member.
                 let is_avoided = self.cx.is_starting && self.cx.is_slow(&link.addr);

@@ -64,8 +64,10 @@ impl StreamQueue {
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
-    /// Bytes that the neighbour gets if it accepts an offer. None once it has got them.
+    /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got them.
     offered: Option<usize>,
+    /// Bytes of that frame.
+    frame: usize,
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
     accepted_with: Option<u64>,
@@ -225,11 +227,15 @@ impl Replication {
         cwnd: usize,
     ) {
         self.feeds.owing.remove(&conn);
-        // Only a whole frame is applied, and all else on the link waits behind it.
-        let bytes = FRAME.min(uplink.bytes_of_a_second(conn));
-        self.feeds.links.entry(conn).or_default().offered = Some(bytes + cwnd);
-        uplink.begin_offer(turn, Traffic::Writes, conn, bytes, false);
+        self.feeds.links.entry(conn).or_default().offered = Some(cwnd);
+        uplink.begin_offer(turn, Traffic::Writes, conn, FRAME, false);
         turn.send(conn, Exchange::Offer(self.deliverable()));
+    }
+
+    /// Fits the next frame to the bytes that its link carries. Only a whole frame is applied, and all else on the link
+    /// waits behind it.
+    pub(crate) fn fit_frame(&mut self, conn: Conn, bytes: usize) {
+        self.feeds.links.entry(conn).and_modify(|feed| feed.frame = FRAME.min(bytes));
     }
 
     /// Handles a step of an offer. Returns a breach if its context is invalid.
@@ -278,14 +284,15 @@ impl Replication {
         if let Some(feed) = feed
             && let Some(bytes) = feed.offered.take()
         {
+            let frame = feed.frame;
             let is_fruitless = feed.accepted_with.replace(theirs.total()) == Some(theirs.total());
             // A neighbour that keeps nothing gets one frame, however much its link could carry.
             let has_more = if is_fruitless {
-                self.send_lacking(turn, conn, theirs, None, FRAME)
+                self.send_lacking(turn, conn, theirs, None, frame)
             } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {
                 Some(false)
             } else {
-                self.send_lacking(turn, conn, theirs, None, bytes)
+                self.send_lacking(turn, conn, theirs, None, frame + cwnd)
             };
             let feed = self.feeds.links.entry(conn).or_default();
             feed.is_behind = has_more != Some(false);
