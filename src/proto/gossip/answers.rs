@@ -73,8 +73,18 @@ impl Plumtree {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
+    /// A peer that lags asks for offers, because pushes may bring a payload over each of its links. It says so at once:
+    /// the next mark may wait behind many seconds of them.
+    pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {
+        if !std::mem::replace(&mut self.is_lagging, is_lagging) && is_lagging {
+            for conn in self.links.keys().copied().filter(|conn| self.uplink.has(*conn)) {
+                turn.send(conn, Signal::Receipt(0, self.intake(turn.now, conn)));
+            }
+        }
+    }
+
     fn intake(&self, now: Time, conn: Conn) -> Intake {
-        let is_backlogged = self.is_backlogged(now, conn);
+        let is_backlogged = self.is_lagging || self.is_backlogged(now, conn);
         Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 

@@ -204,6 +204,8 @@ pub struct Plumtree {
     pub(super) undelivered_at_trim: SortedMap<Tag, Undelivered>,
     /// Time for which this peer waits for a neighbour that defers every offer.
     pub(super) stall_limit: Duration,
+    /// Whether this peer lags (`peer::lag`).
+    pub(super) is_lagging: bool,
     /// The time until which the last comparisons have used up their share of the processor.
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
@@ -241,6 +243,7 @@ impl Plumtree {
             undelivered: SortedMap::new(),
             undelivered_at_trim: SortedMap::new(),
             stall_limit: Duration::MAX,
+            is_lagging: false,
             compared_until: Time::default(),
             missed: MissedMessages::default(),
             handed: Custody::default(),

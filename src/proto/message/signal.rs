@@ -54,7 +54,7 @@ pub struct Evicted {
 pub struct Intake {
     /// Bytes a second at which it has lately fetched messages. 0 if it has fetched none.
     pub rate: u64,
-    /// Whether it has so much to pass on, or to put in order, that messages have to be offered to it, and not pushed.
+    /// Whether it lags, or has so much to pass on or to put in order that payloads have to be offered, and not pushed.
     pub is_backlogged: bool,
 }
 

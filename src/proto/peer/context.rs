@@ -301,6 +301,11 @@ impl Context {
         self.slow_members.of(self.now, peer).is_slow()
     }
 
+    /// Whether a member has reported that it is behind the others.
+    pub fn lags(&self, peer: &Addr) -> bool {
+        !self.slow_members.of(self.now, peer).lag.is_zero()
+    }
+
     /// Passes a message to all neighbours that understand it, except the one `from` which it has come.
     pub fn flood(&mut self, from: Option<Conn>, message: Envelope) {
         let mut links = self.links();

@@ -750,6 +750,7 @@ impl PeerMachine {
             Part::Tags => self.tags.wake(&mut self.cx),
             Part::Lag => {
                 if let Some(report) = self.lag.wake(cx, &self.gossip, &self.replica, &self.copies) {
+                    self.gossip.set_lagging(&mut cx.turn(), !report.slowness.lag.is_zero());
                     let seeds =
                         cx.connections.matching(|session| matches!(session, Session::Seed(_)));
                     cx.turn().send_many(seeds, Envelope::Slow(Box::new(report)));
