@@ -988,10 +988,9 @@ impl Replication {
         if !self.store.is_covered_by(theirs) {
             self.repair(turn, conn, theirs, paths);
         }
-        let asked_just_now = self.neighbours.was_just_asked(turn.now, conn);
-        if !self.store.covers(theirs) && (answer || !asked_just_now) {
-            self.neighbours.record_asked(turn.now, conn);
-            self.send_context(turn, conn, false);
+        if !self.store.covers(theirs) && (answer || !self.neighbours.was_just_asked(turn.now, conn))
+        {
+            self.ask_for_writes(turn, conn);
         }
     }
 
@@ -1037,7 +1036,9 @@ impl Replication {
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
                 ReplicaTimer::Announce | ReplicaTimer::SourceOutrun => {
                     for conn in paths.all.clone() {
-                        self.send_context(turn, conn, false);
+                        if !self.sources.awaits_offer(turn.now, conn) {
+                            self.send_context(turn, conn, false);
+                        }
                     }
                 }
             }

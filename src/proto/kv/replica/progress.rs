@@ -100,8 +100,7 @@ impl Replication {
             self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
         }
         if !self.store.covers(&was_due) {
-            self.neighbours.record_asked(turn.now, conn);
-            self.send_context(turn, conn, false);
+            self.ask_for_writes(turn, conn);
         }
     }
 }

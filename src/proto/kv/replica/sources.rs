@@ -46,6 +46,8 @@ struct Supplier {
     /// When it was last pinged beside a slow source, and the time of the last ping that it has answered promptly.
     pinged: Time,
     prompt_ping: Time,
+    /// When this replica has asked it for writes, unless an offer has come since.
+    asked: Option<Time>,
     /// The time that its last answer to a ping has taken, with all queues.
     ping_time: Duration,
 }
@@ -92,6 +94,13 @@ impl Sources {
     /// Whether pushed writes have arrived a moment ago.
     pub fn is_pushed(&self, now: Time) -> bool {
         now.since(self.last_push) < ANNOUNCE_DELAY
+    }
+
+    /// Whether a neighbour has been asked for writes a moment ago. Its offer will name all that it has by then, so
+    /// further requests would only fill a thin link.
+    pub fn awaits_offer(&self, now: Time, conn: Conn) -> bool {
+        let asked = self.suppliers.get(&conn).and_then(|supplier| supplier.asked);
+        asked.is_some_and(|at| now.since(at) < SOURCE_SILENCE)
     }
 
     /// Counts writes that have arrived over a link.
@@ -212,6 +221,19 @@ impl Replication {
         }
     }
 
+    /// Sends the context to a neighbour that has missing writes, so that it offers them.
+    pub(super) fn ask_for_writes(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        self.neighbours.record_asked(turn.now, conn);
+        if !self.sources.awaits_offer(turn.now, conn) {
+            if self.backlog.is_empty()
+                && let Some(supplier) = self.sources.suppliers.get_mut(&conn)
+            {
+                supplier.asked = Some(turn.now);
+            }
+            self.send_context(turn, conn, false);
+        }
+    }
+
     /// Announces the context soon, so that neighbours repeat the offers that were declined.
     pub(super) fn invite_offers(&mut self, now: Time) {
         self.timers.set_if_unset(ReplicaTimer::Announce, now + ANNOUNCE_DELAY);
@@ -234,6 +256,7 @@ impl Replication {
         let (outrun_at, is_prompt) = (self.sources.outrun_at(conn), self.sources.is_prompt(conn));
         let supplier = self.sources.suppliers.entry(conn).or_default();
         let expected = supplier.expected.take();
+        supplier.asked = None;
         supplier.awaited.take_if(|awaited| self.store.covers(&awaited.context));
         if self.store.covers(theirs)
             || self.store.name().is_empty()
