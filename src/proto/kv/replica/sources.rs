@@ -88,6 +88,8 @@ pub(super) struct Sources {
     active: SortedMap<Conn, Source>,
     /// Time at which a pushed write was last applied.
     last_push: Time,
+    /// Since when one fetch has followed the other, and when the last one has ended.
+    busy: (Time, Time),
 }
 
 impl Sources {
@@ -113,6 +115,9 @@ impl Sources {
 
     /// Begins a fetch, and returns the time at which it ends unless bytes arrive.
     fn begin_source(&mut self, now: Time, conn: Conn, offered: &VersionVector) -> Time {
+        if self.active.is_empty() && now.since(self.busy.1) >= ANNOUNCE_DELAY {
+            self.busy.0 = now;
+        }
         let queueing = 2 * self.suppliers.entry(conn).or_default().ping_time;
         let source = Source {
             offered: offered.clone(),
@@ -132,6 +137,7 @@ impl Sources {
         let Some(Source { since, bytes, .. }) = self.active.remove(&conn) else { return false };
         let (supplier, took) = (self.suppliers.entry(conn).or_default(), now.since(since));
         let rate = fetch_rate(bytes, took);
+        self.busy.1 = now;
         // A short fetch shows only that the link is at least that fast.
         supplier.rate = if took > MAX_DELAY {
             Some(rate)
@@ -151,14 +157,21 @@ impl Sources {
     }
 
     /// The time from which all sources are much slower than the neighbour at `conn`, unless more of their bytes arrive.
-    fn outrun_at(&self, conn: Conn) -> Option<Time> {
-        let slow = self.suppliers.get(&conn)?.rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
+    ///
+    /// Only a fetch shows the rate of a neighbour. So one that `has_several` missing writes gets a trial.
+    fn outrun_at(&self, conn: Conn, has_several: bool) -> Option<Time> {
+        let Supplier { rate, round_trips, .. } = *self.suppliers.get(&conn)?;
+        let slow = rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
+        let trial = (rate.is_none() && has_several).then(|| self.busy.0 + SOURCE_SILENCE);
         let mut latest = Time::default();
         for (other, source) in self.active.iter().filter(|(other, _)| **other != conn) {
-            let start = source.since + SOURCE_START + self.suppliers.get(other)?.round_trips;
-            latest = latest.max(
-                start + duration_of((source.bytes + source.arriving).max(LARGE as u64 / 2), slow),
-            );
+            // A source may seem far only because it limps. It gets no more time than this neighbour would need.
+            let start = source.since
+                + SOURCE_START
+                + self.suppliers.get(other)?.round_trips.min(round_trips);
+            let outrun =
+                start + duration_of((source.bytes + source.arriving).max(LARGE as u64 / 2), slow);
+            latest = latest.max(trial.map_or(outrun, |trial| outrun.min(trial.max(start))));
         }
         Some(latest)
     }
@@ -253,7 +266,10 @@ impl Replication {
     fn accepts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) -> bool {
         let now = turn.now;
         let (is_pushed, awaits_room) = (self.sources.is_pushed(now), self.awaits_room(now));
-        let (outrun_at, is_prompt) = (self.sources.outrun_at(conn), self.sources.is_prompt(conn));
+        let (outrun_at, is_prompt) = (
+            self.sources.outrun_at(conn, self.store.count_missing(theirs) > 1),
+            self.sources.is_prompt(conn),
+        );
         let supplier = self.sources.suppliers.entry(conn).or_default();
         let expected = supplier.expected.take();
         supplier.asked = None;
