@@ -220,8 +220,10 @@ impl PeerMachine {
                 self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
-                // A new replica knows no rates yet, and would fetch a whole snapshot from a slow member.
-                let is_avoided = self.cx.is_starting && self.cx.is_slow(&link.addr);
+                // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
+                let is_avoided = self.cx.is_starting
+                    && self.cx.is_slow(&link.addr)
+                    && !self.replica.knows_rate(conn);
                 self.replica.set_patience(
                     conn,
                     self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE)),

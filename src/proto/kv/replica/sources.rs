@@ -196,6 +196,11 @@ impl Sources {
 }
 
 impl Replication {
+    /// Whether a fetch has shown the rate of a neighbour.
+    pub(crate) fn knows_rate(&self, conn: Conn) -> bool {
+        self.sources.suppliers.get(&conn).is_some_and(|supplier| supplier.rate.is_some())
+    }
+
     /// Sets how long the offers of a neighbour are declined in favour of others, and the allowance for its distance.
     pub(crate) fn set_patience(
         &mut self,
