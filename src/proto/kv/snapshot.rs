@@ -115,8 +115,8 @@ pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots served at the same time. Each one keeps a point-in-time copy of the
-/// store in memory.
+/// Maximum number of snapshots served at the same time, and of further ones to neighbours that lag. Each one keeps a
+/// point-in-time copy of the store in memory.
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;
@@ -190,13 +190,24 @@ pub(super) struct SnapshotTransfers {
     finished: SortedMap<Conn, u64>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
+    /// The links to neighbours that lag. Their transfers may take long, and keep no other neighbour waiting.
+    pub lagging: Vec<Conn>,
 }
 
 impl Default for SnapshotTransfers {
     fn default() -> Self {
         let (serving, begun, finished) = Default::default();
         let garbage = Garbage::default();
-        Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun, finished, garbage }
+        Self {
+            lagging: Vec::new(),
+            fetching: None,
+            limit: MAX_FETCHED,
+            rounds: 0,
+            serving,
+            begun,
+            finished,
+            garbage,
+        }
     }
 }
 
@@ -284,7 +295,9 @@ impl SnapshotTransfers {
         if self.serving.len() >= MAX_SERVED {
             self.end_serving(|_, serving| serving.is_slow(now));
         }
-        let has_room = self.serving.len() < MAX_SERVED || self.serving.contains_key(&conn);
+        let lags = |conn: &Conn| self.lagging.contains(conn);
+        let ahead = self.serving.keys().filter(|other| lags(&conn) || !lags(other));
+        let has_room = ahead.count() < MAX_SERVED || self.serving.contains_key(&conn);
         has_room && !self.begun.contains_key(&conn)
     }
 }

@@ -230,6 +230,10 @@ impl PeerMachine {
                     self.gossip.uplink.round_trips(conn),
                 );
             }
+            ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. }) => {
+                let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
+                self.replica.set_lagging(lagging.map(|(_, link)| link.conn).collect());
+            }
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);
             }

@@ -270,6 +270,11 @@ impl Replication {
         Ok(())
     }
 
+    /// Sets the links to the neighbours that lag.
+    pub(crate) fn set_lagging(&mut self, conns: Vec<Conn>) {
+        self.transfers.lagging = conns;
+    }
+
     /// Declines a snapshot. The neighbour asks again after the next offer, which is not delayed as fruitless.
     pub(super) fn decline_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, round: u64) {
         turn.send(conn, Exchange::NoSnapshot(round));
@@ -282,7 +287,7 @@ impl Replication {
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let feed = self.feeds.links.get_mut(&conn);
         if let Some(feed) = feed
-            && let Some(bytes) = feed.offered.take()
+            && let Some(cwnd) = feed.offered.take()
         {
             let frame = feed.frame;
             let is_fruitless = feed.accepted_with.replace(theirs.total()) == Some(theirs.total());
