@@ -175,9 +175,14 @@ impl Plumtree {
         Ok(())
     }
 
-    /// The fetches of an origin's messages that are under way, each with its link.
+    /// The fetches of an origin's messages that are under way, each with its link. Those from a neighbour that limps do
+    /// not count, so the messages are also requested from the next one that has them.
     fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
-        let links = self.links.iter().filter(move |(_, link)| link.is_fetching(now));
+        let best = self.links.values().filter_map(|link| link.inflow.last_rate).max().unwrap_or(0);
+        let links = self.links.iter().filter(move |(conn, link)| {
+            link.is_fetching(now)
+                && !link.inflow.is_outrun(now.saturating_sub(self.uplink.round_trips(**conn)), best)
+        });
         let fetches =
             links.flat_map(|(conn, link)| link.inflow.fetches.iter().map(|fetch| (*conn, fetch)));
         fetches.filter(move |(_, fetch)| fetch.tag == *tag)
@@ -207,7 +212,7 @@ impl Plumtree {
             let limit = MAX_DELAY + self.uplink.round_trips(**other);
             link.is_fetching(now)
                 && link.inflow.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit)
-                && !link.inflow.is_much_slower_than(&offering.inflow)
+                && !link.inflow.is_much_slower_than(now, &offering.inflow)
         });
         offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }

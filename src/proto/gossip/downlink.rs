@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::uplink::SLOW_FACTOR;
+use super::uplink::{SLOW_FACTOR, duration_of};
 use super::window::rate_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -51,7 +51,7 @@ pub(super) struct Inflow {
     /// Time at which a part of a message last arrived.
     pub arriving: Time,
     /// Bytes a second of the last fetch.
-    last_rate: Option<u64>,
+    pub last_rate: Option<u64>,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
@@ -72,11 +72,27 @@ impl Inflow {
         Some(fetch)
     }
 
-    /// Whether this link was so much slower than another one that its sender must be the limit.
-    pub fn is_much_slower_than(&self, other: &Self) -> bool {
-        self.last_rate
-            .zip(other.last_rate)
-            .is_some_and(|(own, other)| own < other / u64::from(SLOW_FACTOR))
+    /// Whether a long message is arriving that may answer a request, because no offer explains it.
+    pub fn is_answering(&self, now: Time) -> bool {
+        self.fetches.is_empty() && self.ended < self.arriving && now < self.arriving + FETCH_SILENCE
+    }
+
+    /// Whether this link is so much slower than another one that its sender must be the limit.
+    pub fn is_much_slower_than(&self, now: Time, other: &Self) -> bool {
+        let at_most = self
+            .fetches
+            .front()
+            .map(|fetch| fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
+        let slow = other.last_rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
+        self.last_rate.into_iter().chain(at_most).any(|rate| rate < slow)
+    }
+
+    /// Whether the fetches take so long that they would be better made over a link with the `best` rate.
+    pub fn is_outrun(&self, now: Time, best: u64) -> bool {
+        let slow = best.min(LEAST_RATE) / u64::from(SLOW_FACTOR);
+        self.fetches.front().is_some_and(|fetch| {
+            now > fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow)
+        })
     }
 
     /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.
