@@ -190,10 +190,9 @@ impl Plumtree {
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.
     pub(super) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
-        let requested = self
-            .missing
-            .requested(tag)
-            .filter(|(conn, _)| self.links.get(conn).is_some_and(|link| link.is_answering(now)));
+        let requested = self.missing.requested(tag).filter(|(conn, _)| {
+            self.links.get(conn).is_some_and(|link| link.inflow.is_answering(now))
+        });
         let all =
             self.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs)).chain(requested);
         let mut runs: Runs = all

@@ -13,7 +13,7 @@ use crate::proto::message::{Runs, Tag};
 
 /// Silence of a link after which its fetches are given up, in addition to half the time for which they
 /// have made progress. TCP pauses for a while after it has lost several packets.
-pub(super) const FETCH_SILENCE: Duration = Duration::from_secs(1);
+const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
 /// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1 Mbit/s.
@@ -50,6 +50,8 @@ pub(super) struct Inflow {
     pub answers: u64,
     /// Time at which a part of a message last arrived.
     pub arriving: Time,
+    /// Time at which the last fetch has ended.
+    ended: Time,
     /// Bytes a second of the last fetch.
     pub last_rate: Option<u64>,
     /// Whether this peer has requested a stream.
@@ -68,6 +70,7 @@ impl Inflow {
     pub fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
         self.fetches.front().filter(|fetch| fetch.serial <= served)?;
         let fetch = self.fetches.pop_front()?;
+        self.ended = now;
         self.last_rate = Some(fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
         Some(fetch)
     }

@@ -151,7 +151,8 @@ impl Plumtree {
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
         let (now, delay) = (turn.now, self.graft_delay());
         for tag in tags {
-            let is_answering = |conn| self.links.get(&conn).map(|link| link.is_answering(now));
+            let is_answering =
+                |conn| self.links.get(&conn).map(|link| link.inflow.is_answering(now));
             self.missing.update(now, tag, self.list.seen(&tag), is_answering);
             if self
                 .lowest_expected(now, &tag)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::MAX_AGE;
-use super::downlink::{FETCH_SILENCE, Inflow};
+use super::downlink::Inflow;
 use super::origins::OriginState;
 use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::reconcile::Comparison;
@@ -86,11 +86,6 @@ impl Link {
     pub fn batch_size(&self, bytes: usize, extra: usize) -> BatchSize {
         let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
         BatchSize { count, large_bytes: WINDOW + bytes, small_bytes: WINDOW + bytes + extra }
-    }
-
-    /// Whether a long message is arriving that may answer a request, because no offer explains it.
-    pub fn is_answering(&self, now: Time) -> bool {
-        self.inflow.fetches.is_empty() && now < self.inflow.arriving + FETCH_SILENCE
     }
 
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin

@@ -16,6 +16,8 @@ use crate::proto::message::{Runs, Tag};
 const MAX_RUNS_OF_LINK: usize = 4_096;
 /// Interval at which messages on their way are checked. Their link may have been lost.
 pub(super) const RECHECK: Duration = Duration::from_millis(200);
+/// Longest time before the next neighbour is asked. The one before may lack the messages, and their delivery is waiting.
+const MAX_ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Missing messages that one neighbour has.
 #[derive(Debug)]
@@ -138,7 +140,7 @@ impl Missing {
                 }
             }
             // Back off exponentially, because a neighbour may be slow under load.
-            let due = now + delay.saturating_mul(2 << (*failures).min(5));
+            let due = now + delay.saturating_mul(2 << (*failures).min(5)).min(MAX_ANSWER_TIME);
             let requested = requests.iter().cloned();
             sources.extend(requested.map(|(conn, runs)| Source {
                 conn,
@@ -187,6 +189,20 @@ impl Missing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_next_neighbour_is_asked_soon_after_any_number_of_failures() {
+        let (mut missing, tag, mut now) = (Missing::default(), [1; 8], Time::default());
+        (1..10).for_each(|conn| assert!(missing.add(conn, tag, vec![(1, 1)], now)));
+        for conn in 1..10 {
+            missing.update(now, tag, &RunSet::default(), |_| Some(false));
+            assert_eq!(
+                missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1)),
+                [(conn, vec![(1, 1)])]
+            );
+            now = now + MAX_ANSWER_TIME;
+        }
+    }
 
     #[test]
     fn runs_that_arrivals_split_stay_within_the_limit_of_their_link() {

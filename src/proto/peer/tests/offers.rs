@@ -40,8 +40,12 @@ impl Stage {
 
     /// Offers message 1 of another peer, and returns whether it is requested.
     fn offer(&mut self, conn: Conn) -> bool {
+        self.offer_number(conn, 1)
+    }
+
+    fn offer_number(&mut self, conn: Conn, number: u64) -> bool {
         let (tag, bytes) = (tag(&addr(9), 7), LARGE as u64);
-        let offer = Offer { tag, held_from: 0, dropped_from: 0, bytes, runs: vec![(1, 1)] };
+        let offer = Offer { tag, held_from: 0, dropped_from: 0, bytes, runs: vec![(number, 1)] };
         self.hear(conn, Signal::Offer(offer));
         let answer = self.take_signals().into_iter().find_map(|(to, signal)| match signal {
             Signal::Answer(signal::Answer { wanted, .. }) if to == conn => Some(!wanted.is_empty()),
