@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::MAX_AGE;
 use super::list::MessageList;
 use super::origins::MAX_GROUPS;
+use super::room::MAX_STALL;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;
@@ -40,6 +41,8 @@ struct Dropped {
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
+    /// The last number of the gap that was offered, and when. Under load the next such offer may take longer than `GRACE`.
+    closing: (u64, Time),
     /// The number at which the first report began.
     reported_from: Option<u64>,
     /// The last notice of evictions, and when it arrived.
@@ -48,7 +51,14 @@ struct Dropped {
 
 impl Dropped {
     fn new(from: u64, below: u64) -> Self {
-        Self { from, below, offered: u64::MAX, reported_from: None, notice: None }
+        Self {
+            from,
+            below,
+            offered: u64::MAX,
+            closing: (u64::MAX, Time::default()),
+            reported_from: None,
+            notice: None,
+        }
     }
 
     /// The lowest evicted number that may have been published at `since` or later.
@@ -126,6 +136,9 @@ impl MissedMessages {
         }
         dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some((evicted, now));
+        if let Some(origin) = origin.filter(|origin| origin.offered.0 < dropped.below) {
+            dropped.closing = origin.offered;
+        }
         Ok(Some(now + GRACE))
     }
 
@@ -160,6 +173,9 @@ impl MissedMessages {
         }
         if let (Some(dropped), Some(needed)) = (self.origins.get_mut(&tag), needed) {
             dropped.offered = dropped.offered.min(needed);
+            if needed < dropped.below {
+                dropped.closing = (needed, now);
+            }
         }
         has_gap.then(|| now + GRACE)
     }
@@ -175,7 +191,8 @@ impl MissedMessages {
     ) -> Option<Time> {
         let dropped = self.origins.get_mut(&tag)?;
         let offered = std::mem::replace(&mut dropped.offered, u64::MAX);
-        let expected = offered.min(requested.unwrap_or(u64::MAX));
+        let closing = (turn.now < dropped.closing.1 + MAX_STALL).then_some(dropped.closing.0);
+        let expected = requested.into_iter().chain(closing).fold(offered, u64::min);
         let origin = list.origin_of(&tag);
         let noticed = dropped.notice.as_ref().map(|(evicted, _)| evicted.origin);
         let Some(publisher) = origin.map(|origin| origin.addr).or(noticed) else {

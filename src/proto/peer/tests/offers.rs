@@ -96,6 +96,38 @@ fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
     assert!(matches!(wants[..], [(conn, _)] if *conn == other), "{wants:?}");
 }
 
+#[test]
+fn an_offer_is_taken_although_a_neighbour_that_sends_other_messages_was_asked_before() {
+    let mut stage = Stage::new(4, 0);
+    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    stage.hear(one, Message::Broadcast(Broadcast::Have(vec![(tag(&addr(9), 7), vec![(2, 1)])])));
+    stage.pass(Duration::from_millis(160));
+    assert!(stage.offer(one));
+    stage.give(Input::Arriving { conn: one, bytes: 1 });
+    stage.hear(one, Signal::Mark { serial: 1, served: 1 });
+    assert!(stage.offer_number(other, 2));
+}
+
+#[test]
+fn messages_that_a_new_neighbour_has_dropped_are_not_missed_while_another_one_offers_them() {
+    let mut stage = Stage::new(4, 0);
+    let (old, new) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let groups = vec![(1, Duration::ZERO)];
+    stage.hear(
+        new,
+        Signal::Evicted(signal::Evicted { origin: addr(9), life: 7, held_from: 100, groups }),
+    );
+    assert!(stage.offer(old));
+    let mut missed_after = |seconds| {
+        for _ in 0..seconds {
+            stage.pass(Duration::from_secs(1));
+            [old, new].into_iter().for_each(|conn| stage.hear(conn, Message::Ping(0)));
+        }
+        stage.peer.rumors().missed()
+    };
+    assert_eq!([missed_after(8), missed_after(8)], [0, 99]);
+}
+
 /// Offers some writes, and returns the answer.
 fn answer(stage: &mut Stage, conn: Conn) -> Option<Exchange> {
     let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
