@@ -498,15 +498,21 @@ impl Overlay {
     /// the healthy peers are connected among themselves, however many others hang, limp or take no writes.
     fn older_dead_ends(cx: &Context) -> Option<usize> {
         let mine = seniority(&cx.members, &cx.me());
-        // A further link does not help a peer that is slow itself. If all disks are slow, each would link to all others.
         let own = cx.slow_members.of(cx.now(), &cx.me());
-        let keeps_up = own.lag.is_zero() && own.sync.is_zero();
+        // If most members are slow, the load is the cause.
+        let are_few_slow = || 2 * cx.slow_members.all(cx.now()).count() <= cx.members.size();
+        let limps = |peer, count| match own {
+            // If all disks are slow, each peer would link to all others.
+            _ if !own.sync.is_zero() => false,
+            // The cause may be this peer's link, or those of neighbours that do not notice it. One further link shows that.
+            _ if !own.lag.is_zero() => count < cx.config.topology.links && are_few_slow(),
+            _ => cx.is_slow(peer),
+        };
         let mut count = 0;
         for (peer, neighbour) in cx.neighbours.iter() {
             if seniority(&cx.members, peer) < mine {
                 let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
-                let limps = keeps_up && cx.is_slow(peer);
-                if !neighbour.is_hanging && !is_blocked && !limps {
+                if !neighbour.is_hanging && !is_blocked && !limps(peer, count) {
                     return None;
                 }
                 count += 1;
