@@ -166,7 +166,8 @@ impl PeerMachine {
             self.lag.watch(self.cx.now());
         }
         if !self.states.is_stopping(link.conn) || !self.data.is_synced() {
-            self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole);
+            let earlier = self.copies.at(&link.addr);
+            self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole, earlier);
         }
         self.writes_reported(link, writes);
     }

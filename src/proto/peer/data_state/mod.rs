@@ -403,7 +403,8 @@ impl DataState {
         }
     }
 
-    /// Handles writes that a neighbour has announced: its whole context, or the entries that have changed.
+    /// Handles writes that a neighbour has announced: its whole context, or the entries that have changed since the
+    /// `earlier` one.
     pub fn announced(
         &mut self,
         cx: &Context,
@@ -411,6 +412,7 @@ impl DataState {
         peer: Addr,
         writes: &VersionVector,
         is_whole: bool,
+        earlier: Option<&VersionVector>,
     ) {
         let (now, store) = (cx.now(), replica.store());
         if !self.is_synced {
@@ -428,11 +430,15 @@ impl DataState {
             }
         }
         let Some(report) = self.reports.get_mut(&peer) else { return };
+        let is_stalled = now.since(report.progress) >= STALL;
         // Only a liar names more than a context can hold.
         if report.latest.is_sane() {
             report.latest.merge(writes);
+            if is_stalled && let Some(earlier) = earlier {
+                report.latest.merge(earlier);
+            }
         }
-        if now.since(report.progress) >= STALL {
+        if is_stalled {
             let first = report.overdue.map_or(now, |(first, _)| first);
             report.overdue = Some((first, now));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::store::StoreState;
 use crate::proto::peer::context::Context;
 
@@ -18,7 +18,7 @@ pub(super) struct Report {
     incarnation: Incarnation,
     /// The writes that it had first. Later ones are left out, because a busy network would never be caught up with.
     pub writes: VersionVector,
-    /// All writes that it has reported while the first ones were missing.
+    /// All writes that it has reported while the first ones were missing. Once those are stalled, also its earlier ones.
     pub latest: VersionVector,
     pub kind: ReportKind,
     /// Number of its writes that are missing here.
@@ -30,9 +30,16 @@ pub(super) struct Report {
 }
 
 /// Whether two of these members have the same missing write. It has then crossed a link, so the fault is this peer's.
+///
+/// They may also be cut off together. They then lack the writes of at least as many other replicas, and do not count.
 pub(super) fn share_missing_write(store: &StoreState, reports: &[&Report]) -> bool {
+    let is_cut_off = |report: &Report| {
+        let others = store.context().iter().filter(|(replica, _)| *replica != store.name());
+        let last = others.map(|(replica, count)| Dot { replica: replica.clone(), count });
+        last.filter(|dot| !store.is_known_with(&report.latest, dot)).count() >= reports.len()
+    };
     let mut earlier = VersionVector::new();
-    reports.iter().any(|report| {
+    reports.iter().filter(|report| !is_cut_off(report)).any(|report| {
         let is_shared = store.lacks_common(&report.latest, &earlier);
         earlier.merge(&report.latest);
         is_shared
