@@ -183,11 +183,14 @@ impl Lag {
         replica: &Replication,
         copies: &Copies,
     ) -> [Duration; 3] {
+        if !cx.config.store.replicates {
+            return [Duration::ZERO; 3];
+        }
         let (now, store) = (cx.now(), replica.store());
         let (mut missing, mut passed_by, mut own) =
             <(VersionVector, VersionVector, VersionVector)>::default();
         let (mut replicas, mut copied) = (0, 0);
-        for peer in cx.neighbours.keys().filter(|_| cx.config.store.replicates) {
+        for peer in cx.neighbours.keys() {
             let Some(theirs) = copies.at(peer) else { continue };
             (replicas, copied) = (replicas + 1, theirs.get(store.name()).max(copied));
             for (name, last) in theirs.iter().filter(|(name, last)| store.count(name) < *last) {
