@@ -211,6 +211,8 @@ pub struct Bandwidth {
     rates: Vec<Rates>,
     sent: Vec<f64>,
     flows: SortedMap<Side, Flow>,
+    /// Number of parts of snapshots that each node was sent.
+    pub snapshot_parts: SortedMap<NodeId, u64>,
     /// The time of the one [`Action::Transmit`] that counts.
     due: Option<Time>,
 }
@@ -401,6 +403,11 @@ impl World {
             Outcome::Sent(message) => {
                 self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
                 let (sender, receiver) = self.nodes_of(side);
+                if let Envelope::Base(Message::StoreSync(StoreSync::SnapshotPart { .. })) = message
+                    && let Some(bandwidth) = &mut self.bandwidth
+                {
+                    *bandwidth.snapshot_parts.entry(receiver).or_default() += 1;
+                }
                 if self
                     .conditions
                     .regions

@@ -24,6 +24,8 @@ const TOLERATED: Duration = Duration::from_secs(2);
 const TOLERATED_AT_START: Duration = Duration::from_secs(15);
 /// Time in which healthy members link up, if each way between them has led through limping ones.
 const NEW_LINKS: Duration = Duration::from_secs(40);
+/// The same as `TOLERATED` for such members. They link up only once a member is so late that it is named.
+const TOLERATED_WITHOUT_LINK: Duration = Duration::from_secs(5);
 const HEALTHY: Rates = Rates::mbit(100.0);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -182,14 +184,30 @@ impl<'a> Run<'a> {
         took.ok_or_else(|| format!("the newcomer {}", self.net.obstacle(id).unwrap()))
     }
 
-    /// For each limping peer: the number of its writes at a healthy one, and of the others' writes that it has.
+    /// For each limping peer: the number of its writes at a healthy one, and of the others' writes that it has. A
+    /// part of a snapshot counts as one.
     fn exchanged(&self) -> Vec<u64> {
         let store = |id: NodeId| self.net.world.nodes[id].peer().unwrap().replica().store();
         let healthy = store(self.net.services.audience[0]).context();
-        let stores = self.limping().into_iter().map(store);
-        stores
-            .flat_map(|own| [healthy.get(own.name()), own.context().without(own.name()).total()])
-            .collect()
+        let parts = &self.net.world.bandwidth.as_ref().unwrap().snapshot_parts;
+        let of_peer = |id| {
+            let (own, parts) = (store(id), parts.get(&id).unwrap_or(&0));
+            [healthy.get(own.name()), own.context().without(own.name()).total() + parts]
+        };
+        self.limping().into_iter().flat_map(of_peer).collect()
+    }
+
+    /// Whether the trouble leaves a way for writes. A processor may be so slow that its peer is declared dead.
+    fn can_exchange(&self) -> bool {
+        let nodes = &self.net.world.nodes;
+        let members = nodes[self.net.services.audience[0]].peer().unwrap().members();
+        match self.case.limp {
+            Limp::LosesLargePackets { .. } => false,
+            Limp::Processor(_) => {
+                self.limping().iter().all(|id| members.alive(&nodes[*id].addr).is_some())
+            }
+            _ => true,
+        }
     }
 
     /// Runs with the trouble, and returns by how much the longest wait exceeds the `usual` one.
@@ -197,18 +215,19 @@ impl<'a> Run<'a> {
         usual.watch(8 * SECOND, 8 * SECOND)?;
         let world = &usual.net.world;
         let sent: Vec<f64> = (0..world.nodes.len()).map(|id| world.bytes_sent(id) / 10.0).collect();
-        let limit = usual.longest_wait + TOLERATED;
         self.begin_trouble(&sent);
         if !self.are_healthy_linked() {
             self.watch(NEW_LINKS, NEW_LINKS)?;
             self.longest_wait = Duration::ZERO;
         }
+        let tolerated = if self.are_healthy_linked() { TOLERATED } else { TOLERATED_WITHOUT_LINK };
+        let limit = usual.longest_wait + tolerated;
         self.watch(10 * SECOND, limit)?;
         let before = self.exchanged();
         self.watch(40 * SECOND, limit)?;
         let after = self.exchanged();
         let has_stopped = before.iter().zip(&after).any(|(before, after)| before == after);
-        if has_stopped && !matches!(self.case.limp, Limp::LosesLargePackets { .. }) {
+        if has_stopped && self.can_exchange() {
             return Err(format!("the exchanged writes went from {before:?} to {after:?}"));
         }
         self.add_newcomer(usual.add_newcomer(10 * SECOND)? + TOLERATED_AT_START)?;
@@ -234,6 +253,26 @@ fn assert_unharmed(results: Vec<Result<Duration, String>>) {
 #[test]
 fn a_limping_member_harms_only_itself() {
     assert_unharmed(for_all(numbers(12, 24), |number| run(number, &Case::draw(number))));
+}
+
+#[test]
+fn rare_troubles_harm_no_healthy_member() {
+    let numbers = [
+        361, // A hub's downlink carries a frame of writes in a minute.
+        733, // It is full of pushes.
+        854, // The source is slow, and the rates of the other neighbours are unknown.
+        434, // It has limped since its link began, so it seems far.
+        471, // A message is requested from a limping neighbour just before a healthy one has it.
+        480, // Limping members fetch snapshots from the only healthy neighbour of a newcomer.
+        627, // Two limping neighbours send messages at the same time.
+        746, // All older neighbours limp, and only their receivers lag.
+        933, // Two members are cut off together.
+        69,  // A newcomer has only neighbours that report a lag.
+    ];
+    assert_unharmed(for_all(0..numbers.len() as u64, |place| {
+        let number = numbers[place as usize];
+        run(number, &Case::draw(number))
+    }));
 }
 
 #[test]
