@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::list::MAX_MESSAGES_OF_PEER;
-use super::window::{MAX_CWND, Window, rate_of};
+use super::window::{FrameSize, MAX_CWND, Window, rate_of};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
@@ -36,8 +36,6 @@ pub(super) const WINDOW: usize = 32 << 10;
 const SHARED_WINDOW: usize = LARGE;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
 const LONG_TRANSFER: u64 = 24 << 10;
-/// Factor by which a frame of writes may exceed the longest transfer before it.
-const FRAME_GROWTH: u64 = 4;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
@@ -118,8 +116,7 @@ struct Outflow {
     last_receipt: Time,
     /// Whether that receipt was late. None before the first one.
     was_late: Option<bool>,
-    /// Bytes of the next frame of writes. None before the first receipt.
-    frame: Option<u64>,
+    frame: FrameSize,
     /// The serial of the last mark.
     serial: u64,
     /// Whether a receipt was requested in this turn.
@@ -416,11 +413,9 @@ impl Uplink {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
-    /// The bytes that a link is known to carry within a second. Like TCP's window they begin small, and grow with each
-    /// transfer.
+    /// Bytes of the next frame of writes.
     pub fn frame_bytes(&self, conn: Conn) -> usize {
-        let frame = self.links.get(&conn).and_then(|link| link.frame);
-        frame.map_or(LARGE, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
+        self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE)
     }
 
     pub fn is_link_busy(&self, conn: Conn) -> bool {
@@ -602,11 +597,9 @@ impl Uplink {
             if mark.was_offered {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
-            let rate = rate_of(bytes, now.since(since));
-            let grown = link.frame.unwrap_or(0).max(FRAME_GROWTH * bytes).max(LARGE as u64);
-            link.frame = Some(if was_late { grown.min(rate) } else { grown });
+            link.frame.confirm(bytes, now.since(since), was_late, mark.was_offered);
             if mark.was_offered && bytes >= LONG_TRANSFER {
-                link.served_rate = (rate, now);
+                link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
             (link.confirmed, link.last_receipt, link.was_late) = (mark.total, now, Some(was_late));
             (link.marked_count, link.passed) = (link.marked_count - mark.count, 0);

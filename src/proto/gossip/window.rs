@@ -1,6 +1,6 @@
-//! The bytes that one link may have under way because of its length.
+//! The bytes that one link may have under way because of its length, and those of its next frame of writes.
 //!
-//! As in BBR (Cardwell and others, 2016), this congestion window (*cwnd*) is
+//! As in BBR (Cardwell and others, 2016), the congestion window (*cwnd*) is
 //! twice the product of the measured rate and the shortest
 //! round trip. So it doubles in each round trip until the link is full. TCP does the congestion control;
 //! this only keeps TCP busy, and its queue short.
@@ -18,6 +18,10 @@ const MAX_FIRST: u64 = 1 << 20;
 pub(super) const MAX_CWND: u64 = 4 << 20;
 /// The multiple of the measured product that may be under way.
 const GAIN: u64 = 2;
+/// Factor by which a frame of writes may exceed the longest transfer before it.
+const FRAME_GROWTH: u64 = 4;
+/// Time that a frame may take on a thin link.
+const FRAME_TIME: Duration = Duration::from_secs(1);
 
 /// Bytes a second.
 pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
@@ -86,6 +90,37 @@ impl Window {
     }
 }
 
+/// The bytes of a link's next frame of writes. Like TCP's window they begin small, and grow with each transfer. A late
+/// receipt cuts them to what the link carries in a moment.
+#[derive(Debug, Default)]
+pub(super) struct FrameSize {
+    bytes: u64,
+    /// The time of the quickest offered transfer since receipts have been late. A shorter frame would not be quicker if
+    /// the receipts wait in a queue themselves.
+    quickest: Option<Duration>,
+}
+
+impl FrameSize {
+    pub fn bytes(&self) -> usize {
+        usize::try_from(self.bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Handles the receipt for a transfer of `bytes`.
+    pub fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool, was_offered: bool) {
+        self.bytes = self.bytes.max(FRAME_GROWTH * bytes);
+        if !is_late {
+            self.quickest = None;
+            return;
+        }
+        let allowed =
+            self.quickest.map_or(FRAME_TIME, |quickest| FRAME_TIME.max(quickest.min(took) * 3 / 2));
+        self.bytes = self.bytes.min((rate_of(bytes, took) as f64 * allowed.as_secs_f64()) as u64);
+        if was_offered {
+            self.quickest = Some(self.quickest.map_or(took, |quickest| quickest.min(took)));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,5 +144,19 @@ mod tests {
         assert_eq!(cwnds(100 << 20, 3), [2 << 20, MAX_CWND, MAX_CWND]);
         assert_eq!(cwnds(600_000, 3), [1_200_000; 3]);
         assert!((20_000..=40_000).contains(&cwnds(10_000, 20)[19]));
+    }
+
+    #[test]
+    fn frames_shrink_on_a_thin_link_and_grow_if_only_their_receipts_are_delayed() {
+        let after_transfers = |time_of: fn(u64) -> u64| {
+            let (mut frame, mut bytes) = (FrameSize::default(), 100_000);
+            for round in 0..20 {
+                frame.confirm(bytes, Duration::from_millis(time_of(bytes)), true, round > 0);
+                bytes = (frame.bytes() as u64).min(250_000);
+            }
+            bytes
+        };
+        assert_eq!(after_transfers(|bytes| bytes / 20), 30_000);
+        assert_eq!(after_transfers(|_| 2_000), 250_000);
     }
 }
