@@ -178,10 +178,10 @@ impl Plumtree {
     /// The fetches of an origin's messages that are under way, each with its link. Those from a neighbour that limps do
     /// not count, so the messages are also requested from the next one that has them.
     fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
-        let best = self.links.values().filter_map(|link| link.inflow.last_rate).max().unwrap_or(0);
         let links = self.links.iter().filter(move |(conn, link)| {
-            link.is_fetching(now)
-                && !link.inflow.is_outrun(now.saturating_sub(self.uplink.round_trips(**conn)), best)
+            let before = now.saturating_sub(self.uplink.round_trips(**conn));
+            let others = self.links.values().map(|other| &other.inflow);
+            link.is_fetching(now) && !link.inflow.is_outrun(before, others)
         });
         let fetches =
             links.flat_map(|(conn, link)| link.inflow.fetches.iter().map(|fetch| (*conn, fetch)));

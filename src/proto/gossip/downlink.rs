@@ -53,7 +53,7 @@ pub(super) struct Inflow {
     /// Time at which the last fetch has ended.
     ended: Time,
     /// Bytes a second of the last fetch.
-    pub last_rate: Option<u64>,
+    last_rate: Option<u64>,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
@@ -82,20 +82,30 @@ impl Inflow {
 
     /// Whether this link is so much slower than another one that its sender must be the limit.
     pub fn is_much_slower_than(&self, now: Time, other: &Self) -> bool {
-        let at_most = self
-            .fetches
-            .front()
-            .map(|fetch| fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
-        let slow = other.last_rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
-        self.last_rate.into_iter().chain(at_most).any(|rate| rate < slow)
+        let was_slower = self
+            .last_rate
+            .zip(other.last_rate)
+            .is_some_and(|(own, other)| own < other / u64::from(SLOW_FACTOR));
+        was_slower || self.is_behind(now, other)
     }
 
-    /// Whether the fetches take so long that they would be better made over a link with the `best` rate.
-    pub fn is_outrun(&self, now: Time, best: u64) -> bool {
-        let slow = best.min(LEAST_RATE) / u64::from(SLOW_FACTOR);
-        self.fetches.front().is_some_and(|fetch| {
-            now > fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow)
+    /// Whether the oldest fetch is much slower than a recent one over another link. An earlier one would not show whether
+    /// this peer's own link has become slow since.
+    fn is_behind(&self, now: Time, other: &Self) -> bool {
+        self.fetches.front().zip(other.last_rate).is_some_and(|(fetch, rate)| {
+            fetch.since <= other.ended + RATE_SPAN
+                && fetch_rate(fetch.bytes as u64, now.since(fetch.since))
+                    < rate / u64::from(SLOW_FACTOR)
         })
+    }
+
+    /// Whether the fetches are slow by any measure, and would be better made over one of the `others`.
+    pub fn is_outrun<'a>(&self, now: Time, mut others: impl Iterator<Item = &'a Self>) -> bool {
+        let slow = LEAST_RATE / u64::from(SLOW_FACTOR);
+        let end =
+            |fetch: &Fetch| fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow);
+        self.fetches.front().is_some_and(|fetch| now > end(fetch))
+            && others.any(|other| !std::ptr::eq(self, other) && self.is_behind(now, other))
     }
 
     /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.
