@@ -77,14 +77,17 @@ impl Plumtree {
     /// the next mark may wait behind many seconds of them.
     pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {
         if !std::mem::replace(&mut self.is_lagging, is_lagging) && is_lagging {
-            for conn in self.links.keys().copied().filter(|conn| self.uplink.has(*conn)) {
-                turn.send(conn, Signal::Receipt(0, self.intake(turn.now, conn)));
+            for (conn, _) in self.links.iter().filter(|(_, link)| link.takes_long_offers) {
+                turn.send(*conn, Signal::Receipt(0, self.intake(turn.now, *conn)));
             }
         }
     }
 
     fn intake(&self, now: Time, conn: Conn) -> Intake {
-        let is_backlogged = self.is_lagging || self.is_backlogged(now, conn);
+        // Short offers would carry less over a long link than pushes, so the lag would never end.
+        let lags =
+            self.is_lagging && self.links.get(&conn).is_some_and(|link| link.takes_long_offers);
+        let is_backlogged = lags || self.is_backlogged(now, conn);
         Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 

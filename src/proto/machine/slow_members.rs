@@ -37,6 +37,12 @@ impl SlowMembers {
         last.map_or_else(Slowness::default, |(report, _)| report.slowness)
     }
 
+    /// Whether most of this many members lag, as far as the kept reports show.
+    pub fn do_most_lag(&self, now: Time, members: usize) -> bool {
+        let lagging = self.all(now).filter(|(_, slowness)| !slowness.lag.is_zero());
+        2 * lagging.count() > members.min(MAX_SLOW_MEMBERS)
+    }
+
     pub fn all(&self, now: Time) -> impl Iterator<Item = (Addr, Slowness)> {
         self.0
             .keys()

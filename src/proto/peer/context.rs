@@ -301,6 +301,11 @@ impl Context {
         self.slow_members.of(self.now, peer).is_slow()
     }
 
+    /// Whether this peer lags, and most others do not. Otherwise the cause is the load, or a member that holds data up.
+    pub fn lags_alone(&self) -> bool {
+        self.lags(&self.me()) && !self.slow_members.do_most_lag(self.now, self.members.size())
+    }
+
     /// Whether a member has reported that it is behind the others.
     pub fn lags(&self, peer: &Addr) -> bool {
         !self.slow_members.of(self.now, peer).lag.is_zero()

@@ -750,12 +750,13 @@ impl PeerMachine {
             Part::Tags => self.tags.wake(&mut self.cx),
             Part::Lag => {
                 if let Some(report) = self.lag.wake(cx, &self.gossip, &self.replica, &self.copies) {
-                    self.gossip.set_lagging(&mut cx.turn(), !report.slowness.lag.is_zero());
                     let seeds =
                         cx.connections.matching(|session| matches!(session, Session::Seed(_)));
                     cx.turn().send_many(seeds, Envelope::Slow(Box::new(report)));
                     lag::spread(cx, None, report);
                 }
+                let lags = cx.lags_alone();
+                self.gossip.set_lagging(&mut cx.turn(), lags);
             }
         }
     }

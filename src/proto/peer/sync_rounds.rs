@@ -169,7 +169,7 @@ impl SyncRounds {
 
 /// Whether this peer cannot even take what its neighbours have. A further sender would only bring it all again.
 fn is_behind_neighbours(cx: &Context) -> bool {
-    cx.lags(&cx.me()) && !cx.neighbours.is_empty()
+    cx.lags_alone() && !cx.neighbours.is_empty()
 }
 
 /// Connects to a random member that is not a neighbour. Returns false if there is none. Suspects

@@ -499,13 +499,11 @@ impl Overlay {
     fn older_dead_ends(cx: &Context) -> Option<usize> {
         let mine = seniority(&cx.members, &cx.me());
         let own = cx.slow_members.of(cx.now(), &cx.me());
-        // If most members are slow, the load is the cause.
-        let are_few_slow = || 2 * cx.slow_members.all(cx.now()).count() <= cx.members.size();
         let limps = |peer, count| match own {
             // If all disks are slow, each peer would link to all others.
             _ if !own.sync.is_zero() => false,
             // The cause may be this peer's link, or those of neighbours that do not notice it. One further link shows that.
-            _ if !own.lag.is_zero() => count < cx.config.topology.links && are_few_slow(),
+            _ if !own.lag.is_zero() => count < cx.config.topology.links && cx.lags_alone(),
             _ => cx.is_slow(peer),
         };
         let mut count = 0;
