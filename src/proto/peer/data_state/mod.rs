@@ -505,7 +505,7 @@ impl DataState {
         // A replica that stops takes no more writes.
         self.is_behind = if stalled.is_empty() || cx.own.is_stopping() {
             false
-        } else if share_missing_write(store, &of_healthy) {
+        } else if share_missing_write(cx, store, &of_healthy) {
             true
         } else if self.waits_until(now, since + PATIENCE) {
             cx.members.size() <= 2
@@ -628,7 +628,8 @@ impl DataState {
         match lacking.iter().map(|report| report.progress).max() {
             None => true,
             Some(progress)
-                if (has_proof || starting.was_synced) && !share_missing_write(store, &lacking) =>
+                if (has_proof || starting.was_synced)
+                    && !share_missing_write(cx, store, &lacking) =>
             {
                 let limit = if cx.members.size() <= 2 { PATIENCE } else { STALL };
                 !self.waits_until(now, progress + limit)

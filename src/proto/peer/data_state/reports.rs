@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::replica_name::run_of;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::store::StoreState;
@@ -31,12 +32,16 @@ pub(super) struct Report {
 
 /// Whether two of these members have the same missing write. It has then crossed a link, so the fault is this peer's.
 ///
-/// They may also be cut off together. They then lack the writes of at least as many other replicas, and do not count.
-pub(super) fn share_missing_write(store: &StoreState, reports: &[&Report]) -> bool {
+/// They may also be cut off together. So a member does not count if it lacks writes of so many others that those are a
+/// majority with this peer.
+pub(super) fn share_missing_write(cx: &Context, store: &StoreState, reports: &[&Report]) -> bool {
     let is_cut_off = |report: &Report| {
-        let others = store.context().iter().filter(|(replica, _)| *replica != store.name());
-        let last = others.map(|(replica, count)| Dot { replica: replica.clone(), count });
-        last.filter(|dot| !store.is_known_with(&report.latest, dot)).count() >= reports.len()
+        let last =
+            store.context().iter().map(|(replica, count)| Dot { replica: replica.clone(), count });
+        let unknown = last.filter(|dot| !store.is_known_with(&report.latest, dot));
+        let writers = unknown.filter_map(|dot| Some(Addr::from(run_of(&dot.replica)?.0)));
+        let side: SortedSet<Addr> = writers.chain([cx.me()]).collect();
+        side.len() > 1 && 2 * side.len() > cx.members.size()
     };
     let mut earlier = VersionVector::new();
     reports.iter().filter(|report| !is_cut_off(report)).any(|report| {
