@@ -297,7 +297,8 @@ impl SnapshotTransfers {
         }
         let lags = |conn: &Conn| self.lagging.contains(conn);
         let ahead = self.serving.keys().filter(|other| lags(&conn) || !lags(other));
-        let has_room = ahead.count() < MAX_SERVED || self.serving.contains_key(&conn);
+        let has_room = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED
+            || self.serving.contains_key(&conn);
         has_room && !self.begun.contains_key(&conn)
     }
 }
