@@ -297,6 +297,11 @@ fn drawn_loads_arrive_whole_and_in_order() {
 }
 
 #[test]
+fn a_flood_starts_at_its_first_message_although_its_publisher_has_dropped_that() {
+    assert!(run("561", 561, &Load::draw(561)).broken.is_empty());
+}
+
+#[test]
 fn hard_loads_are_exact_and_more_publishers_keep_the_rate() {
     let named = Load::named();
     let outcomes = for_all(0..named.len() as u64, |place| {

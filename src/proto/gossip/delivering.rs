@@ -80,9 +80,16 @@ impl Plumtree {
         self.list.lowest_compared(self.list.by_tag(tag)?, time)
     }
 
-    /// The lowest number of an origin that a new neighbour gets over this link.
-    pub(crate) fn lowest_compared(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
-        let history = self.links.get(&conn).map_or(self.history, |link| link.history);
+    /// The lowest number of an origin that a neighbour has to expect. If the link is older than message 1, that is 1
+    /// although a flood may have dropped it here: the neighbour may be fetching it elsewhere. Otherwise it is the lowest
+    /// one that a comparison brings.
+    pub(crate) fn start_for(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
+        let (link, began) =
+            (self.links.get(&conn), self.list.origin_of(tag).and_then(|origin| origin.began));
+        if link.zip(began).is_some_and(|(link, began)| !link.guest && link.since <= began) {
+            return Some(1);
+        }
+        let history = link.map_or(self.history, |link| link.history);
         self.lowest_after(tag, now.saturating_sub(history))
     }
 }

@@ -348,6 +348,9 @@ impl MessageList {
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
+            if gossip.number == 1 {
+                origin.began = Some(now.saturating_sub(Duration::from_millis(gossip.age)));
+            }
             let (number, next) = (gossip.number, origin.in_order.end);
             let at = if number < next {
                 origin.in_order.start = origin.in_order.start.max(number + 1);

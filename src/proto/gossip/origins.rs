@@ -155,6 +155,8 @@ pub struct OriginState {
     pub(super) unordered: SortedSet<u64>,
     /// The lowest missing number that a neighbour has last offered, and when.
     pub(super) offered: (u64, Time),
+    /// When message 1 was published, if this peer has had it.
+    pub(super) began: Option<Time>,
     /// The time at which a peer of an earlier release would have an empty bucket for these messages.
     earlier_paid_until: Time,
 }
@@ -652,6 +654,7 @@ impl OriginTable {
             pasts: SortedMap::new(),
             unordered: SortedSet::new(),
             offered: (0, Time::default()),
+            began: None,
             earlier_paid_until: Time::default(),
         };
         let index = self.insert(origin);

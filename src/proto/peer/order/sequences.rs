@@ -129,7 +129,7 @@ impl Sequences {
             Some(sequence) => sequence.next,
             None => None,
         };
-        let lowest = gossip.lowest_compared(cx.now(), conn, &tag).into_iter().chain(next).min();
+        let lowest = gossip.start_for(cx.now(), conn, &tag).into_iter().chain(next).min();
         cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(NO_START)));
     }
 
