@@ -11,10 +11,9 @@
 
 use std::time::Duration;
 
-use super::MAX_AGE;
 use super::list::MessageList;
 use super::origins::MAX_GROUPS;
-use super::room::MAX_STALL;
+use super::{MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::SortedMap;

@@ -46,7 +46,7 @@ pub mod plumtree;
 mod publishing;
 mod receiving;
 pub mod reconcile;
-pub(crate) mod room;
+mod room;
 pub mod runs;
 pub(crate) mod uplink;
 mod way;
@@ -61,6 +61,9 @@ pub use crate::proto::message::gossip::{MAX_AGE, MAX_PAYLOAD};
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
 /// transit, but a link would be closed long before it delayed a message this much.
 pub const AGE_ERROR: Duration = Duration::from_secs(300);
+/// Time after which a peer no longer waits for a neighbour that defers every offer, in addition to the time that the
+/// neighbour needs to pass a full backlog on.
+pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// The links over which data can be sent at the moment. The store uses them too.
 #[derive(Clone, Debug, Default)]

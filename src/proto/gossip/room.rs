@@ -19,21 +19,18 @@
 
 use std::time::Duration;
 
-use super::MAX_PAYLOAD;
 use super::delivered::Undelivered;
 use super::link::Link;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES_OF_PEER, cost_of, share_of};
 use super::owed::OwedRange;
 use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::uplink::LARGE;
+use super::{MAX_PAYLOAD, MAX_STALL};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 
-/// Time after which this peer no longer waits for a neighbour that defers every offer, in addition to the time that
-/// the neighbour needs to pass a full backlog on.
-pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 /// Bytes of the messages before the first owed one that are kept too. They may be on their way, and are requested
 /// again if a link or a peer fails.
 const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
