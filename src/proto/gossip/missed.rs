@@ -40,7 +40,8 @@ struct Dropped {
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
-    /// The needed number of the latest offer within the gap, and its time. Under load the next such offer may take longer than `GRACE`.
+    /// The needed number of the latest offer within the gap, and its time. The next such offer may take
+    /// longer than `GRACE` under load.
     closing: (u64, Time),
     /// The number at which the first report began.
     reported_from: Option<u64>,

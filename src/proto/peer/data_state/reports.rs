@@ -32,8 +32,8 @@ pub(super) struct Report {
 
 /// Whether two of these members have the same missing write. It has then crossed a link, so the fault is this peer's.
 ///
-/// They may also be cut off together. So a member does not count if it lacks writes of so many others that those are a
-/// majority with this peer.
+/// Two members may also be cut off together. The *side* of a report is this peer and each writer whose writes the
+/// reporter lacks. This peer ignores a report whose side is a majority.
 pub(super) fn share_missing_write(cx: &Context, store: &StoreState, reports: &[&Report]) -> bool {
     let is_cut_off = |report: &Report| {
         let last =
