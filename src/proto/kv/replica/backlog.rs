@@ -90,7 +90,7 @@ impl Backlog {
 
 impl Replication {
     /// Puts a message at the end of the backlog if there is one. Otherwise returns it.
-    pub(super) fn put_off(
+    pub(super) fn defer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
