@@ -31,7 +31,7 @@ use super::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::uplink::LARGE;
-use crate::proto::base::sorted::sort;
+use crate::proto::base::sorted::{SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
@@ -296,16 +296,25 @@ impl Plumtree {
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
         let (mut resent, lately) = (0, now.saturating_sub(EXPIRE_INTERVAL));
+        // The origins of which a guest does not get a large message yet. Their later messages must not pass it.
+        let mut held_back = SortedSet::new();
+        sort(&mut lacking);
+        lacking.dedup();
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
             let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
             let is_unoffered = link.guest && entry.bytes() >= LARGE;
-            // Neighbours that wait for offers need the uplink first.
-            let has_to_wait = is_unoffered && !self.owing.is_empty();
+            // Neighbours that wait for offers need the uplink first, and may still pass a new message on to the guest.
+            if is_unoffered
+                && !is_old
+                && (!self.owing.is_empty() || now.since(received) <= SETTLE_TIME)
+            {
+                held_back.insert(entry.origin.tag);
+            }
             if is_old
-                || has_to_wait
+                || held_back.contains(&entry.origin.tag)
                 || !self.uplink.has(conn)
                     && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
                     && !settled(now)
@@ -331,11 +340,9 @@ impl Plumtree {
                 // A message that arrived while this link was up was pushed or announced over it.
                 // Leave it to gossip at first.
                 let settled = now.since(received) > SETTLE_TIME;
-                settled || !is_unoffered && (link.guest || received <= link.since)
+                settled || link.guest || received <= link.since
             }
         });
-        sort(&mut lacking);
-        lacking.dedup();
         self.counters.resent += resent;
         lacking
     }
