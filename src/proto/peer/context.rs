@@ -301,6 +301,11 @@ impl Context {
         self.slow_members.of(self.now, peer).is_slow()
     }
 
+    /// Whether this peer cannot even take what its neighbours have. A further sender would only bring it all again.
+    pub fn is_behind_neighbours(&self) -> bool {
+        self.lags_alone() && !self.neighbours.is_empty()
+    }
+
     /// Whether this peer lags, and most others do not. Otherwise the cause is the load, or a member that holds data up.
     pub fn lags_alone(&self) -> bool {
         self.lags(&self.me()) && !self.slow_members.do_most_lag(self.now, self.members.size())

@@ -192,7 +192,7 @@ impl PeerMachine {
             self.cx.turn().note(severity, "link refused", keys);
         }
         match (reason, hello.purpose) {
-            (Refused::Full, Purpose::Sync) if !self.cx.lags_alone() => {
+            (Refused::Full, Purpose::Sync) if !self.cx.is_behind_neighbours() => {
                 self.cx.turn().over_limit(Limit::Guests, Some(hello.from))
             }
             (Refused::Full, Purpose::Ask) => {

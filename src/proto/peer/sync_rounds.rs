@@ -83,7 +83,7 @@ impl SyncRounds {
         let awaits_links = cx.is_starting && cx.connections.dialled_links() > 0;
         let calls = links.is_empty() && !awaits_links || is_useful && cx.rng.random_bool(share);
         // A random member makes no offers, so it would send messages that are on their way.
-        let is_busy = gossip.is_receiving(cx.now()) || is_behind_neighbours(cx);
+        let is_busy = gossip.is_receiving(cx.now()) || cx.is_behind_neighbours();
         let has_called = calls && !is_busy && call_random_member(cx, detector);
         if has_called {
             wanted = wanted.saturating_sub(1);
@@ -167,11 +167,6 @@ impl SyncRounds {
     }
 }
 
-/// Whether this peer cannot even take what its neighbours have. A further sender would only bring it all again.
-fn is_behind_neighbours(cx: &Context) -> bool {
-    cx.lags_alone() && !cx.neighbours.is_empty()
-}
-
 /// Connects to a random member that is not a neighbour. Returns false if there is none. Suspects
 /// are included, so that a member that was cut off can be found again.
 fn call_random_member(cx: &mut Context, detector: &FailureDetector) -> bool {
@@ -199,6 +194,6 @@ pub(super) fn objection(cx: &Context, hello: &Hello) -> Option<Refused> {
         Some(Refused::AlreadyLinked)
     } else {
         let is_full = cx.connections.matching(is_visitor).len() >= MAX_VISITORS;
-        (is_full || is_behind_neighbours(cx)).then_some(Refused::Full)
+        (is_full || cx.is_behind_neighbours()).then_some(Refused::Full)
     }
 }

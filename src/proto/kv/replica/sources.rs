@@ -52,6 +52,13 @@ struct Supplier {
     ping_time: Duration,
 }
 
+impl Supplier {
+    /// The time for which a request and its answer may wait in queues.
+    fn queueing(&self) -> Duration {
+        2 * self.ping_time
+    }
+}
+
 /// The writes of an offer that was declined in favour of the tree.
 #[derive(Debug)]
 struct Awaited {
@@ -98,11 +105,12 @@ impl Sources {
         now.since(self.last_push) < ANNOUNCE_DELAY
     }
 
-    /// Whether a neighbour has been asked for writes a moment ago. Its offer will name all that it has by then, so
-    /// further requests would only fill a thin link.
+    /// Whether a request for writes may still be on its way to a neighbour. The offer will name all that the neighbour
+    /// has by then, so further requests would only fill a thin link.
     pub fn awaits_offer(&self, now: Time, conn: Conn) -> bool {
-        let asked = self.suppliers.get(&conn).and_then(|supplier| supplier.asked);
-        asked.is_some_and(|at| now.since(at) < SOURCE_SILENCE)
+        self.suppliers.get(&conn).is_some_and(|supplier| {
+            supplier.asked.is_some_and(|at| now.since(at) < SOURCE_SILENCE + supplier.queueing())
+        })
     }
 
     /// Counts writes that have arrived over a link.
@@ -118,7 +126,7 @@ impl Sources {
         if self.active.is_empty() && now.since(self.busy.1) >= ANNOUNCE_DELAY {
             self.busy.0 = now;
         }
-        let queueing = 2 * self.suppliers.entry(conn).or_default().ping_time;
+        let queueing = self.suppliers.entry(conn).or_default().queueing();
         let source = Source {
             offered: offered.clone(),
             since: now,
