@@ -90,7 +90,7 @@ impl Plumtree {
     pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.owing.iter().copied().collect::<Vec<_>>() {
             while self.uplink.can_stream(conn)
-                && !self.uplink.needs_offers(conn)
+                && !self.uplink.needs_offers(turn.now, conn)
                 && self.push_batch(turn, conn)
             {}
             self.end_if_paid(turn, conn);
@@ -241,10 +241,13 @@ impl Plumtree {
         // An owed message was sent before only if a comparison has shown that it was lost.
         wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
-            self.uplink.end_offer(conn);
+            self.uplink.end_offer(turn.now, conn);
         } else {
-            self.send_messages(turn, conn, &wanted_positions, true);
-            self.uplink.serve_offer(conn, Some(*serial));
+            // The mark ends the neighbour's wait in either case, and unsent messages are offered again.
+            if !self.uplink.awaits_turn(turn.now, conn) {
+                self.send_messages(turn, conn, &wanted_positions, true);
+            }
+            self.uplink.serve_offer(turn.now, conn, Some(*serial));
         }
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, *tag);

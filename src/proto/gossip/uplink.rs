@@ -55,7 +55,7 @@ const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
-/// Time after which an unanswered offer is repeated.
+/// Time after which an unanswered offer is first repeated. The wait then doubles, because the offer may be in a queue.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
 const ASSUMED_RATE: u64 = 1_250_000;
@@ -116,6 +116,8 @@ struct Outflow {
     last_receipt: Time,
     /// Whether that receipt was late. None before the first one.
     was_late: Option<bool>,
+    /// The time until which an overdue receipt or answer counts.
+    crawls_until: Time,
     frame: FrameSize,
     /// The serial of the last mark.
     serial: u64,
@@ -175,6 +177,25 @@ impl Outflow {
         since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
     }
 
+    /// Whether a receipt or an answer is awaited for seconds, although few bytes are under way.
+    fn is_overdue(&self, now: Time) -> bool {
+        let limit = SILENCE + self.round_trips();
+        self.under_way() < LONG_TRANSFER
+            && self.waits_since().is_some_and(|since| now.since(since) > limit)
+    }
+
+    /// Whether the link takes seconds for a few kilobytes, or did so lately.
+    fn crawls(&self, now: Time) -> bool {
+        now < self.crawls_until || self.is_overdue(now)
+    }
+
+    fn end_offer(&mut self, now: Time) {
+        if self.is_overdue(now) {
+            self.crawls_until = now + RATE_LIFETIME;
+        }
+        self.offer = None;
+    }
+
     fn mode(&self, now: Time, is_congested: bool) -> Mode {
         let is_full = is_congested
             || self.has_too_many()
@@ -208,7 +229,9 @@ impl Outflow {
 
     /// The time from which an offer may be made. None while the link is in use.
     fn ready_at(&self) -> Option<Time> {
-        let timeout = self.offer.map(|_| self.last_offer + OFFER_TIMEOUT + self.round_trips());
+        let timeout = self.offer.map(|(_, first)| {
+            self.last_offer + OFFER_TIMEOUT + self.last_offer.since(first) + self.round_trips()
+        });
         self.has_room().then(|| timeout.unwrap_or_default())
     }
 
@@ -394,7 +417,9 @@ impl Uplink {
     }
 
     pub fn mode(&self, now: Time, conn: Conn) -> Mode {
-        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now, self.is_congested(conn)))
+        self.links.get(&conn).map_or(Mode::Unpaced, |link| {
+            link.mode(now, self.is_congested(conn) || self.is_choked(now, link))
+        })
     }
 
     pub fn set_round_trip(&mut self, conn: Conn, least: Duration) {
@@ -413,9 +438,10 @@ impl Uplink {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
-    /// Bytes of the next frame of writes.
-    pub fn frame_bytes(&self, conn: Conn) -> usize {
-        self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE)
+    /// Bytes of the next frame of writes. None if another link has taken this one's turn since its offer.
+    pub fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
+        let bytes = self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE);
+        (!self.awaits_turn(now, conn)).then_some(bytes)
     }
 
     pub fn is_link_busy(&self, conn: Conn) -> bool {
@@ -473,6 +499,11 @@ impl Uplink {
         link.map(|link| link.passed += bytes).is_some()
     }
 
+    /// The round trip of a link without its queues.
+    pub fn distance(&self, conn: Conn) -> Duration {
+        self.links.get(&conn).map_or(Duration::ZERO, |link| link.window.round_trip())
+    }
+
     pub fn longest_round_trip(&self) -> Duration {
         self.links.values().map(|link| link.window.round_trip()).max().unwrap_or_default()
     }
@@ -499,10 +530,10 @@ impl Uplink {
     }
 
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
-    pub fn needs_offers(&self, conn: Conn) -> bool {
-        self.links
-            .get(&conn)
-            .is_some_and(|link| link.intake.0.is_backlogged || link.offer.is_some())
+    pub fn needs_offers(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| {
+            link.intake.0.is_backlogged || link.offer.is_some() || self.is_choked(now, link)
+        })
     }
 
     /// Counts a part of a stream, and sends its mark.
@@ -526,7 +557,7 @@ impl Uplink {
         for sent in payloads.0.drain(..) {
             match sent {
                 Sent::Bytes(conn, bytes) => self.count_sent(now, conn, bytes),
-                Sent::EndOfOffer(conn) => self.serve_offer(conn, None),
+                Sent::EndOfOffer(conn) => self.serve_offer(now, conn, None),
             }
         }
     }
@@ -598,6 +629,9 @@ impl Uplink {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
             link.frame.confirm(bytes, now.since(since), was_late, mark.was_offered);
+            let is_thin = rate_of(bytes, now.since(since)) < LARGE as u64;
+            let has_crawled = is_thin && now.since(mark.at) > SILENCE + link.round_trips();
+            link.crawls_until = if has_crawled { now + RATE_LIFETIME } else { now };
             if mark.was_offered && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
@@ -638,16 +672,18 @@ impl Uplink {
     }
 
     /// Ends an offer that was not accepted.
-    pub fn end_offer(&mut self, conn: Conn) {
+    pub fn end_offer(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
-            (link.offer, link.accepts_since) = (None, None);
+            link.end_offer(now);
+            link.accepts_since = None;
         }
     }
 
     /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it has one.
-    pub fn serve_offer(&mut self, conn: Conn, serial: Option<u64>) {
+    pub fn serve_offer(&mut self, now: Time, conn: Conn, serial: Option<u64>) {
         if let Some(link) = self.links.get_mut(&conn) {
-            (link.offer, link.has_served) = (None, true);
+            link.end_offer(now);
+            link.has_served = true;
             self.served_in_order =
                 if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
             link.accepts_since.get_or_insert(link.last_offer);
@@ -675,6 +711,23 @@ impl Uplink {
         Pace { rate, slow: slow.unwrap_or_default() }
     }
 
+    /// Whether a link crawls like most others, so that the cause is this peer's uplink.
+    ///
+    /// Windows count bytes, and such an uplink would take a minute for them. Most would be copies of what the neighbours
+    /// have by then, and this peer's requests would wait behind them. So these links get only offers, and take turns.
+    fn is_choked(&self, now: Time, link: &Outflow) -> bool {
+        link.crawls(now)
+            && 2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
+    }
+
+    /// Whether a choked link has to wait for the end of a transfer.
+    pub fn awaits_turn(&self, now: Time, conn: Conn) -> bool {
+        let has_turn =
+            |link: &Outflow| link.crawls(now) && link.marks.iter().any(|mark| mark.was_offered);
+        self.links.get(&conn).is_some_and(|link| self.is_choked(now, link))
+            && self.links.values().any(has_turn)
+    }
+
     /// Chooses the link for the next offer. Each candidate comes with the time before which it gets none.
     /// Slow neighbours take no share of the window, because they leave most of the uplink unused.
     pub fn next_offer(
@@ -687,6 +740,7 @@ impl Uplink {
         for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
             let Some(link) = self.links.get(&conn) else { continue };
             match link.ready_at().map(|at| at.max(not_before)) {
+                Some(_) if self.awaits_turn(now, conn) => wake(now + SILENCE),
                 Some(at) if at <= now => ready.push((lane, conn, link)),
                 Some(at) => wake(at),
                 None => {}

@@ -214,10 +214,12 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         let conn = link.conn;
         match &message {
-            ReplicaMessage::Exchange(Exchange::Decline(_)) => self.gossip.uplink.end_offer(conn),
+            ReplicaMessage::Exchange(Exchange::Decline(_)) => {
+                self.gossip.uplink.end_offer(self.cx.now(), conn)
+            }
             // The offer may have waited behind payloads, whose receipt has now shown the rate of the link.
             ReplicaMessage::Exchange(Exchange::Accept(_)) => {
-                self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(conn));
+                self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(self.cx.now(), conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
                 // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.

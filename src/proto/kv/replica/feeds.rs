@@ -66,8 +66,8 @@ struct Feed {
     is_behind: bool,
     /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got them.
     offered: Option<usize>,
-    /// Bytes of that frame.
-    frame: usize,
+    /// Bytes of that frame. None if the uplink has no room for it any more.
+    frame: Option<usize>,
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
     accepted_with: Option<u64>,
@@ -234,8 +234,11 @@ impl Replication {
 
     /// Fits the next frame to the bytes that its link carries. Only a whole frame is applied, and all else on the link
     /// waits behind it.
-    pub(crate) fn fit_frame(&mut self, conn: Conn, bytes: usize) {
-        self.feeds.links.entry(conn).and_modify(|feed| feed.frame = FRAME.min(bytes));
+    pub(crate) fn fit_frame(&mut self, conn: Conn, bytes: Option<usize>) {
+        self.feeds
+            .links
+            .entry(conn)
+            .and_modify(|feed| feed.frame = bytes.map(|bytes| FRAME.min(bytes)));
     }
 
     /// Handles a step of an offer. Returns a breach if its context is invalid.
@@ -289,7 +292,10 @@ impl Replication {
         if let Some(feed) = feed
             && let Some(cwnd) = feed.offered.take()
         {
-            let frame = feed.frame;
+            let Some(frame) = feed.frame else {
+                self.feeds.owing.insert(conn);
+                return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
+            };
             let is_fruitless = feed.accepted_with.replace(theirs.total()) == Some(theirs.total());
             // A neighbour that keeps nothing gets one frame, however much its link could carry.
             let has_more = if is_fruitless {
