@@ -5,6 +5,7 @@
 
 use super::MAX_PAYLOAD;
 use super::downlink::Fetch;
+use super::link::Link;
 use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
 use super::owed::fits_offer;
@@ -181,14 +182,25 @@ impl Plumtree {
     /// The fetches of an origin's messages that are under way, each with its link. Those from a neighbour that limps do
     /// not count, so the messages are also requested from the next one that has them.
     fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
-        let links = self.links.iter().filter(move |(conn, link)| {
-            let before = now.saturating_sub(self.uplink.round_trips(**conn));
-            let others = self.links.values().map(|other| &other.inflow);
-            link.is_fetching(now) && !link.inflow.is_outrun(before, others)
-        });
+        let links = self
+            .links
+            .iter()
+            .filter(move |(conn, link)| link.is_fetching(now) && !self.limps(now, **conn, link));
         let fetches =
             links.flat_map(|(conn, link)| link.inflow.fetches.iter().map(|fetch| (*conn, fetch)));
         fetches.filter(move |(_, fetch)| fetch.tag == *tag)
+    }
+
+    /// Whether the fetches over a link are slow by any measure, and the other links show that the cause is not here.
+    fn limps(&self, now: Time, conn: Conn, link: &Link) -> bool {
+        let (inflow, now) = (&link.inflow, now.saturating_sub(self.uplink.round_trips(conn)));
+        if !inflow.is_overdue(now) {
+            return false;
+        }
+        let is_request_queued = !inflow.is_arriving(now)
+            && link.round_trip > Some(self.healthy_round_trip(self.uplink.distance(conn)));
+        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
+        is_request_queued || others.any(|(_, other)| inflow.is_behind(now, &other.inflow))
     }
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.

@@ -77,7 +77,12 @@ impl Inflow {
 
     /// Whether a long message is arriving that may answer a request, because no offer explains it.
     pub fn is_answering(&self, now: Time) -> bool {
-        self.fetches.is_empty() && self.ended < self.arriving && now < self.arriving + FETCH_SILENCE
+        self.fetches.is_empty() && self.ended < self.arriving && self.is_arriving(now)
+    }
+
+    /// Whether a part of a long message has arrived lately.
+    pub fn is_arriving(&self, now: Time) -> bool {
+        now < self.arriving + FETCH_SILENCE
     }
 
     /// Whether this link is so much slower than another one that its sender must be the limit.
@@ -91,7 +96,7 @@ impl Inflow {
 
     /// Whether the oldest fetch is much slower than a recent one over another link. An earlier one would not show whether
     /// this peer's own link has become slow since.
-    fn is_behind(&self, now: Time, other: &Self) -> bool {
+    pub fn is_behind(&self, now: Time, other: &Self) -> bool {
         self.fetches.front().zip(other.last_rate).is_some_and(|(fetch, rate)| {
             fetch.since <= other.ended + RATE_SPAN
                 && fetch_rate(fetch.bytes as u64, now.since(fetch.since))
@@ -99,13 +104,12 @@ impl Inflow {
         })
     }
 
-    /// Whether the fetches are slow by any measure, and would be better made over one of the `others`.
-    pub fn is_outrun<'a>(&self, now: Time, mut others: impl Iterator<Item = &'a Self>) -> bool {
+    /// Whether the oldest fetch is slow by any measure.
+    pub fn is_overdue(&self, now: Time) -> bool {
         let slow = LEAST_RATE / u64::from(SLOW_FACTOR);
         let end =
             |fetch: &Fetch| fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow);
         self.fetches.front().is_some_and(|fetch| now > end(fetch))
-            && others.any(|other| !std::ptr::eq(self, other) && self.is_behind(now, other))
     }
 
     /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.

@@ -54,7 +54,9 @@ impl Plumtree {
         if !within_bounds(&have) {
             return Err(Breach);
         }
-        let delay = self.graft_delay();
+        // Other links bring no push, and may seem long only because they have limped since they began.
+        let delay = self
+            .graft_delay(|other, link| other == conn || link.edge.wants_push || link.edge.eager);
         let mut unscanned = MAX_SCANNED;
         for (tag, runs) in have {
             let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
@@ -137,11 +139,19 @@ impl Plumtree {
         runs.filter_map(|(first, many)| Some(seen.gaps(*first, *many).next()?.0)).min()
     }
 
-    fn graft_delay(&self) -> Duration {
-        let round_trips = || self.links.values().filter_map(|link| link.round_trip);
-        // A queue on all links is this peer's own. A long one on a single link shows a neighbour that limps.
-        let usual = round_trips().min().unwrap_or_default().max(self.uplink.longest_round_trip());
-        let slowest = round_trips().max().unwrap_or(FIRST_ROUND_TRIP).min(usual + MAX_DELAY);
+    /// The longest round trip that a distance or a queue at this peer explains. A queue on all links is this peer's own. A
+    /// long one on a single link shows a neighbour that limps.
+    pub(super) fn healthy_round_trip(&self, distance: Duration) -> Duration {
+        let quickest = self.links.values().filter_map(|link| link.round_trip).min();
+        quickest.unwrap_or_default().max(distance) + MAX_DELAY
+    }
+
+    /// The wait for a message that is expected over one of the links that are `chosen`.
+    fn graft_delay(&self, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
+        let links = self.links.iter().filter(|(conn, link)| chosen(**conn, link));
+        let distance = links.map(|(conn, _)| self.uplink.distance(*conn)).max().unwrap_or_default();
+        let slowest = self.links.values().filter_map(|link| link.round_trip).max();
+        let slowest = slowest.unwrap_or(FIRST_ROUND_TRIP).min(self.healthy_round_trip(distance));
         let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
         delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
@@ -149,7 +159,7 @@ impl Plumtree {
     /// Requests the announced messages of these origins that have not arrived.
     pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, tags: Vec<Tag>) {
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
-        let (now, delay) = (turn.now, self.graft_delay());
+        let (now, delay) = (turn.now, self.graft_delay(|_, _| true));
         for tag in tags {
             let is_answering =
                 |conn| self.links.get(&conn).map(|link| link.inflow.is_answering(now));
