@@ -268,6 +268,12 @@ fn rare_troubles_harm_no_healthy_member() {
         746, // All older neighbours limp, and only their receivers lag.
         933, // Two members are cut off together.
         69,  // A newcomer has only neighbours that report a lag.
+        519, // Its three neighbours limp, and only one of them reports that.
+        266, // A thin uplink gets requests for the same writes over four links.
+        711, // Repeated requests and offers fill it.
+        303, // It owes each neighbour the messages of all others.
+        949, // The answer to an offer waits before a thin downlink.
+        975, // A lazy link has limped since it began, so it seems far.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {
         let number = numbers[place as usize];

@@ -504,6 +504,10 @@ impl Overlay {
             _ if !own.sync.is_zero() => false,
             // The cause may be this peer's link, or those of neighbours that do not notice it. One further link shows that.
             _ if !own.lag.is_zero() => count < cx.config.topology.links && cx.lags_alone(),
+            // A newcomer measures no lag. Neighbours that barely carry their own data have no room for its fetch.
+            _ if cx.is_starting && count < cx.config.topology.links => {
+                cx.neighbours.keys().any(|neighbour| cx.is_slow(neighbour))
+            }
             _ => cx.is_slow(peer),
         };
         let mut count = 0;
