@@ -73,6 +73,7 @@ struct Inner {
     keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
+    verifier: signatures::Verifier,
 }
 
 impl Security {
@@ -80,7 +81,12 @@ impl Security {
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
         Self(
-            Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }),
+            Arc::new(Inner {
+                keys: watch::Sender::new(keys),
+                secret,
+                seeds,
+                verifier: Default::default(),
+            }),
             SeedChecks::Handshake,
         )
     }
@@ -178,6 +184,6 @@ impl Signer for Security {
             // verifying, and the same statement always gets the same signature.
             return self.sign(statement) == *signature;
         }
-        signatures::has_signed(who, statement, signature)
+        self.0.verifier.has_signed(who, statement, signature)
     }
 }

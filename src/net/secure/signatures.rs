@@ -9,6 +9,7 @@
 //! public, so the time of a check reveals no secret.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
@@ -30,18 +31,37 @@ const PERIOD: u32 = 4_096;
 /// verifications.
 const FREQUENT: u32 = 16;
 
-/// The tables depend on public keys alone, so all nodes of a process share them.
-static TABLES: LazyLock<Mutex<KeyTables>> = LazyLock::new(Mutex::default);
 static BASE: LazyLock<Multiples> = LazyLock::new(|| Multiples::of(ED25519_BASEPOINT_POINT));
 
 /// Whether `signature` is a valid signature of `statement` by `who`. Weak (low-order) keys are
 /// rejected.
 pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Signature) -> bool {
     let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
-    let table = lock(&TABLES).count_check(who);
-    match table {
-        Some(table) => check_with(&table, who, statement, &signature),
-        None => key_of(who).is_some_and(|key| key.verify_strict(&statement.0, &signature).is_ok()),
+    key_of(who).is_some_and(|key| key.verify_strict(&statement.0, &signature).is_ok())
+}
+
+/// The tables of one node.
+#[derive(Default)]
+pub(super) struct Verifier(Mutex<KeyTables>);
+
+impl Verifier {
+    /// The same as [`has_signed`], and faster for a key that signs often.
+    pub fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
+        let Some(table) = lock(&self.0).count_check(who) else {
+            return has_signed(who, statement, signature);
+        };
+        check_with(
+            &table,
+            who,
+            statement,
+            &ed25519_dalek::Signature::from_bytes(&signature.to_bytes()),
+        )
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Verifier").finish_non_exhaustive()
     }
 }
 
