@@ -258,22 +258,23 @@ fn a_limping_member_harms_only_itself() {
 #[test]
 fn rare_troubles_harm_no_healthy_member() {
     let numbers = [
-        361, // A hub's downlink carries a frame of writes in a minute.
-        733, // It is full of pushes.
-        854, // The source is slow, and the rates of the other neighbours are unknown.
-        434, // It has limped since its link began, so it seems far.
-        471, // A message is requested from a limping neighbour just before a healthy one has it.
-        480, // Limping members fetch snapshots from the only healthy neighbour of a newcomer.
-        627, // Two limping neighbours send messages at the same time.
-        746, // All older neighbours limp, and only their receivers lag.
-        933, // Two members are cut off together.
-        69,  // A newcomer has only neighbours that report a lag.
-        519, // Its three neighbours limp, and only one of them reports that.
-        266, // A thin uplink gets requests for the same writes over four links.
-        711, // Repeated requests and offers fill it.
-        303, // It owes each neighbour the messages of all others.
-        949, // The answer to an offer waits before a thin downlink.
-        975, // A lazy link has limped since it began, so it seems far.
+        361,  // A hub's downlink carries a frame of writes in a minute.
+        733,  // It is full of pushes.
+        854,  // The source is slow, and the rates of the other neighbours are unknown.
+        434,  // It has limped since its link began, so it seems far.
+        471,  // A message is requested from a limping neighbour just before a healthy one has it.
+        480,  // Limping members fetch snapshots from the only healthy neighbour of a newcomer.
+        627,  // Two limping neighbours send messages at the same time.
+        746,  // All older neighbours limp, and only their receivers lag.
+        933,  // Two members are cut off together.
+        69,   // A newcomer has only neighbours that report a lag.
+        519,  // Its three neighbours limp, and only one of them reports that.
+        266,  // A thin uplink gets requests for the same writes over four links.
+        711,  // Repeated requests and offers fill it.
+        303,  // It owes each neighbour the messages of all others.
+        949,  // The answer to an offer waits before a thin downlink.
+        975,  // A lazy link has limped since it began, so it seems far.
+        1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {
         let number = numbers[place as usize];

@@ -184,7 +184,8 @@ impl Outflow {
             && self.waits_since().is_some_and(|since| now.since(since) > limit)
     }
 
-    /// Whether the link takes seconds for a few kilobytes, or did so lately.
+    /// Whether the link takes seconds for a few kilobytes, or did so lately. It then gets only offers: it would take a
+    /// minute for its window, and most of that would be copies of what the neighbour has by then.
     fn crawls(&self, now: Time) -> bool {
         now < self.crawls_until || self.is_overdue(now)
     }
@@ -200,7 +201,7 @@ impl Outflow {
         let is_full = is_congested
             || self.has_too_many()
             || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), PUSH_WINDOW);
-        match is_full || self.is_late(now) || self.intake.0.is_backlogged {
+        match is_full || self.is_late(now) || self.crawls(now) || self.intake.0.is_backlogged {
             true => Mode::BackedUp,
             false => Mode::Open,
         }
@@ -417,9 +418,7 @@ impl Uplink {
     }
 
     pub fn mode(&self, now: Time, conn: Conn) -> Mode {
-        self.links.get(&conn).map_or(Mode::Unpaced, |link| {
-            link.mode(now, self.is_congested(conn) || self.is_choked(now, link))
-        })
+        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now, self.is_congested(conn)))
     }
 
     pub fn set_round_trip(&mut self, conn: Conn, least: Duration) {
@@ -532,7 +531,7 @@ impl Uplink {
     /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
     pub fn needs_offers(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| {
-            link.intake.0.is_backlogged || link.offer.is_some() || self.is_choked(now, link)
+            link.intake.0.is_backlogged || link.offer.is_some() || link.crawls(now)
         })
     }
 
@@ -711,21 +710,13 @@ impl Uplink {
         Pace { rate, slow: slow.unwrap_or_default() }
     }
 
-    /// Whether a link crawls like most others, so that the cause is this peer's uplink.
-    ///
-    /// Windows count bytes, and such an uplink would take a minute for them. Most would be copies of what the neighbours
-    /// have by then, and this peer's requests would wait behind them. So these links get only offers, and take turns.
-    fn is_choked(&self, now: Time, link: &Outflow) -> bool {
-        link.crawls(now)
-            && 2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
-    }
-
-    /// Whether a choked link has to wait for the end of a transfer.
+    /// Whether a link has to wait for the end of a transfer. If most links crawl, the cause is at this peer, and they take
+    /// turns. Otherwise each would carry the same payloads, and this peer's requests would wait behind them all.
     pub fn awaits_turn(&self, now: Time, conn: Conn) -> bool {
-        let has_turn =
-            |link: &Outflow| link.crawls(now) && link.marks.iter().any(|mark| mark.was_offered);
-        self.links.get(&conn).is_some_and(|link| self.is_choked(now, link))
-            && self.links.values().any(has_turn)
+        let crawling = || self.links.values().filter(|link| link.crawls(now));
+        self.links.get(&conn).is_some_and(|link| link.crawls(now))
+            && 2 * crawling().count() > self.links.len()
+            && crawling().any(|link| link.marks.iter().any(|mark| mark.was_offered))
     }
 
     /// Chooses the link for the next offer. Each candidate comes with the time before which it gets none.
