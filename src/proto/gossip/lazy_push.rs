@@ -168,8 +168,13 @@ impl Plumtree {
                 .lowest_expected(now, &tag)
                 .is_some_and(|first| self.room_for(now, &tag, first) > 0)
             {
-                for (conn, runs) in
-                    self.missing.take_requests(now, tag, self.under_way(now, &tag, None), delay)
+                // Small differences are noise, and leave the order of the announcements.
+                let slowness = |conn| {
+                    let round_trip = self.links.get(&conn).and_then(|link| link.round_trip);
+                    round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
+                };
+                let under_way = self.under_way(now, &tag, None);
+                for (conn, runs) in self.missing.take_requests(now, tag, under_way, delay, slowness)
                 {
                     wants.entry(conn).or_default().push((tag, runs));
                 }

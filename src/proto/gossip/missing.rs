@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::runs::{RunSet, without};
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, Tag};
@@ -115,18 +115,21 @@ impl Missing {
         });
     }
 
-    /// Takes the requests that are due, except for the messages that are `under_way`. `delay` is a few round trips.
+    /// Takes the requests that are due, except for the messages that are `under_way`. `delay` is a few round trips. Of
+    /// several neighbours that have a message, the one with the least `slowness` is asked first.
     pub fn take_requests(
         &mut self,
         now: Time,
         tag: Tag,
         mut under_way: Runs,
         delay: Duration,
+        slowness: impl Fn(Conn) -> u128,
     ) -> Vec<(Conn, Runs)> {
         under_way.extend(self.requested(&tag).flat_map(|(_, runs)| runs));
         under_way.sort_unstable();
         let mut requests = Vec::new();
         self.change(tag, |Gaps { sources, failures }| {
+            sort_by_key(sources, |source| slowness(source.conn));
             for source in
                 sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
             {
@@ -197,11 +200,20 @@ mod tests {
         for conn in 1..10 {
             missing.update(now, tag, &RunSet::default(), |_| Some(false));
             assert_eq!(
-                missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1)),
+                missing.take_requests(now, tag, Runs::new(), Duration::from_secs(1), |_| 0),
                 [(conn, vec![(1, 1)])]
             );
             now = now + MAX_ANSWER_TIME;
         }
+    }
+
+    #[test]
+    fn a_prompt_neighbour_is_asked_before_a_slow_one_that_has_announced_earlier() {
+        let (mut missing, tag, now) = (Missing::default(), [1; 8], Time::default());
+        assert!(missing.add(1, tag, vec![(1, 2)], now) && missing.add(2, tag, vec![(1, 1)], now));
+        let requests =
+            missing.take_requests(now, tag, Runs::new(), RECHECK, |conn| (conn == 1).into());
+        assert_eq!(requests, [(2, vec![(1, 1)]), (1, vec![(2, 1)])]);
     }
 
     #[test]
