@@ -30,8 +30,9 @@ use super::list::{MAX_MESSAGES, MessageList};
 use super::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
+use super::room::lowest_of;
 use super::uplink::LARGE;
-use crate::proto::base::sorted::{SortedSet, sort};
+use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
@@ -286,7 +287,7 @@ impl Plumtree {
 
     /// Filters `lacking` down to the messages that may be sent now, in arrival order. The other
     /// side accepts only messages younger than `oldest`.
-    fn sendable(
+    pub(super) fn sendable(
         &mut self,
         now: Time,
         conn: Conn,
@@ -296,25 +297,24 @@ impl Plumtree {
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
         let (mut resent, lately) = (0, now.saturating_sub(EXPIRE_INTERVAL));
-        // The origins of which a guest does not get a large message yet. Their later messages must not pass it.
-        let mut held_back = SortedSet::new();
-        sort(&mut lacking);
-        lacking.dedup();
+        // A guest gets a large message only once the neighbours that wait for offers have had the uplink, and time to pass
+        // it on. This is the lowest such number of each origin, which no later one may pass.
+        let is_old = |published| oldest.is_some_and(|oldest| now.since(published) >= oldest);
+        let for_guest = if link.guest { lacking.as_slice() } else { &[] };
+        let waiting =
+            for_guest.iter().filter_map(|position| self.list.entry(*position)).filter(|entry| {
+                entry.bytes() >= LARGE
+                    && !is_old(entry.published_here())
+                    && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+            });
+        let held_back = lowest_of(waiting.map(|entry| (entry.origin.tag, entry.number())));
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
-            let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
             let is_unoffered = link.guest && entry.bytes() >= LARGE;
-            // Neighbours that wait for offers need the uplink first, and may still pass a new message on to the guest.
-            if is_unoffered
-                && !is_old
-                && (!self.owing.is_empty() || now.since(received) <= SETTLE_TIME)
-            {
-                held_back.insert(entry.origin.tag);
-            }
-            if is_old
-                || held_back.contains(&entry.origin.tag)
+            if is_old(published)
+                || held_back.get(&entry.origin.tag).is_some_and(|first| *first <= entry.number())
                 || !self.uplink.has(conn)
                     && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
                     && !settled(now)
@@ -343,6 +343,8 @@ impl Plumtree {
                 settled || link.guest || received <= link.since
             }
         });
+        sort(&mut lacking);
+        lacking.dedup();
         self.counters.resent += resent;
         lacking
     }

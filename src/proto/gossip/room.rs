@@ -179,7 +179,7 @@ impl Plumtree {
 }
 
 /// The lowest number of each origin.
-fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
+pub(super) fn lowest_of(numbers: impl Iterator<Item = (Tag, u64)>) -> SortedMap<Tag, u64> {
     let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
     for (tag, number) in numbers {
         lowest.entry(tag).and_modify(|known| *known = number.min(*known)).or_insert(number);

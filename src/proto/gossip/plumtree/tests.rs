@@ -203,6 +203,25 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
     assert_eq!(stage.over(Limit::Unfetched), (0, None));
 }
 
+#[test]
+fn a_guest_gets_no_small_message_ahead_of_a_large_one_of_its_publisher() {
+    const GUEST: Conn = 5;
+    let mut stage = TestPeer::new();
+    let first = stage.plumtree.list.next_position();
+    for bytes in [10, LARGE, 10] {
+        stage.publish(bytes);
+    }
+    stage.hear(1, 10);
+    stage.plumtree.link_up(START, GUEST, addr(5), None);
+    let comparison = &mut stage.plumtree.links.get_mut(&GUEST).unwrap().comparison;
+    let round = comparison.ask(START, first);
+    let question = comparison.take_answered(round).unwrap();
+    let all: Vec<u64> = (first..first + 4).collect();
+    let mut sent_at = |now| stage.plumtree.sendable(now, GUEST, all.clone(), &question, None);
+    assert_eq!(sent_at(START), [first, first + 3]);
+    assert_eq!(sent_at(START + Duration::from_secs(10)), all);
+}
+
 /// The two peers receive each message from elsewhere over connection 1 at the same time. Over
 /// connection 3 they only announce it to each other.
 #[test]
