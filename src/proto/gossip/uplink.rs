@@ -59,7 +59,7 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
 const ASSUMED_RATE: u64 = 1_250_000;
-/// Time for which a neighbour's rate is compared with that of others.
+/// Time for which a measured rate or delay of a link counts.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// A neighbour is slow if the median rate is more than this many times its own.
 pub(crate) const SLOW_FACTOR: u32 = 4;
@@ -190,9 +190,10 @@ impl Outflow {
         now < self.crawls_until || self.is_overdue(now)
     }
 
+    /// An overdue answer may come from a neighbour that has only paused, which a prompt receipt then shows.
     fn end_offer(&mut self, now: Time) {
         if self.is_overdue(now) {
-            self.crawls_until = now + RATE_LIFETIME;
+            (self.crawls_until, self.wants_receipt) = (now + RATE_LIFETIME, true);
         }
         self.offer = None;
     }
@@ -231,7 +232,10 @@ impl Outflow {
     /// The time from which an offer may be made. None while the link is in use.
     fn ready_at(&self) -> Option<Time> {
         let timeout = self.offer.map(|(_, first)| {
-            self.last_offer + OFFER_TIMEOUT + self.last_offer.since(first) + self.round_trips()
+            self.last_offer
+                + OFFER_TIMEOUT
+                + self.last_offer.since(first).min(RATE_LIFETIME)
+                + self.round_trips()
         });
         self.has_room().then(|| timeout.unwrap_or_default())
     }
@@ -628,9 +632,11 @@ impl Uplink {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
             link.frame.confirm(bytes, now.since(since), was_late, mark.was_offered);
-            let is_thin = rate_of(bytes, now.since(since)) < LARGE as u64;
-            let has_crawled = is_thin && now.since(mark.at) > SILENCE + link.round_trips();
-            link.crawls_until = if has_crawled { now + RATE_LIFETIME } else { now };
+            if !was_late || rate_of(bytes, now.since(since)) >= LARGE as u64 {
+                link.crawls_until = now;
+            } else if now.since(mark.at) > SILENCE + link.round_trips() {
+                link.crawls_until = now + RATE_LIFETIME;
+            }
             if mark.was_offered && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
@@ -675,6 +681,9 @@ impl Uplink {
         if let Some(link) = self.links.get_mut(&conn) {
             link.end_offer(now);
             link.accepts_since = None;
+            if link.wants_receipt {
+                self.unmarked.push(conn);
+            }
         }
     }
 
@@ -710,13 +719,22 @@ impl Uplink {
         Pace { rate, slow: slow.unwrap_or_default() }
     }
 
-    /// Whether a link has to wait for the end of a transfer. If most links crawl, the cause is at this peer, and they take
-    /// turns. Otherwise each would carry the same payloads, and this peer's requests would wait behind them all.
+    /// Whether most links crawl, so that the cause is at this peer.
+    pub fn is_choked(&self, now: Time) -> bool {
+        2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
+    }
+
+    /// Whether a link has to wait for the end of a transfer. The crawling links of a choked peer take turns. Otherwise
+    /// each would carry the same payloads, and this peer's requests would wait behind them all.
+    ///
+    /// A turn has a time limit, because its link may be dead. A stop has its own order (`prefer_one_neighbour`).
     pub fn awaits_turn(&self, now: Time, conn: Conn) -> bool {
-        let crawling = || self.links.values().filter(|link| link.crawls(now));
+        let is_turn =
+            |mark: &Mark| mark.was_offered && mark.count > 0 && now < mark.at + RATE_LIFETIME;
         self.links.get(&conn).is_some_and(|link| link.crawls(now))
-            && 2 * crawling().count() > self.links.len()
-            && crawling().any(|link| link.marks.iter().any(|mark| mark.was_offered))
+            && self.next_trial.is_none()
+            && self.is_choked(now)
+            && self.links.values().any(|link| link.crawls(now) && link.marks.iter().any(is_turn))
     }
 
     /// Chooses the link for the next offer. Each candidate comes with the time before which it gets none.
@@ -783,6 +801,26 @@ fn mark_of(link: &Outflow) -> Signal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_neighbour_that_has_paused_does_not_wait_for_the_turn_of_a_dead_link() {
+        let (mut uplink, paused, dead) = (Uplink::default(), 1, 2);
+        let turn =
+            &mut PeerTurn { now: Time::from_millis(1_000), ahead: 0, effects: &mut Vec::new() };
+        for conn in [paused, dead] {
+            uplink.add(conn);
+            uplink.begin_offer(turn, Traffic::Messages, conn, LARGE, false);
+        }
+        uplink
+            .end_part(turn, &mut Payloads(vec![Sent::Bytes(dead, LARGE), Sent::EndOfOffer(dead)]));
+        turn.now = turn.now + 2 * SILENCE;
+        uplink.end_part(turn, &mut Payloads(vec![Sent::EndOfOffer(paused)]));
+        assert!(uplink.awaits_turn(turn.now, paused));
+        assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), paused));
+        uplink.confirm(turn.now, paused, 1);
+        assert!(!uplink.awaits_turn(turn.now, paused));
+        assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
+    }
 
     #[test]
     fn one_large_payload_fills_the_shared_window_only_on_a_thin_link() {
