@@ -93,6 +93,10 @@ impl Plumtree {
     }
 
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
+        // A fetch for which the sender had no room shows no rate.
+        if let Some(Link { inflow, edge, .. }) = self.links.get_mut(&conn) {
+            inflow.fetches.retain(|fetch| fetch.serial > served || fetch.since <= edge.last_push);
+        }
         let firsts = self.links.values().filter(|link| link.is_fetching(now));
         let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
         while let Some(fetch) =
