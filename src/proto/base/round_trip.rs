@@ -67,6 +67,11 @@ impl RoundTrip {
         self.smoothed
     }
 
+    /// The usual time that an answer spends in queues.
+    pub fn queueing(&self) -> Duration {
+        self.smoothed.unwrap_or_default().saturating_sub(self.least.unwrap_or_default())
+    }
+
     /// The quickest of the last answers, if all were late. Quiet ones are needed then.
     pub fn doubt(&self) -> Option<Duration> {
         self.doubt.map(|(_, quickest, _)| quickest)

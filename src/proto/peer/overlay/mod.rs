@@ -29,6 +29,7 @@ use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
+use crate::proto::gossip::uplink::MAX_DELAY;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
@@ -499,22 +500,29 @@ impl Overlay {
     fn older_dead_ends(cx: &Context) -> Option<usize> {
         let mine = seniority(&cx.members, &cx.me());
         let own = cx.slow_members.of(cx.now(), &cx.me());
-        let limps = |peer, count| match own {
-            // If all disks are slow, each peer would link to all others.
-            _ if !own.sync.is_zero() => false,
-            // The cause may be this peer's link, or those of neighbours that do not notice it. One further link shows that.
-            _ if !own.lag.is_zero() => count < cx.config.topology.links && cx.lags_alone(),
-            // A newcomer measures no lag. Neighbours that barely carry their own data have no room for its fetch.
-            _ if cx.is_starting && count < cx.config.topology.links => {
-                cx.neighbours.keys().any(|neighbour| cx.is_slow(neighbour))
+        let is_beside_slow = || {
+            cx.neighbours.keys().any(|peer| cx.is_slow(peer))
+                && !cx.slow_members.do_most_lag(cx.now(), cx.members.size())
+        };
+        // A neighbour may limp without noticing it. The suspicion is worth one further link.
+        let limps = |peer, measured: RoundTrip, count| {
+            let may_try = count < cx.config.topology.links;
+            if !own.sync.is_zero() {
+                // If all disks are slow, each peer would link to all others.
+                false
+            } else if !own.lag.is_zero() {
+                may_try && cx.lags_alone()
+            } else {
+                // A newcomer cannot tell a queue from a distance yet.
+                let has_queue = cx.is_starting || measured.queueing() > MAX_DELAY;
+                cx.is_slow(peer) || may_try && has_queue && is_beside_slow()
             }
-            _ => cx.is_slow(peer),
         };
         let mut count = 0;
         for (peer, neighbour) in cx.neighbours.iter() {
             if seniority(&cx.members, peer) < mine {
                 let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
-                if !neighbour.is_hanging && !is_blocked && !limps(peer, count) {
+                if !neighbour.is_hanging && !is_blocked && !limps(peer, neighbour.measured, count) {
                     return None;
                 }
                 count += 1;
