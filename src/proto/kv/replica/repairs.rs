@@ -10,7 +10,7 @@ use crate::proto::base::bound::Bound;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
-const MAX_REPAIRED: usize = 4_096;
+pub(super) const MAX_REPAIRED: usize = 4_096;
 /// Maximum bytes of one repair. With a congested queue before it, it still fits the queue of its link.
 const MAX_REPAIRED_BYTES: usize = 4 << 20;
 

@@ -189,7 +189,7 @@ fn a_long_repair_is_sent_in_parts() {
     let mut mesh = Mesh::of(vec![ahead, StoreState::new("".into())]);
     mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
     mesh.run_until(|mesh| mesh.replicas[0].counters.repaired > 0);
-    assert_eq!(mesh.replicas[0].counters.repaired, MAX_REPAIRED as u64);
+    assert_eq!(mesh.replicas[0].counters.repaired, repairs::MAX_REPAIRED as u64);
     mesh.run_until(Mesh::has_converged);
     assert_eq!(mesh.replicas[0].counters.repaired, 10_000, "none is sent twice");
 }
