@@ -321,7 +321,11 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
 }
 
 #[test]
-fn a_lost_holder_that_is_back_with_a_backup_does_not_answer_for_a_silent_member() {
+fn a_lost_holder_that_is_back_with_another_disk_does_not_answer_for_a_silent_member() {
+    for_all(0..4, |case| return_with_another_disk(case % 2 == 0, case >= 2));
+}
+
+fn return_with_another_disk(is_backup: bool, starts_twice: bool) {
     let mut net = Deployment::new(0, 3, Listing::Addresses, 4);
     let (holder, next, member) = (net.peers[1], net.peers[2], net.peers[3]);
     let backup = net.world.copy_replica_disk(holder);
@@ -331,9 +335,18 @@ fn a_lost_holder_that_is_back_with_a_backup_does_not_answer_for_a_silent_member(
     net.run_for(3 * SECOND);
     net.world.hang(member);
     net.world.crash(holder);
-    net.world.restore_replica_disk(holder, backup);
+    if is_backup {
+        net.world.restore_replica_disk(holder, backup);
+    } else {
+        net.world.lose_replica_disk(holder);
+    }
     net.world.start(holder);
     net.services.lockers.clear();
+    if starts_twice {
+        net.run_for(3 * SECOND);
+        net.world.crash(holder);
+        net.world.start(holder);
+    }
     let crashed = net.world.now;
     net.services.add_leader(next);
     let is_served = |net: &Deployment| net.services.lockers[0].served > crashed;

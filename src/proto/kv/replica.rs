@@ -16,7 +16,6 @@ use super::view::View;
 pub use super::write::Edit;
 use super::write::{Version, Write};
 pub use crate::compat::proto::kv_replica::*;
-use crate::proto::base::address::Incarnation;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::replica_name::{self, Replica};
@@ -38,6 +37,7 @@ use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
 
 mod backlog;
 mod clients;
+mod continuity;
 mod expiry;
 mod feeds;
 mod fetching;
@@ -159,10 +159,7 @@ pub struct Replication {
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
-    /// The incarnations of the run at this address that has left the disk, and of the present run.
-    kept_runs: Option<(Incarnation, Incarnation)>,
-    /// The latest incarnation before the present run that a seed has named.
-    earlier_incarnation: Option<Incarnation>,
+    runs: continuity::Runs,
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
@@ -194,8 +191,7 @@ impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
             is_name_kept: !store.name().is_empty(),
-            kept_runs: None,
-            earlier_incarnation: None,
+            runs: continuity::Runs::default(),
             revision: 0,
             earlier_runs: VersionVector::new(),
             store,
@@ -316,13 +312,7 @@ impl Replication {
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
-        if let Some((kept_at, kept)) = replica_name::run_of(self.store.name())
-            && let Some((at, present)) = replica_name::run_of(&fresh_name)
-            && self.is_name_kept
-            && kept_at == at
-        {
-            self.kept_runs = Some((kept, present));
-        }
+        self.runs = continuity::Runs::new(self.store.name(), &fresh_name);
         self.rename(turn, fresh_name);
         // The clients of the last run may have read them.
         self.mark_all_shown();
@@ -331,27 +321,12 @@ impl Replication {
         self.schedule_expiry();
     }
 
-    /// Notes an incarnation that a seed has known when this peer registered.
-    pub(crate) fn note_earlier_incarnation(&mut self, earlier: Incarnation) {
-        if self.kept_runs.is_some_and(|(_, present)| earlier < present) {
-            self.earlier_incarnation = self.earlier_incarnation.max(Some(earlier));
-        }
-    }
-
-    /// Whether this replica has started with the disk of the last run at its address, and not with a backup of an earlier
-    /// one. A write leaves only once it is on that disk, so no other member has further writes of this address.
-    pub(crate) fn is_recovered(&self) -> bool {
-        self.kept_runs.zip(self.earlier_incarnation).is_some_and(|((kept, _), last)| last <= kept)
-    }
-
     fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {
         if name != *self.store.name() {
             self.earlier_runs = self.last_own_runs(&name);
         }
-        self.store.rename(name.clone());
-        if self.is_name_kept {
-            self.durability.persist(turn, vec![StoreChange::Named(name)]);
-        }
+        self.store.rename(name);
+        self.persist_name(turn);
     }
 
     /// The last writes under the present name, and under the latest other names with the address of the `next` one.

@@ -322,7 +322,7 @@ impl PeerMachine {
                 Ok(())
             }
             (Session::Seed(_), Envelope::EarlierIncarnation(earlier)) => {
-                self.replica.note_earlier_incarnation(earlier);
+                self.replica.note_earlier_incarnation(&mut self.cx.turn(), earlier);
                 Ok(())
             }
             (Session::Neighbour(peer), message) => {
