@@ -93,14 +93,12 @@ impl Plumtree {
     }
 
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
-        // A fetch for which the sender had no room shows no rate.
-        if let Some(Link { inflow, edge, .. }) = self.links.get_mut(&conn) {
-            inflow.fetches.retain(|fetch| fetch.serial > served || fetch.since <= edge.last_push);
-        }
         let firsts = self.links.values().filter(|link| link.is_fetching(now));
         let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
-        while let Some(fetch) =
-            self.links.get_mut(&conn).and_then(|link| link.inflow.end_fetch(now, served))
+        while let Some(fetch) = self
+            .links
+            .get_mut(&conn)
+            .and_then(|link| link.inflow.end_fetch(now, served, link.edge.last_push))
         {
             if fetch.is_bulk {
                 // The batch is whole, and can be passed on.
@@ -108,7 +106,7 @@ impl Plumtree {
                 onward.for_each(|link| link.owed.pause(&fetch.tag, now));
             }
             // The time of a fetch from another region shows the distance, and not the downlink.
-            if !self.uplink.is_far(conn) {
+            if fetch.bytes > 0 && !self.uplink.is_far(conn) {
                 self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
             }
         }

@@ -66,11 +66,14 @@ impl Inflow {
         self.fetches.front().is_some_and(|fetch| fetch.is_bulk && fetch.tag == *tag)
     }
 
-    /// Takes the oldest fetch if the sender has served it.
-    pub fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
+    /// Takes the oldest fetch if the sender has served it. It has no bytes if the sender had no room for any message.
+    pub fn end_fetch(&mut self, now: Time, served: u64, last_message: Time) -> Option<Fetch> {
         self.fetches.front().filter(|fetch| fetch.serial <= served)?;
         let fetch = self.fetches.pop_front()?;
         self.ended = now;
+        if last_message < fetch.since {
+            return Some(Fetch { bytes: 0, ..fetch });
+        }
         self.last_rate = Some(fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
         Some(fetch)
     }
