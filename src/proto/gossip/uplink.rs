@@ -431,6 +431,12 @@ impl Uplink {
         }
     }
 
+    pub fn set_return_delay(&mut self, conn: Conn, delay: Duration) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.frame.return_delay = delay;
+        }
+    }
+
     /// Whether payloads are offered or under way, so that a ping may wait behind them.
     pub fn is_busy(&self) -> bool {
         self.links.keys().any(|conn| self.is_link_busy(*conn))
@@ -631,7 +637,7 @@ impl Uplink {
             if mark.was_offered {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
-            link.frame.confirm(bytes, now.since(since), was_late, mark.was_offered);
+            link.frame.confirm(bytes, now.since(since), was_late);
             if !was_late || rate_of(bytes, now.since(since)) >= LARGE as u64 {
                 link.crawls_until = now;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {

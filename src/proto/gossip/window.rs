@@ -95,9 +95,8 @@ impl Window {
 #[derive(Debug, Default)]
 pub(super) struct FrameSize {
     bytes: u64,
-    /// The time of the quickest offered transfer since receipts have been late. A shorter frame would not be quicker if
-    /// the receipts wait in a queue themselves.
-    quickest: Option<Duration>,
+    /// The time that the neighbour's last ping has spent in queues. Its receipts wait as long, however short a frame is.
+    pub return_delay: Duration,
 }
 
 impl FrameSize {
@@ -106,17 +105,13 @@ impl FrameSize {
     }
 
     /// Handles the receipt for a transfer of `bytes`.
-    pub fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool, was_offered: bool) {
+    pub fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool) {
         self.bytes = self.bytes.max(FRAME_GROWTH * bytes);
-        if !is_late {
-            self.quickest = None;
-            return;
-        }
-        let allowed =
-            self.quickest.map_or(FRAME_TIME, |quickest| FRAME_TIME.max(quickest.min(took) * 3 / 2));
-        self.bytes = self.bytes.min((rate_of(bytes, took) as f64 * allowed.as_secs_f64()) as u64);
-        if was_offered {
-            self.quickest = Some(self.quickest.map_or(took, |quickest| quickest.min(took)));
+        // The margin allows for a queue that grows. With twice the delay, both directions would lengthen each other's queue.
+        let explained = self.return_delay * 3 / 2;
+        if is_late && took > explained {
+            let allowed = (FRAME_TIME + explained).as_secs_f64();
+            self.bytes = self.bytes.min((rate_of(bytes, took) as f64 * allowed) as u64);
         }
     }
 }
@@ -148,15 +143,15 @@ mod tests {
 
     #[test]
     fn frames_shrink_on_a_thin_link_and_grow_if_only_their_receipts_are_delayed() {
-        let after_transfers = |time_of: fn(u64) -> u64| {
-            let (mut frame, mut bytes) = (FrameSize::default(), 100_000);
-            for round in 0..20 {
-                frame.confirm(bytes, Duration::from_millis(time_of(bytes)), true, round > 0);
+        let after_transfers = |return_delay, time_of: fn(u64) -> u64| {
+            let (mut frame, mut bytes) = (FrameSize { bytes: 0, return_delay }, 8_000);
+            for _ in 0..3 {
+                frame.confirm(bytes, Duration::from_millis(time_of(bytes)), true);
                 bytes = (frame.bytes() as u64).min(250_000);
             }
             bytes
         };
-        assert_eq!(after_transfers(|bytes| bytes / 20), 30_000);
-        assert_eq!(after_transfers(|_| 2_000), 250_000);
+        assert_eq!(after_transfers(Duration::ZERO, |bytes| bytes / 20), 20_000);
+        assert_eq!(after_transfers(Duration::from_secs(2), |_| 2_000), 250_000);
     }
 }

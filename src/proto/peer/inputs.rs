@@ -571,6 +571,7 @@ impl PeerMachine {
             }
             Base(Message::Ping(number)) => {
                 self.pings.ping_received(cx.now(), conn, number);
+                self.gossip.uplink.set_return_delay(conn, self.pings.last_delay(conn));
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
