@@ -617,6 +617,21 @@ fn an_unordered_alarm_passes_the_small_messages_that_a_thin_link_owes() {
 }
 
 #[test]
+fn an_unordered_alarm_waits_for_no_full_window_of_a_burst() {
+    let mut load = network(0, 2, None);
+    let publisher = load.peers[1];
+    load.set_all_rates(Rates::mbit(0.128));
+    load.offer(publisher, &Job::Publish(1_000), 900, Duration::ZERO);
+    load.run_for(SECOND);
+    let alarm = ToPeerMachine::PublishUnordered { token: u64::MAX, payload: "alarm".into() };
+    load.world.command(publisher, alarm);
+    load.run_for(8 * SECOND);
+    let receiver = load.peers[0];
+    let got = deliveries(&mut load, receiver, Audience::WITH_HISTORY);
+    assert!(got.iter().any(|got| got.message.gossip.payload == "alarm"), "{} others", got.len());
+}
+
+#[test]
 fn a_waiting_message_is_delivered_before_the_list_drops_it() {
     let mut load = network(0, 2, None);
     let publisher = load.peers[0];

@@ -36,7 +36,8 @@ pub(super) const WINDOW: usize = 32 << 10;
 const SHARED_WINDOW: usize = LARGE;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
 const LONG_TRANSFER: u64 = 24 << 10;
-/// Bytes under way on one link above which nothing more is pushed over it.
+/// Bytes under way on one link above which nothing more is pushed over it. A link gets that many only once it has
+/// carried them in a moment (`FrameSize`), because no unordered message can pass what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
@@ -201,7 +202,8 @@ impl Outflow {
     fn mode(&self, now: Time, is_congested: bool) -> Mode {
         let is_full = is_congested
             || self.has_too_many()
-            || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), PUSH_WINDOW);
+            || Bound::PushWindow
+                .is_exceeded(self.beyond_cwnd(), self.frame.bytes().clamp(WINDOW, PUSH_WINDOW));
         match is_full || self.is_late(now) || self.crawls(now) || self.intake.0.is_backlogged {
             true => Mode::BackedUp,
             false => Mode::Open,

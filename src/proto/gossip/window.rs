@@ -90,8 +90,8 @@ impl Window {
     }
 }
 
-/// The bytes of a link's next frame of writes. Like TCP's window they begin small, and grow with each transfer. A late
-/// receipt cuts them to what the link carries in a moment.
+/// The bytes of a link's next frame of writes, or burst of pushes. Like TCP's window they begin small, and grow with each
+/// transfer. A late receipt cuts them to what the link carries in a moment.
 #[derive(Debug, Default)]
 pub(super) struct FrameSize {
     bytes: u64,
