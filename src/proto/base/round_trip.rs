@@ -67,9 +67,9 @@ impl RoundTrip {
         self.smoothed
     }
 
-    /// The usual time that an answer spends in queues.
-    pub fn queueing(&self) -> Duration {
-        self.smoothed.unwrap_or_default().saturating_sub(self.least.unwrap_or_default())
+    /// Whether answers usually take longer than the distance and busy machines explain.
+    pub fn has_queue(&self) -> bool {
+        self.smoothed.zip(self.least).is_some_and(|(usual, least)| is_longer(usual, least + LOCAL))
     }
 
     /// The quickest of the last answers, if all were late. Quiet ones are needed then.

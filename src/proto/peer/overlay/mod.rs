@@ -29,7 +29,6 @@ use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::gossip::uplink::MAX_DELAY;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
@@ -514,7 +513,7 @@ impl Overlay {
                 may_try && cx.lags_alone()
             } else {
                 // A newcomer cannot tell a queue from a distance yet.
-                let has_queue = cx.is_starting || measured.queueing() > MAX_DELAY;
+                let has_queue = cx.is_starting || measured.has_queue();
                 cx.is_slow(peer) || may_try && has_queue && is_beside_slow()
             }
         };
