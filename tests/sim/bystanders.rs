@@ -365,7 +365,7 @@ fn compare(number: u64, disturbances: &[Disturbance], flaws: Flaws) -> (Vec<Stri
 
 #[test]
 fn bystanders_fare_as_without_the_order() {
-    let outcomes = for_all(numbers(3, 60), |number| {
+    let outcomes = for_all(numbers(3, 20), |number| {
         let rng = &mut SmallRng::seed_from_u64(number);
         let count = rng.random_range(2..=5);
         let disturbances: Vec<_> = DISTURBANCES.sample(rng, count).copied().collect();

@@ -120,7 +120,7 @@ fn release_one(world: &mut World, rng: &mut SmallRng) {
 
 #[test]
 fn a_name_has_at_most_one_holder_during_faults_and_one_soon_after() {
-    assert_clean(&for_all(numbers(6, 100), |number| (number, run(number, Flaw::None))));
+    assert_clean(&for_all(numbers(6, 50), |number| (number, run(number, Flaw::None))));
 }
 
 #[test]

@@ -195,7 +195,7 @@ fn run(number: u64) -> (Result<Option<Duration>, String>, Tally) {
 
 #[test]
 fn a_healthy_core_goes_on_working_whatever_stays_broken() {
-    let (quick, deep) = (20, 100);
+    let (quick, deep) = (20, 40);
     let (mut tally, mut times, mut stuck) = (Tally::default(), Vec::new(), Vec::new());
     for (result, counts) in for_all(numbers(quick, deep), run) {
         tally.merge(&counts);

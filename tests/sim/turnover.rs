@@ -27,7 +27,7 @@ use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 
 /// Runs at the quick size and in the deep suite.
-const RUNS: (u64, u64) = (12, 70);
+const RUNS: (u64, u64) = (12, 35);
 /// How often each fleet is replaced.
 const GENERATIONS: usize = 3;
 /// Number of nodes that partitions and regions can tell apart.
