@@ -19,8 +19,8 @@ pub const WARM_UP: usize = 10;
 /// The longest wait for one message of the warm-up. If several messages meet while a tree forms, it
 /// can lose its eager links: iroh-gossip then stayed at a median of 86 ms instead of 1 ms.
 const FIRST_STEPS: Duration = Duration::from_millis(50);
-/// The time between two paced messages.
-const PACE: Duration = Duration::from_millis(10);
+/// Seconds for which paced messages are published.
+const PACED_SECONDS: usize = 10;
 /// The greatest number of messages on their way, unless they are paced.
 const IN_FLIGHT: usize = 64;
 /// Time after which a message no longer counts as in flight, even if it has not reached every node.
@@ -38,7 +38,8 @@ const AFTERMATH: Duration = Duration::from_millis(150);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    Paced,
+    /// This many messages a second.
+    Paced(usize),
     Flight,
     Sustained,
     /// As `Sustained`, but only this many nodes publish.
@@ -52,7 +53,7 @@ pub enum Mode {
 impl Mode {
     pub fn parse(text: &str) -> Self {
         match text {
-            "paced" => Mode::Paced,
+            "paced" => Mode::Paced(100),
             "flight" => Mode::Flight,
             "sustained" => Mode::Sustained,
             "one" => Mode::Few(1),
@@ -64,7 +65,8 @@ impl Mode {
 
     pub fn messages(self) -> usize {
         match self {
-            Mode::Paced | Mode::Flight => 1_000,
+            Mode::Paced(rate) => rate * PACED_SECONDS,
+            Mode::Flight => 1_000,
             Mode::Sustained | Mode::Few(_) => 20_000,
             Mode::Publisher => 100_000,
             // 30 MiB of payload.
@@ -258,11 +260,11 @@ pub async fn play(
     ledger.expect(delivered_before + messages * others);
     let start = Instant::now();
     for message in warm..warm + messages {
-        if mode == Mode::Paced {
-            let at = start + PACE * (message - warm) as u32;
+        if let Mode::Paced(rate) = mode {
+            let at = start + Duration::from_secs((message - warm) as u64) / rate as u32;
             tokio::time::sleep_until(at.into()).await;
-            if (message - warm).is_multiple_of(100) {
-                at_second((message - warm) / 100).await;
+            if (message - warm).is_multiple_of(rate) {
+                at_second((message - warm) / rate).await;
             }
         } else {
             ledger.take_place(message).await;

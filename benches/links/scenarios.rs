@@ -107,6 +107,13 @@ impl Scenario {
         }
     }
 
+    /// The longest round trip between two peers.
+    pub fn round_trip(&self) -> Duration {
+        let hosts = || 1..=self.peers as u8;
+        let delays = hosts().flat_map(|from| hosts().map(move |to| self.path(0, from, to).delay));
+        2 * delays.max().unwrap_or_default()
+    }
+
     /// The seconds that all payloads take on a link with this rate.
     pub fn link_time(&self, mbit: f64) -> f64 {
         (self.count * self.bytes * 8) as f64 / (mbit * 1e6)
@@ -207,12 +214,29 @@ const FREE_NAME: Scenario = Scenario {
 
 /// Number of the first scenarios, which need nothing but messages. `benches/rivals` runs them as well.
 #[allow(dead_code, reason = "only benches/rivals uses it")]
-pub const FOR_RIVALS: usize = 7;
+pub const FOR_RIVALS: usize = 9;
 
-pub const SCENARIOS: [Scenario; 25] = [
+pub const SCENARIOS: [Scenario; 27] = [
     FLOOD,
     LARGE,
     STREAM,
+    // Even a publisher that sends each peer a copy has room for this, so it shows latency and no queue.
+    Scenario {
+        name: "light-stream",
+        title: "3 messages of 16 kB a second, for 8 s",
+        load: Load::Stream(Duration::from_millis(333)),
+        count: 24,
+        goals: &[(COPIES, "1.2")],
+        ..STREAM
+    },
+    Scenario {
+        name: "capacity",
+        title: "60 messages of 16 kB, as fast as they are accepted",
+        load: Load::Burst,
+        count: 60,
+        goals: &[(DELIVERED, "100")],
+        ..STREAM
+    },
     // The losses of other libraries in this scenario may be caused by the benchmark itself.
     Scenario {
         name: "regions-flood",

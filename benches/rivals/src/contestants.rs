@@ -1,6 +1,5 @@
 //! The libraries with their versions and settings.
 
-use crate::contest::MAX_MESSAGE;
 use crate::gossipsub::{self, Gossipsub};
 use crate::iroh::{self, Iroh};
 use crate::links::rounds::block_on;
@@ -99,8 +98,10 @@ pub const OVER_LINKS: [links::rounds::Contestant; 4] = [
     links::ours::CONTESTANT,
     links::rounds::Contestant {
         name: "iroh-gossip",
-        settings: || format!("{}; max_message_size {MAX_MESSAGE}", describe("iroh-gossip")),
-        run: |scenario, publisher| block_on(links::load::run(Iroh::default(), scenario, publisher)),
+        settings: || format!("{}; here {}", describe("iroh-gossip"), iroh::settings_over_links()),
+        run: |scenario, publisher| {
+            block_on(links::load::run(Iroh::tuned_for(&scenario), scenario, publisher))
+        },
     },
     links::rounds::Contestant {
         name: "gossipsub",

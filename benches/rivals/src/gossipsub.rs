@@ -24,13 +24,13 @@ use tokio::sync::{mpsc, oneshot};
 use crate::contest::{Inbox, Library, MAX_MESSAGE, Node};
 use crate::links;
 
-/// The further settings that matter over limited links.
+/// Time for which a large message may wait for a link. By default it would be dropped after 1 to 5 s.
+const QUEUE_TIME: Duration = Duration::from_secs(60);
+
+/// The settings that differ over limited and long links.
 pub fn settings_over_links() -> String {
-    let config = Config::default();
     format!(
-        "max_transmit_size {MAX_MESSAGE}; by default drops an own message after {:?} in a queue, a forwarded one after {:?}",
-        config.publish_queue_duration(),
-        config.forward_queue_duration()
+        "max_transmit_size {MAX_MESSAGE}, idontwant_on_publish, both queue durations {QUEUE_TIME:?}"
     )
 }
 
@@ -53,6 +53,10 @@ impl Gossipsub {
     fn behaviour(&self, key: &Keypair, max_message: usize) -> Result<Behaviour, &'static str> {
         let mut config = ConfigBuilder::default();
         config.max_transmit_size(max_message).flood_publish(self.floods);
+        if max_message > Config::default_max_transmit_size() {
+            config.idontwant_on_publish(true);
+            config.publish_queue_duration(QUEUE_TIME).forward_queue_duration(QUEUE_TIME);
+        }
         if self.signed {
             return Behaviour::new(
                 MessageAuthenticity::Signed(key.clone()),

@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::StreamExt;
 use iroh::address_lookup::memory::MemoryLookup;
@@ -19,11 +20,17 @@ use iroh_gossip::{ALPN, Gossip, TopicId};
 
 use crate::contest::{Inbox, Library, MAX_MESSAGE, Node};
 use crate::links;
+use crate::links::scenarios::{Load, Scenario};
 
 const TOPIC: TopicId = TopicId::from_bytes([7; 32]);
+/// Number of hops that a message may need in a tree of about 20 nodes.
+const DIAMETER: u32 = 5;
+/// Bytes that QUIC sends in the first round trip. They double in each further one (RFC 9002, section 7).
+const FIRST_WINDOW: usize = 12_000;
 
 #[derive(Default)]
 pub struct Iroh {
+    tree: PlumtreeConfig,
     addresses: MemoryLookup,
     first: Mutex<Option<EndpointId>>,
 }
@@ -35,6 +42,25 @@ pub struct IrohNode {
 }
 
 impl Iroh {
+    /// Sets the graft timeouts as the documentation of `PlumtreeConfig` advises: the first by the diameter of the overlay,
+    /// and the second by one hop. With the defaults, nodes would request a payload again while it is still arriving.
+    pub fn tuned_for(scenario: &Scenario) -> Self {
+        let queued = if scenario.load == Load::Burst { scenario.count } else { 1 };
+        let bytes = queued * scenario.bytes;
+        let hop = if scenario.distance.is_some() {
+            scenario.round_trip() * (1 + bytes.div_ceil(FIRST_WINDOW).ilog2())
+        } else {
+            let copies = HyparviewConfig::default().active_view_capacity;
+            Duration::from_secs_f64((8 * copies * bytes) as f64 / (scenario.mbit * 1e6))
+        };
+        let tree = PlumtreeConfig {
+            graft_timeout_1: hop * DIAMETER,
+            graft_timeout_2: hop,
+            ..PlumtreeConfig::default()
+        };
+        Self { tree, ..Self::default() }
+    }
+
     async fn start_at(
         &self,
         ip: IpAddr,
@@ -52,7 +78,10 @@ impl Iroh {
             .await
             .unwrap();
         self.addresses.add_endpoint_info(endpoint.addr());
-        let gossip = Gossip::builder().max_message_size(max_message).spawn(endpoint.clone());
+        let gossip = Gossip::builder()
+            .max_message_size(max_message)
+            .broadcast_config(self.tree.clone())
+            .spawn(endpoint.clone());
         let router = Router::builder(endpoint.clone()).accept(ALPN, gossip.clone()).spawn();
         let first = *self.first.lock().unwrap().get_or_insert(endpoint.id());
         let ticket = if first == endpoint.id() { Vec::new() } else { vec![first] };
@@ -127,5 +156,12 @@ pub fn settings() -> String {
     format!(
         "defaults: {} neighbours, grafts after {:?}; no relays, addresses from memory, all join at the first",
         view.active_view_capacity, tree.graft_timeout_1
+    )
+}
+
+/// The settings that differ over limited and long links.
+pub fn settings_over_links() -> String {
+    format!(
+        "max_message_size {MAX_MESSAGE} instead of {DEFAULT_MAX_MESSAGE_SIZE}; grafts after the time of {DIAMETER} hops"
     )
 }

@@ -1,7 +1,7 @@
 //! Compares rumormill with released libraries for parts of its work, in the same run.
 //!
 //! `cargo run --release --manifest-path benches/rivals/Cargo.toml [-- [ROUNDS] [NAME...]]` runs 30
-//! nodes in one process over loopback. Random nodes publish 1,000 messages with 128-byte payloads.
+//! nodes in one process over loopback. Random nodes publish messages with 128-byte payloads.
 //! Each run is a process of its own, and the libraries take turns, so that other work on the
 //! machine affects all. Names select libraries and scenarios; `--list` prints them. The load is
 //! that of `benches/dissemination`.
@@ -60,24 +60,22 @@ struct Scenario {
     fault: Option<Fault>,
 }
 
+/// A load that each library carries on two cores. A higher one would measure the queues of the slowest.
+const PACED: Mode = Mode::Paced(25);
+
 const SCENARIOS: [Scenario; 4] = [
-    Scenario {
-        name: "paced",
-        title: "paced at 100 messages a second",
-        mode: Mode::Paced,
-        fault: None,
-    },
+    Scenario { name: "paced", title: "paced at 25 messages a second", mode: PACED, fault: None },
     Scenario { name: "flight", title: "64 messages in flight", mode: Mode::Flight, fault: None },
     Scenario {
         name: "killed",
         title: "paced, and the best-linked node is killed after 2 of 10 s",
-        mode: Mode::Paced,
+        mode: PACED,
         fault: Some(Fault::Killed),
     },
     Scenario {
         name: "hung",
         title: "paced, and the best-linked node hangs after 2 of 10 s",
-        mode: Mode::Paced,
+        mode: PACED,
         fault: Some(Fault::Hung),
     },
 ];
