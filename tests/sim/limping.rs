@@ -274,6 +274,7 @@ fn rare_troubles_harm_no_healthy_member() {
         303,  // It owes each neighbour the messages of all others.
         949,  // The answer to an offer waits before a thin downlink.
         975,  // A lazy link has limped since it began, so it seems far.
+        579,  // A requested message waits behind the writes of a limping neighbour.
         1033, // Each neighbour pushes its queue of the same messages into a thin downlink.
     ];
     assert_unharmed(for_all(0..numbers.len() as u64, |place| {

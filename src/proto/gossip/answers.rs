@@ -63,9 +63,9 @@ impl Plumtree {
     }
 
     /// Notes that a part of a message has arrived over a link.
-    pub(crate) fn arriving(&mut self, now: Time, conn: Conn) {
+    pub(crate) fn arriving(&mut self, now: Time, conn: Conn, carries_writes: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.inflow.arriving = now;
+            (link.inflow.arriving, link.inflow.carries_writes) = (now, carries_writes);
         }
     }
 

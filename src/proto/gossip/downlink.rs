@@ -50,6 +50,8 @@ pub(super) struct Inflow {
     pub answers: u64,
     /// Time at which a part of a message last arrived.
     pub arriving: Time,
+    /// Whether the replica was fetching writes over this link then.
+    pub carries_writes: bool,
     /// Time at which the last fetch has ended.
     ended: Time,
     /// Bytes a second of the last fetch.
@@ -80,7 +82,10 @@ impl Inflow {
 
     /// Whether a long message is arriving that may answer a request, because no offer explains it.
     pub fn is_answering(&self, now: Time) -> bool {
-        self.fetches.is_empty() && self.ended < self.arriving && self.is_arriving(now)
+        self.fetches.is_empty()
+            && !self.carries_writes
+            && self.ended < self.arriving
+            && self.is_arriving(now)
     }
 
     /// Whether a part of a long message has arrived lately.

@@ -294,7 +294,7 @@ impl PeerMachine {
             Some(Session::Neighbour(peer)) => {
                 self.overlay.mark_heard(&mut self.cx, &peer);
                 self.contact.reset(now);
-                self.gossip.arriving(now, conn);
+                self.gossip.arriving(now, conn, self.replica.is_source(conn));
                 self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }

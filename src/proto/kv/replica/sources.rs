@@ -204,6 +204,11 @@ impl Sources {
 }
 
 impl Replication {
+    /// Whether the writes of an accepted offer are on their way over a link.
+    pub(crate) fn is_source(&self, conn: Conn) -> bool {
+        self.sources.active.contains_key(&conn)
+    }
+
     /// Whether a fetch has shown the rate of a neighbour.
     pub(crate) fn knows_rate(&self, conn: Conn) -> bool {
         self.sources.suppliers.get(&conn).is_some_and(|supplier| supplier.rate.is_some())
