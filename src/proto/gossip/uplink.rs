@@ -56,7 +56,7 @@ const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
-/// Time after which an unanswered offer is first repeated. The wait then doubles, because the offer may be in a queue.
+/// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
 const ASSUMED_RATE: u64 = 1_250_000;
@@ -233,12 +233,7 @@ impl Outflow {
 
     /// The time from which an offer may be made. None while the link is in use.
     fn ready_at(&self) -> Option<Time> {
-        let timeout = self.offer.map(|(_, first)| {
-            self.last_offer
-                + OFFER_TIMEOUT
-                + self.last_offer.since(first).min(RATE_LIFETIME)
-                + self.round_trips()
-        });
+        let timeout = self.offer.map(|_| self.last_offer + OFFER_TIMEOUT + self.round_trips());
         self.has_room().then(|| timeout.unwrap_or_default())
     }
 
