@@ -723,7 +723,7 @@ impl Uplink {
     }
 
     /// Whether most links crawl, so that the cause is at this peer.
-    pub fn is_choked(&self, now: Time) -> bool {
+    fn is_choked(&self, now: Time) -> bool {
         2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
     }
 

@@ -248,8 +248,6 @@ impl PeerMachine {
             PeerEvent::GrantIncomplete { lacks_writes } => {
                 self.order.count_incomplete_grant(cx, lacks_writes)
             }
-            // Further comparisons would only delay the requests that are in the queues.
-            PeerEvent::DeliveryStalled if self.gossip.uplink.is_choked(self.cx.now()) => {}
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
             PeerEvent::GapStalled(tag, first, end) => {
                 self.gossip.request_gap(&mut self.cx.turn(), tag, first..end)
