@@ -26,8 +26,8 @@ const SETTLING: Duration = Duration::from_secs(1);
 const SETTLING_APART: Duration = Duration::from_secs(8);
 /// Interval of the warm-up, in which each peer publishes one short message, so that trees form.
 const WARM_UP_PACE: Duration = Duration::from_millis(50);
-/// Number of round trips in which the first of them has reached all peers, and its prunes have returned.
-const FORMING_ROUND_TRIPS: u32 = 6;
+/// Number of round trips that are added to it. A tree that forms by pruning falls apart if two messages meet.
+const WARM_UP_ROUND_TRIPS: u32 = 4;
 /// Time without a delivery after which the missing messages of a burst or a stream count as lost.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Maximum duration of a load. It allows one peer to send a flood to each of the nine others.
@@ -204,9 +204,7 @@ impl Run {
         sleep(settling).await;
         for (peer, node) in nodes.iter().enumerate() {
             node.publish(payload(count + peer, 128)).await;
-            // A tree that forms by pruning falls apart if a second message meets the first one.
-            let round_trips = if peer == 0 { FORMING_ROUND_TRIPS } else { 0 };
-            sleep(WARM_UP_PACE + self.scenario.round_trip() * round_trips).await;
+            sleep(WARM_UP_PACE + self.scenario.round_trip() * WARM_UP_ROUND_TRIPS).await;
         }
         if load == Load::Join {
             let replicas = &self.inboxes[..nodes.len()];

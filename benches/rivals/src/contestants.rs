@@ -94,7 +94,7 @@ pub const CONTESTANTS: [Contestant; 9] = [
 ];
 
 /// The libraries that also run over limited and long links.
-pub const OVER_LINKS: [links::rounds::Contestant; 4] = [
+pub const OVER_LINKS: [links::rounds::Contestant; 5] = [
     links::ours::CONTESTANT,
     links::rounds::Contestant {
         name: "iroh-gossip",
@@ -102,6 +102,12 @@ pub const OVER_LINKS: [links::rounds::Contestant; 4] = [
         run: |scenario, publisher| {
             block_on(links::load::run(Iroh::tuned_for(&scenario), scenario, publisher))
         },
+    },
+    // Early grafts cost copies, but can be faster where links have room.
+    links::rounds::Contestant {
+        name: "early-grafts",
+        settings: || "as iroh-gossip, but with its default graft timeouts".to_owned(),
+        run: |scenario, publisher| block_on(links::load::run(Iroh::default(), scenario, publisher)),
     },
     links::rounds::Contestant {
         name: "gossipsub",
