@@ -322,6 +322,39 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
 }
 
 #[test]
+fn a_holder_answers_alone_although_it_has_once_rejoined_or_stopped_before_its_registration() {
+    for_all(0..2, |case| {
+        let mut net = Deployment::new(0, 3, Listing::Addresses, 4);
+        let (holder, next, member) = (net.peers[1], net.peers[2], net.peers[3]);
+        if case == 0 {
+            net.world.hang(holder);
+            net.run_for(60 * SECOND);
+            net.world.resume(holder);
+        } else {
+            net.world.crash(holder);
+            (0..3).for_each(|seed| net.world.hang(seed));
+            net.world.start(holder);
+            net.run_for(SECOND);
+            net.world.crash(holder);
+            (0..3).for_each(|seed| net.world.resume(seed));
+            net.run_for(SECOND);
+            net.world.start(holder);
+        }
+        net.run_for(10 * SECOND);
+        net.services.add_leader(holder);
+        net.run_for(3 * SECOND);
+        net.world.hang(member);
+        net.world.crash(holder);
+        net.world.start(holder);
+        net.services.lockers.clear();
+        let crashed = net.world.now;
+        net.services.add_leader(next);
+        let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
+        assert!(took.is_some(), "{case}: {}", net.services.lockers[0].failure);
+    });
+}
+
+#[test]
 fn a_lost_holder_that_is_back_with_another_disk_does_not_answer_for_a_silent_member() {
     for_all(0..4, |case| return_with_another_disk(case % 2 == 0, case >= 2));
 }

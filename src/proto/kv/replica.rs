@@ -329,13 +329,14 @@ impl Replication {
         self.persist_name(turn);
     }
 
-    /// The last writes under the present name, and under the latest other names with the address of the `next` one.
+    /// The last writes under the latest names with the address of the present name, or of the `next` one.
     fn last_own_runs(&self, next: &str) -> VersionVector {
-        let address = replica_name::run_of(next).map(|(address, _)| address);
+        let address_of = |name: &str| replica_name::run_of(name).map(|(address, _)| address);
+        let own = [address_of(self.store.name()), address_of(next)];
         let is_own = |name: &Replica| {
             name == self.store.name()
                 || !replica_name::is_anchor_name(name)
-                    && replica_name::run_of(name).is_some_and(|(at, _)| Some(at) == address)
+                    && address_of(name).is_some_and(|at| own.contains(&Some(at)))
         };
         let mut runs: Vec<_> =
             self.store.context().iter().filter(|(name, _)| is_own(name)).collect();

@@ -178,6 +178,8 @@ impl PeerMachine {
             }
             PeerEvent::SeedsReplaced => self.claims.ask_anew(cx),
             PeerEvent::Registered => {
+                let incarnation = cx.own.incarnation();
+                self.replica.note_registration(&mut cx.turn(), incarnation);
                 self.claims.note_known(cx.now());
                 self.claims.ask_anew(cx);
                 if self.data.registered(cx.now()) && cx.config.store.replicates {

@@ -3,8 +3,9 @@
 //! A write leaves only once it is on that disk. So no other member then has further writes of this address, and this
 //! peer alone can answer for a lock that it has lost (`peer::order::grants`).
 //!
-//! The stored name has the incarnation of the disk's last run, and the seeds name the last one that has registered. If
-//! the two differ, the disk may be new or a backup. A further restart would hide that, so the stored name records it.
+//! The stored name has the last incarnation that has registered with this disk, and the seeds name the last one of this
+//! address. If the two differ, the disk may be new or a backup. A further restart would hide that, so the stored name
+//! records it.
 
 use super::{PeerTurn, Replication, StoreChange};
 use crate::proto::base::address::Incarnation;
@@ -20,6 +21,8 @@ pub(super) struct Runs {
     present: Incarnation,
     on_disk: Option<Incarnation>,
     /// The latest one before the present run that a seed has named.
+    earlier: Option<Incarnation>,
+    /// The latest one with which the present run has registered. A rejoin raises it.
     registered: Option<Incarnation>,
 }
 
@@ -27,12 +30,18 @@ impl Runs {
     pub fn new(stored_name: &str, fresh_name: &str) -> Self {
         let Some((address, present)) = run_of(fresh_name) else { return Self::default() };
         let on_disk = run_of(stored_name).filter(|(at, _)| *at == address).map(|(_, run)| run);
-        Self { present, on_disk, registered: None }
+        Self { present, on_disk, ..Self::default() }
     }
 
     fn is_interrupted(&self) -> bool {
-        self.on_disk == Some(INTERRUPTED)
-            || self.registered.is_some() && self.registered != self.on_disk
+        self.on_disk == Some(INTERRUPTED) || self.earlier.is_some() && self.earlier != self.on_disk
+    }
+
+    fn incarnation_to_store(&self) -> Incarnation {
+        match self.is_interrupted() {
+            true => INTERRUPTED,
+            false => self.registered.or(self.on_disk).unwrap_or(self.present),
+        }
     }
 }
 
@@ -43,27 +52,36 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         earlier: Incarnation,
     ) {
-        let was_interrupted = self.runs.is_interrupted();
         if earlier < self.runs.present {
-            self.runs.registered = self.runs.registered.max(Some(earlier));
+            self.update_runs(turn, |runs| runs.earlier = runs.earlier.max(Some(earlier)));
         }
-        if self.runs.is_interrupted() != was_interrupted {
+    }
+
+    pub(crate) fn note_registration(&mut self, turn: &mut PeerTurn<'_>, incarnation: Incarnation) {
+        self.update_runs(turn, |runs| runs.registered = Some(incarnation));
+    }
+
+    fn update_runs(&mut self, turn: &mut PeerTurn<'_>, change: impl FnOnce(&mut Runs)) {
+        let stored = self.runs.incarnation_to_store();
+        change(&mut self.runs);
+        if self.runs.incarnation_to_store() != stored {
             self.persist_name(turn);
         }
     }
 
     /// Whether this replica has restarted with all writes of its address.
     pub(crate) fn is_recovered(&self) -> bool {
-        self.runs.registered.is_some() && !self.runs.is_interrupted()
+        self.runs.earlier.is_some() && !self.runs.is_interrupted()
     }
 
     /// Writes the name to the disk, once this replica has been synced.
     pub(super) fn persist_name(&mut self, turn: &mut PeerTurn<'_>) {
         if self.is_name_kept {
             let name = match run_of(self.store.name()) {
-                Some((address, _)) if self.runs.is_interrupted() => {
-                    format_name(address, INTERRUPTED).into()
+                Some((address, run)) if run == self.runs.present => {
+                    format_name(address, self.runs.incarnation_to_store()).into()
                 }
+                // After `renaming` the disk may be an old copy. No seed names this incarnation.
                 _ => self.store.name().clone(),
             };
             self.durability.persist(turn, vec![StoreChange::Named(name)]);
