@@ -627,6 +627,7 @@ impl Uplink {
 
     /// Handles a receipt.
     pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
+        let is_choked = self.is_choked(now);
         let Some(link) = self.links.get_mut(&conn) else { return };
         while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
@@ -639,6 +640,11 @@ impl Uplink {
                 link.crawls_until = now;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
                 link.crawls_until = now + RATE_LIFETIME;
+                // The neighbour may only have paused. A prompt receipt then spares it the wait for a turn.
+                if is_choked && bytes > 0 && !mark.was_offered {
+                    link.wants_receipt = true;
+                    self.unmarked.push(conn);
+                }
             }
             if mark.was_offered && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
@@ -822,6 +828,24 @@ mod tests {
         assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), paused));
         uplink.confirm(turn.now, paused, 1);
         assert!(!uplink.awaits_turn(turn.now, paused));
+        assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
+    }
+
+    #[test]
+    fn a_neighbour_that_has_paused_during_a_push_is_pushed_to_again_at_once() {
+        let (mut uplink, paused, slow) = (Uplink::default(), 1, 2);
+        let turn =
+            &mut PeerTurn { now: Time::from_millis(1_000), ahead: 0, effects: &mut Vec::new() };
+        for conn in [paused, slow] {
+            uplink.add(conn);
+            uplink.end_part(turn, &mut Payloads(vec![Sent::Bytes(conn, MARK_BYTES as usize)]));
+        }
+        turn.now = turn.now + 4 * SILENCE;
+        for serial in [1, 2] {
+            assert_eq!(uplink.mode(turn.now, paused), Mode::BackedUp);
+            uplink.confirm(turn.now, paused, serial);
+            uplink.send_marks(turn);
+        }
         assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
     }
 
