@@ -243,8 +243,9 @@ impl Plumtree {
         if wanted.is_empty() {
             self.uplink.end_offer(turn.now, conn);
         } else {
-            // The mark ends the neighbour's wait in either case, and unsent messages are offered again.
-            if !self.uplink.awaits_turn(turn.now, conn) {
+            // The mark ends the neighbour's wait in either case, and unsent messages are offered again. An earlier release
+            // would take an empty transfer for a fast one.
+            if !link.takes_long_offers || !self.uplink.awaits_turn(turn.now, conn) {
                 self.send_messages(turn, conn, &wanted_positions, true);
             }
             self.uplink.serve_offer(turn.now, conn, Some(*serial));
