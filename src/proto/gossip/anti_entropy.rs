@@ -26,7 +26,7 @@ use rand::rngs::SmallRng;
 use super::MAX_AGE;
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::index::IdIndex;
-use super::list::{MAX_MESSAGES, MessageList};
+use super::list::{HeldMessage, MAX_MESSAGES, MessageList};
 use super::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
@@ -297,29 +297,40 @@ impl Plumtree {
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
         let (mut resent, lately) = (0, now.saturating_sub(EXPIRE_INTERVAL));
+        lacking.retain(|position| {
+            self.list.entry(*position).is_some_and(|entry| {
+                oldest.is_none_or(|oldest| now.since(entry.published_here()) < oldest)
+                    && !MessageList::is_near_age_limit(now, &entry)
+                    && !link.declined.get(*position)
+            })
+        });
         // A guest gets a large message only once the neighbours that wait for offers have had the uplink, and time to pass
-        // it on. This is the lowest such number of each origin, which no later one may pass.
-        let is_old = |published| oldest.is_some_and(|oldest| now.since(published) >= oldest);
-        let for_guest = if link.guest { lacking.as_slice() } else { &[] };
-        let waiting =
-            for_guest.iter().filter_map(|position| self.list.entry(*position)).filter(|entry| {
-                entry.bytes() >= LARGE
-                    && !is_old(entry.published_here())
-                    && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
-            });
-        let held_back = lowest_of(waiting.map(|entry| (entry.origin.tag, entry.number())));
+        // it on. No later one of its origin may pass it, unless one of the two is unordered.
+        let is_withheld = |entry: &HeldMessage<'_>| {
+            link.guest
+                && entry.bytes() >= LARGE
+                && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+        };
+        let is_ordered =
+            |entry: &HeldMessage<'_>| !entry.origin.unordered.contains(&entry.number());
+        let unsent = lacking.iter().filter(|position| link.guest && !link.sent.get(**position));
+        let firsts = lowest_of(
+            unsent
+                .filter_map(|position| self.list.entry(*position))
+                .filter(|entry| is_withheld(entry) && is_ordered(entry))
+                .map(|entry| (entry.origin.tag, entry.number())),
+        );
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
             let is_unoffered = link.guest && entry.bytes() >= LARGE;
-            if is_old(published)
-                || held_back.get(&entry.origin.tag).is_some_and(|first| *first <= entry.number())
+            if is_withheld(&entry)
+                || firsts.get(&entry.origin.tag).is_some_and(|first| *first < entry.number())
+                    && is_ordered(&entry)
                 || !self.uplink.has(conn)
                     && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
                     && !settled(now)
-                || link.declined.get(*position)
-                || MessageList::is_near_age_limit(now, &entry)
             {
                 false
             } else if link.sent.get(*position) {

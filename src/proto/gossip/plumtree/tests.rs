@@ -204,7 +204,7 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
 }
 
 #[test]
-fn a_guest_gets_no_small_message_ahead_of_a_large_one_of_its_publisher() {
+fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher() {
     const GUEST: Conn = 5;
     let mut stage = TestPeer::new();
     let first = stage.plumtree.list.next_position();
@@ -212,13 +212,14 @@ fn a_guest_gets_no_small_message_ahead_of_a_large_one_of_its_publisher() {
         stage.publish(bytes);
     }
     stage.hear(1, 10);
+    stage.act(|plumtree, turn| plumtree.publish(turn, "alarm".into(), None)).unwrap();
     stage.plumtree.link_up(START, GUEST, addr(5), None);
     let comparison = &mut stage.plumtree.links.get_mut(&GUEST).unwrap().comparison;
     let round = comparison.ask(START, first);
     let question = comparison.take_answered(round).unwrap();
-    let all: Vec<u64> = (first..first + 4).collect();
+    let all: Vec<u64> = (first..first + 5).collect();
     let mut sent_at = |now| stage.plumtree.sendable(now, GUEST, all.clone(), &question, None);
-    assert_eq!(sent_at(START), [first, first + 3]);
+    assert_eq!(sent_at(START), [first, first + 3, first + 4]);
     assert_eq!(sent_at(START + Duration::from_secs(10)), all);
 }
 
