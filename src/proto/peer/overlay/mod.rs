@@ -399,7 +399,7 @@ impl Overlay {
 
     /// Plans the first search for a near member. The round trips of a start may not show distances.
     pub fn mark_started(&mut self, cx: &mut Context) {
-        self.near.put_off(cx);
+        self.near.postpone(cx);
         self.plan_near_search(cx);
     }
 

@@ -112,7 +112,7 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
 
 impl NearSearch {
     /// Lets no search begin for a random pause.
-    pub fn put_off(&mut self, cx: &mut Context) {
+    pub fn postpone(&mut self, cx: &mut Context) {
         let pause = cx.config.detection.ping_interval.mul_f64(cx.rng.random_range(CALM));
         self.next_search = self.next_search.max(cx.now() + pause);
     }
@@ -121,7 +121,7 @@ impl NearSearch {
     pub fn begin(&mut self, cx: &mut Context) {
         if self.next_search(cx).is_some_and(|at| at <= cx.now()) {
             if probe_time(cx).is_some_and(|time| cx.own_delay.explains(cx.now(), time)) {
-                return self.put_off(cx);
+                return self.postpone(cx);
             }
             if cx.now().since(self.next_search) > FORGOTTEN {
                 self.searches = 0;
