@@ -57,6 +57,14 @@ fn metrics() -> [String; 2] {
     nodes.map(|(_, who)| ask(http_of(&sandbox, &who), "GET", "/metrics", "").body)
 }
 
+#[test]
+fn each_histogram_has_the_infinite_bucket_that_quantiles_need() {
+    for text in metrics() {
+        let histograms = text.lines().filter(|line| line.ends_with(" histogram")).count();
+        assert_eq!((histograms, text.matches(r#"_bucket{le="+Inf"}"#).count()), (2, 2), "{text}");
+    }
+}
+
 /// `RUMORMILL_WRITE_REFERENCE=1` writes the page.
 #[test]
 fn the_page_of_metrics_matches_the_code() {
