@@ -6,6 +6,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use rumormill::proto::base::bound::Bound;
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
@@ -165,7 +166,8 @@ impl Run {
 }
 
 fn run(number: u64, flaw: ClaimFlaw) -> Programs {
-    let _bounds = super::bounds::draw(number);
+    // A poll that asks silent members one after another would make each grant late.
+    let _bounds = super::bounds::draw_except(number, &[Bound::Polled]);
     let mut rng = SmallRng::seed_from_u64(number);
     let (mut world, network, seeds) =
         with_seeds(number, if rng.random_bool(0.8) { 3 } else { 5 }, Flaw::None);
