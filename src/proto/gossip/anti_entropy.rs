@@ -304,12 +304,11 @@ impl Plumtree {
                     && !link.declined.get(*position)
             })
         });
+        let is_unoffered = |entry: &HeldMessage<'_>| link.guest && entry.bytes() >= LARGE;
         // A guest gets a large message only once the neighbours that wait for offers have had the uplink, and time to pass
         // it on. No later one of its origin may pass it, unless one of the two is unordered.
         let is_withheld = |entry: &HeldMessage<'_>| {
-            link.guest
-                && entry.bytes() >= LARGE
-                && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+            is_unoffered(entry) && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
         };
         let is_ordered =
             |entry: &HeldMessage<'_>| !entry.origin.unordered.contains(&entry.number());
@@ -324,7 +323,6 @@ impl Plumtree {
             let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
-            let is_unoffered = link.guest && entry.bytes() >= LARGE;
             if is_withheld(&entry)
                 || firsts.get(&entry.origin.tag).is_some_and(|first| *first < entry.number())
                     && is_ordered(&entry)
@@ -337,8 +335,9 @@ impl Plumtree {
                 // The message was sent before, and may be lost. Use its age when this peer sent the
                 // question, since the answer may have been queued for long.
                 // A guest cannot decline a large message that it has dropped since.
-                let lost =
-                    settled(question.asked) && question.accounts_for(*position) && !is_unoffered;
+                let lost = settled(question.asked)
+                    && question.accounts_for(*position)
+                    && !is_unoffered(&entry);
                 resent += u64::from(lost);
                 lost
             } else if self.uplink.has(conn)
