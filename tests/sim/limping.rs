@@ -299,6 +299,13 @@ fn most_writers_lose_large_packets_and_the_others_stay_ready() {
     }));
 }
 
+fn assert_next_holder_is_served(net: &mut Deployment, next: NodeId, case: u64) {
+    let crashed = net.world.now;
+    net.services.add_leader(next);
+    let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
+    assert!(took.is_some(), "{case}: {}", net.services.lockers[0].failure);
+}
+
 #[test]
 fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
     for_all(0..8, |number| {
@@ -314,10 +321,7 @@ fn the_store_serves_after_a_lost_holder_although_a_member_cannot_be_asked() {
             net.world.start(holder);
             net.world.set_rates(member, Rates { down: 10.0, ..HEALTHY });
         }
-        let crashed = net.world.now;
-        net.services.add_leader(next);
-        let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
-        assert!(took.is_some(), "{number}: {}", net.services.lockers[0].failure);
+        assert_next_holder_is_served(&mut net, next, number);
     });
 }
 
@@ -347,10 +351,7 @@ fn a_holder_answers_alone_although_it_has_once_rejoined_or_stopped_before_its_re
         net.world.crash(holder);
         net.world.start(holder);
         net.services.lockers.clear();
-        let crashed = net.world.now;
-        net.services.add_leader(next);
-        let took = net.run_until(7 * SECOND, |net| net.services.lockers[0].served > crashed);
-        assert!(took.is_some(), "{case}: {}", net.services.lockers[0].failure);
+        assert_next_holder_is_served(&mut net, next, case);
     });
 }
 
