@@ -8,7 +8,7 @@ use super::downlink::Fetch;
 use super::link::Link;
 use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
-use super::owed::fits_offer;
+use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::{count_of, lowest, without};
 use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY};
@@ -176,9 +176,23 @@ impl Plumtree {
             });
             self.counters.wants += count as u64;
         }
-        let (declined, intake) = (without(runs, &needed), self.intake(now, conn));
+        let declined = self.seen_beyond(conn, offer).unwrap_or_else(|| without(runs, &needed));
+        let intake = self.intake(now, conn);
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
         Ok(())
+    }
+
+    /// The run of seen numbers that has all offered ones and goes on beyond them, as far as an answer can name it.
+    ///
+    /// The neighbour is likely to owe the later ones too. A link that carries nothing has a small window, so its offers
+    /// alone would clear that debt more slowly than it grows. The neighbour would then have no room for new messages.
+    fn seen_beyond(&self, conn: Conn, Offer { tag, runs, .. }: &Offer) -> Option<Runs> {
+        let ((first, _), (last, many)) = (*runs.first()?, *runs.last()?);
+        let most = (MAX_OFFERED as u64).min(u64::MAX - first);
+        let gap = self.list.seen(tag).gaps(first, most).next();
+        let seen = gap.map_or(most, |(gap, _)| gap - first);
+        (self.links.get(&conn)?.takes_long_offers && last + many - first < seen)
+            .then(|| vec![(first, seen)])
     }
 
     /// The fetches of an origin's messages that are under way, each with its link. Those from a neighbour that limps do

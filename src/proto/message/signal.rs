@@ -79,7 +79,7 @@ pub struct Answer {
     pub serial: u64,
     pub intake: Intake,
     pub wanted: Runs,
-    /// Messages that the sender has, or has requested from another neighbour.
+    /// Messages that the sender has, or has requested from another neighbour. They need not all be in the offer.
     pub declined: Runs,
 }
 

@@ -5,12 +5,13 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
-use crate::proto::base::protocol_version::VERSION_10;
+use crate::proto::base::protocol_version::{VERSION_10, VERSION_15, VERSION_16};
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
+use crate::proto::message::signal::{Offer, Signal};
 use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message};
 
 mod bursts;
@@ -282,4 +283,33 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
     }
     let announced: u64 = peers.iter().map(|(plumtree, _)| plumtree.counters.announced).sum();
     assert!((900..1_300).contains(&announced), "{announced} announcements of 1,000 messages");
+}
+
+#[test]
+fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
+    let mut peer = TestPeer::new();
+    let (new, earlier) = (5, 7);
+    peer.plumtree.link_up(START, new, addr(5), Some(VERSION_16));
+    peer.plumtree.link_up(START, earlier, addr(7), Some(VERSION_15));
+    for number in (1..=2_500).filter(|number| *number != 100) {
+        peer.pass(Duration::from_millis(2));
+        peer.hear(number, 10);
+    }
+    let mut declined = |conn, first, many| {
+        let (tag, runs) = (tag(&addr(9), START.millis()), vec![(first, many)]);
+        let offer = Offer { tag, held_from: 1, dropped_from: 1, bytes: 100 * many, runs };
+        let taken = peer.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Offer(offer)));
+        assert!(taken.is_ok());
+        match peer.said.pop() {
+            Some(Effect::Send { message: Envelope::Flow(Signal::Answer(answer)), .. }) => {
+                answer.declined
+            }
+            _ => panic!("the offer has no answer"),
+        }
+    };
+    assert_eq!(declined(new, 1, 10), [(1, 99)]);
+    assert_eq!(declined(new, 101, 10), [(101, 2_048)]);
+    assert_eq!(declined(new, 2_001, 10), [(2_001, 500)]);
+    assert_eq!(declined(earlier, 1, 10), [(1, 10)]);
+    assert_eq!(declined(new, 95, 10), [(95, 5), (101, 4)]);
 }
