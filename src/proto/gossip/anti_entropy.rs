@@ -312,6 +312,10 @@ impl Plumtree {
         };
         let is_ordered =
             |entry: &HeldMessage<'_>| !entry.origin.unordered.contains(&entry.number());
+        let is_flowing = |index| {
+            let newest = self.list.held_of(index).next_back();
+            newest.is_some_and(|newest| now.since(newest.received()) <= SETTLE_TIME)
+        };
         let unsent = lacking.iter().filter(|position| link.guest && !link.sent.get(**position));
         let firsts = lowest_of(
             unsent
@@ -343,6 +347,8 @@ impl Plumtree {
             } else if self.uplink.has(conn)
                 && received > link.since
                 && self.list.has_turned_over(entry.origin_index(), lately)
+                // An earlier release requests a gap only once, and leaves the rest to a comparison.
+                && (link.takes_long_offers || is_flowing(entry.origin_index()))
             {
                 // The other side has dropped it, or it is on its way. Otherwise the next message shows the gap.
                 false

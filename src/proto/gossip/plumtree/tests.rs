@@ -224,6 +224,31 @@ fn a_guest_gets_no_small_ordered_message_ahead_of_a_large_one_of_its_publisher()
     assert_eq!(sent_at(START + Duration::from_secs(10)), all);
 }
 
+#[test]
+fn a_comparison_repairs_a_peer_of_an_earlier_release_once_a_flood_has_ended() {
+    let (mut stage, new, earlier) = (TestPeer::new(), 5, 7);
+    stage.plumtree.link_down(SLOW);
+    for (conn, version) in [(new, VERSION_16), (earlier, VERSION_15)] {
+        stage.plumtree.link_up(START, conn, addr(conn as u16), Some(version));
+        stage.plumtree.links.get_mut(&conn).unwrap().edge.eager = false;
+    }
+    for number in 1..=3_000 {
+        stage.pass(Duration::from_millis(2));
+        stage.hear(number, 7_000);
+    }
+    let first = stage.plumtree.list.first_position();
+    assert!(first > 0, "the flood has replaced its first messages");
+    let mut repairs = |conn, after| {
+        let now = stage.now + Duration::from_secs(after);
+        let comparison = &mut stage.plumtree.links.get_mut(&conn).unwrap().comparison;
+        let round = comparison.ask(now, first);
+        let question = comparison.take_answered(round).unwrap();
+        stage.plumtree.sendable(now, conn, vec![first], &question, None) == [first]
+    };
+    assert!(!repairs(earlier, 1) && repairs(earlier, 4));
+    assert!(!repairs(new, 4) && repairs(new, 40));
+}
+
 /// The two peers receive each message from elsewhere over connection 1 at the same time. Over
 /// connection 3 they only announce it to each other.
 #[test]
