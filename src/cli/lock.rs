@@ -262,7 +262,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         (&check, String::new()),
     ];
     // A program of release 0.1.6 warns of this variable, so it is set only if needed.
-    if args.keep_children || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
+    if is_fenced && args.keep_children || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
         variables.push((CLAIM_KEEPS_CHILDREN, args.keep_children.to_string()));
     }
     let End { code, was_revoked, work } =
