@@ -44,6 +44,9 @@ class Line:
                 self._advance()
             return own.has_turn or own.has_left
 
+        # A loop that stops tells nobody, so the caller behind its tasks has to look.
+        if any(ahead.loop not in (None, own.loop) for ahead in self.places[-1:]):
+            own.wakeup = Wakeup()
         self.places.append(own)
         while (yield from until(own.wakeup, is_done, end)) and not own.has_turn:
             # The task has lost its place while its loop was stopped.

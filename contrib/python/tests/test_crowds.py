@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+from typing import Any
 from unittest import mock
 
 import rumormill
-from network import GEVENT, TIMEOUT, PeerCase, until
+from network import GEVENT, TIMEOUT, PeerCase, in_thread, until
 from proxy import Proxy
 from rumormill import aio
 from test_aio import in_loop, take
@@ -173,6 +174,24 @@ class LineTest(PeerCase):
             loop.run_until_complete(asyncio.wait([reads], timeout=0.1))
             self.peer.thaw()
             self.assertEqual([asyncio.run(client.items()), loop.run_until_complete(reads)], [{}, [0] * 50])
+
+    @mock.patch("rumormill._waiting.CALM_SLEEP", 10 * TIMEOUT)
+    def test_a_waiter_notices_that_the_loop_ahead_of_it_has_stopped(self) -> None:
+        async def start_both() -> tuple[asyncio.Task[Any], Any]:
+            # The peer grants the lock to this task, which cannot renew it.
+            first = asyncio.create_task(client.lock("job", ttl=2).__aenter__())
+            await client.items()
+            second = in_thread(lambda: asyncio.run(take(client, "job")))
+            await asyncio.sleep(0.3)
+            return first, second
+
+        client = aio.connect(self.peer.address)
+        with contextlib.closing(asyncio.new_event_loop()) as loop:
+            with self.peer.connect().lock("job"):
+                first, second = loop.run_until_complete(start_both())
+            second.result(TIMEOUT)
+            first.cancel()
+            loop.run_until_complete(asyncio.wait([first]))
 
     @in_loop
     async def test_another_client_gets_its_turn_and_a_short_wait_names_the_holder(self, client: aio.Client) -> None:
