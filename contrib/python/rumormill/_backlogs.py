@@ -1,8 +1,10 @@
-"""The limit on the unread messages of a client.
+"""The limits on the unread messages of a client.
 
-The backlog of a subscription is its unread items, except the first few. A reader takes an item in one step, and keeps
-no account. So the threads of the streams count the bytes that arrive, and measure the backlogs once those bytes could
-have filled the room that was left. Above the limit, the largest backlog loses its older half, until the rest fits.
+The backlog of a subscription is its unread items, except the first few. A stream with one subscription pauses while
+that backlog is large, so further messages wait at the peer. A shared stream cannot, and drops messages. A reader takes
+an item in one step, and keeps no account. So the threads of the streams count the bytes that arrive, and measure the
+backlogs once those bytes could have filled the room that was left. Above the limit, the largest backlog loses its older
+half, until the rest fits.
 """
 
 from __future__ import annotations
@@ -11,12 +13,14 @@ import heapq
 import itertools
 import sys
 import threading
-from collections import Counter
+from collections import Counter, deque
 
 from ._data import Gap, Message
-from ._subscription import MessageFeed
+from ._subscription import ALWAYS_KEPT, MessageFeed
 
-# Bytes of all backlogs above which messages are dropped. Half of it is what a peer keeps.
+# Bytes of unread messages at which a stream with one subscription pauses.
+_READ_AHEAD_BYTES = 16 << 20
+# Bytes of all other backlogs above which messages are dropped. Half of it is what a peer keeps.
 _MOST_BYTES = 128 << 20
 # Share of that limit that arrives between two measurements at least, because each one visits all unread items.
 _LEAST_ROOM = 1 / 8
@@ -27,6 +31,23 @@ _PLACE_BYTES = 8
 
 def _bytes_of(item: Message | Gap) -> int:
     return _ITEM_BYTES + (sys.getsizeof(item.payload, len(item.payload)) if isinstance(item, Message) else 0)
+
+
+class ReadAhead:
+    """The sizes of the last messages of a stream with one subscription. Only its thread uses this."""
+
+    def __init__(self) -> None:
+        self._sizes: deque[int] = deque()
+        self._bytes = 0
+
+    def count(self, message: Message, _places: int) -> None:
+        self._sizes.append(_bytes_of(message))
+        self._bytes += self._sizes[-1]
+
+    def is_full(self, feed: MessageFeed) -> bool:
+        while len(self._sizes) > len(feed.items):
+            self._bytes -= self._sizes.popleft()
+        return self._bytes >= _READ_AHEAD_BYTES and len(self._sizes) >= ALWAYS_KEPT
 
 
 class Backlogs:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 
-from ._backlogs import Backlogs
+from ._backlogs import Backlogs, ReadAhead
 from ._data import Message
 from ._subscription import MessageFeed
 from ._topics import Topics
@@ -41,12 +41,12 @@ class _Ids:
 class Fanout:
     """Only the thread of the stream uses it."""
 
-    def __init__(self, backlogs: Backlogs) -> None:
+    def __init__(self, unread: Backlogs | ReadAhead) -> None:
         self.feeds: set[MessageFeed] = set()
         self._by_name: dict[str, set[MessageFeed]] = {}
         self._by_prefix: dict[str, set[MessageFeed]] = {}
         self._unfiltered: set[MessageFeed] = set()
-        self._had, self._backlogs = _Ids(), backlogs
+        self._had, self._unread = _Ids(), unread
 
     def add(self, feed: MessageFeed) -> None:
         self.feeds.add(feed)
@@ -79,7 +79,7 @@ class Fanout:
         if feeds and self._had.add(message):
             for feed in feeds:
                 feed.add(message)
-            self._backlogs.count(message, len(feeds))
+            self._unread.count(message, len(feeds))
 
     def _feeds_of(self, topic: str) -> set[MessageFeed]:
         feeds = self._unfiltered.union(self._by_name.get(topic, ()))

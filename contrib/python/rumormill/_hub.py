@@ -18,7 +18,7 @@ import copy
 import json
 from collections import deque
 
-from ._backlogs import Backlogs
+from ._backlogs import Backlogs, ReadAhead
 from ._connection import Connection
 from ._data import Gap
 from ._errors import Refused, is_from_earlier_release, log
@@ -34,6 +34,8 @@ from ._waiting import FOR_EVER, Wakeup, backoff, now
 _NARROW_AFTER = 1.0
 # Number of subscriptions with a stream of their own. Most programs have no more, and 256 files leave room for these.
 _OWN_STREAMS = 8
+# Time in seconds after which a paused stream looks whether the program has read on. A reader wakes no thread.
+_LOOK_AGAIN = 0.1
 
 
 class Hubs:
@@ -42,13 +44,14 @@ class Hubs:
     def __init__(self, peer: Peer) -> None:
         self._backlogs = Backlogs()
         self._shared = Hub(peer, self._backlogs)
-        self._own = [Hub(peer, self._backlogs) for _ in range(_OWN_STREAMS)]
+        self._own = [Hub(peer, ReadAhead()) for _ in range(_OWN_STREAMS)]
         self._owners: dict[Hub, MessageFeed] = {}
 
     def join(self, feed: MessageFeed) -> None:
-        self._backlogs.feeds.add(feed)
         # `setdefault` takes a free hub in one step, so threads and signal handlers need no mutex.
         hub = next((hub for hub in self._own if self._owners.setdefault(hub, feed) is feed), self._shared)
+        if hub is self._shared:
+            self._backlogs.feeds.add(feed)
         hub.join(feed)
 
     def leave(self, feed: MessageFeed) -> None:
@@ -63,8 +66,8 @@ class Hubs:
 class Hub:
     """The part that the program's threads share with the thread of the stream."""
 
-    def __init__(self, peer: Peer, backlogs: Backlogs) -> None:
-        self.peer, self.backlogs = peer, backlogs
+    def __init__(self, peer: Peer, unread: Backlogs | ReadAhead) -> None:
+        self.peer, self.unread = peer, unread
         self.worker, self.wakeup = Worker("subscriptions"), Wakeup()
         self.feeds: set[MessageFeed] = set()
         #: The changes of `feeds` that the thread has yet to take.
@@ -103,7 +106,7 @@ class _Reader:
     """The state of the stream, from the first subscription until none is left."""
 
     def __init__(self, hub: Hub) -> None:
-        self._hub, self._fanout, self._pauses = hub, Fanout(hub.backlogs), backoff()
+        self._hub, self._fanout, self._pauses = hub, Fanout(hub.unread), backoff()
         self._filter, self._narrow_at = Topics(), FOR_EVER
         self._last_id: str | None = None
 
@@ -158,7 +161,7 @@ class _Reader:
             new, self._last_id = new[1:], None
         for feed in new:
             self._hub.leave(feed)
-            Hub(self._hub.peer, self._hub.backlogs).join(feed)
+            Hub(self._hub.peer, self._hub.unread).join(feed)
         self._remove_closed()
         self._update_filter()
         is_one_topic = len(self._filter.names) == 1 and not self._filter.prefixes
@@ -173,11 +176,18 @@ class _Reader:
                 self._handle(event)
                 if event and "clock" not in query and hub.synced is not hub.connection:
                     self._begin(0)
+                self._wait_for_room()
                 self._remove_closed()
                 if not self._fanout.feeds:
                     return
                 if hub.synced is hub.connection and (hub.joined or (now() > self._narrow_at and self._update_filter())):
                     return
+
+    def _wait_for_room(self) -> None:
+        hub = self._hub
+        if isinstance(hub.unread, ReadAhead):
+            while any(map(hub.unread.is_full, self._fanout.feeds)) and not hub.left and hub.worker.is_here:
+                hub.wakeup.wait_for(lambda: hub.left, now() + _LOOK_AGAIN)
 
     def _opened(self, connection: Connection) -> None:
         self._hub.connection = connection

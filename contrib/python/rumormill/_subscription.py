@@ -22,7 +22,7 @@ else:
     Item = TypeVar("Item")
 
 # Number of unread items that are never dropped, so a reader that is only a little behind loses nothing.
-_ALWAYS_KEPT = 64
+ALWAYS_KEPT = 64
 
 
 class MessageFeed(Feed[Any]):
@@ -52,14 +52,14 @@ class MessageFeed(Feed[Any]):
 
     def backlog(self) -> list[Message | Gap]:
         """The unread items that may be dropped, oldest first."""
-        return list(self.items)[_ALWAYS_KEPT:]
+        return list(self.items)[ALWAYS_KEPT:]
 
     def drop_oldest(self, count: int) -> None:
         """Replaces this many items of the backlog by a gap."""
         with self._writing:
             newest_first, after_gap = [], self._after_gap
             with contextlib.suppress(IndexError):
-                while len(self.items) > _ALWAYS_KEPT:
+                while len(self.items) > ALWAYS_KEPT:
                     newest_first.append(self.items.pop())
             # The reader may have caught up.
             if newest_first:

@@ -104,6 +104,7 @@ class TopicTest(PeerCase):
             self.assertLess(len(kept), 150)
 
 
+@mock.patch("rumormill._hub._OWN_STREAMS", 0)
 @mock.patch("rumormill._backlogs._MOST_BYTES", 200_000)
 class BacklogTest(PeerCase):
     def publish(self, client: rumormill.Client, topic: str, payloads: list[str]) -> None:
@@ -116,7 +117,6 @@ class BacklogTest(PeerCase):
         for payload in payloads:
             self.assertEqual(getattr(next(subscription), "payload", "gap"), payload)
 
-    @mock.patch("rumormill._hub._OWN_STREAMS", 0)
     def test_read_messages_do_not_count_and_shared_ones_count_once(self) -> None:
         client, payloads = self.peer.connect(), [str(number) for number in range(100)]
         slow = [client.subscribe("quiet", gaps=True) for _ in range(20)]
@@ -125,7 +125,7 @@ class BacklogTest(PeerCase):
         for subscription in slow:
             self.assert_has(subscription, payloads)
 
-    def test_the_largest_backlog_of_all_streams_is_cut_first(self) -> None:
+    def test_the_largest_backlog_is_cut_first(self) -> None:
         client, payloads = self.peer.connect(), [f"{number:3000}" for number in range(84)]
         with client.subscribe("large") as large, client.subscribe("small", gaps=True) as small:
             # Each backlog alone is within the limit.
@@ -140,6 +140,19 @@ class BacklogTest(PeerCase):
 
 
 class OwnStreamTest(PeerCase):
+    @mock.patch("rumormill._backlogs._MOST_BYTES", 20_000)
+    @mock.patch("rumormill._backlogs._READ_AHEAD_BYTES", 20_000)
+    def test_an_unread_subscription_leaves_further_messages_at_the_peer(self) -> None:
+        client, payloads = self.peer.connect(), [str(number) for number in range(200)]
+        with client.subscribe("busy", gaps=True) as slow, client.subscribe("busy") as reader:
+            with client.subscribe("busy") as closed:
+                for payload in payloads:
+                    self.assertEqual(client.publish("busy", payload), next(reader).id)
+                until("both have paused", lambda: len(slow._feed.items) == len(closed._feed.items) == 64)
+            with client.subscribe("quiet") as successor:
+                self.assertEqual(client.publish("quiet", "text"), next(successor).id)
+            self.assertEqual([getattr(slow.next(TIMEOUT), "payload", "gap") for _ in payloads], payloads)
+
     def test_a_stream_that_is_behind_holds_up_none_of_the_first_subscriptions(self) -> None:
         def deliver(fanout: Fanout, text: str) -> None:
             if '"busy"' in text:
