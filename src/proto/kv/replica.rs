@@ -325,8 +325,7 @@ impl Replication {
         if name != *self.store.name() {
             self.earlier_runs = self.last_own_runs(&name);
         }
-        self.store.rename(name);
-        self.persist_name(turn);
+        self.update_name(turn, |replica| replica.store.rename(name));
     }
 
     /// The last writes under the latest names with the address of the present name, or of the `next` one.
@@ -387,9 +386,7 @@ impl Replication {
 
     /// Writes the name to the disk, now that this replica has the data of the network.
     pub(crate) fn keep_name(&mut self, turn: &mut PeerTurn<'_>) {
-        if !self.store.name().is_empty() && !std::mem::replace(&mut self.is_name_kept, true) {
-            self.rename(turn, self.store.name().clone());
-        }
+        self.update_name(turn, |replica| replica.is_name_kept = !replica.store.name().is_empty());
     }
 
     /// Records that all batches up to this one are on disk.

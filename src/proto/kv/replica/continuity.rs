@@ -9,7 +9,7 @@
 
 use super::{PeerTurn, Replication, StoreChange};
 use crate::proto::base::address::Incarnation;
-use crate::proto::base::replica_name::{format_name, run_of};
+use crate::proto::base::replica_name::{Replica, format_name, run_of};
 
 /// The incarnation in the stored name of a disk that may have missed a run. No write has it, because each start takes a
 /// new name.
@@ -53,20 +53,14 @@ impl Replication {
         earlier: Incarnation,
     ) {
         if earlier < self.runs.present {
-            self.update_runs(turn, |runs| runs.earlier = runs.earlier.max(Some(earlier)));
+            self.update_name(turn, |Self { runs, .. }| {
+                runs.earlier = runs.earlier.max(Some(earlier))
+            });
         }
     }
 
     pub(crate) fn note_registration(&mut self, turn: &mut PeerTurn<'_>, incarnation: Incarnation) {
-        self.update_runs(turn, |runs| runs.registered = Some(incarnation));
-    }
-
-    fn update_runs(&mut self, turn: &mut PeerTurn<'_>, change: impl FnOnce(&mut Runs)) {
-        let stored = self.runs.incarnation_to_store();
-        change(&mut self.runs);
-        if self.runs.incarnation_to_store() != stored {
-            self.persist_name(turn);
-        }
+        self.update_name(turn, |Self { runs, .. }| runs.registered = Some(incarnation));
     }
 
     /// Whether this replica has restarted with all writes of its address.
@@ -74,17 +68,23 @@ impl Replication {
         self.runs.earlier.is_some() && !self.runs.is_interrupted()
     }
 
-    /// Writes the name to the disk, once this replica has been synced.
-    pub(super) fn persist_name(&mut self, turn: &mut PeerTurn<'_>) {
-        if self.is_name_kept {
-            let name = match run_of(self.store.name()) {
-                Some((address, run)) if run == self.runs.present => {
-                    format_name(address, self.runs.incarnation_to_store()).into()
-                }
-                // After `renaming` the disk may be an old copy. No seed names this incarnation.
-                _ => self.store.name().clone(),
-            };
+    /// Makes a change, and writes the name to the disk if it is another one then.
+    pub(super) fn update_name(&mut self, turn: &mut PeerTurn<'_>, change: impl FnOnce(&mut Self)) {
+        let stored = self.name_to_store();
+        change(self);
+        if let Some(name) = self.name_to_store().filter(|name| stored.as_ref() != Some(name)) {
             self.durability.persist(turn, vec![StoreChange::Named(name)]);
         }
+    }
+
+    /// The disk has no name until this replica has been synced.
+    fn name_to_store(&self) -> Option<Replica> {
+        self.is_name_kept.then(|| match run_of(self.store.name()) {
+            Some((address, run)) if run == self.runs.present => {
+                format_name(address, self.runs.incarnation_to_store()).into()
+            }
+            // After `renaming` the disk may be an old copy. No seed names this incarnation.
+            _ => self.store.name().clone(),
+        })
     }
 }
