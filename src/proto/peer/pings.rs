@@ -35,7 +35,7 @@ pub(super) struct Pings {
     reassured: SortedMap<Conn, Time>,
     /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
     clock_set: Time,
-    /// Until when the links whose distance is in doubt wait for an empty uplink, to be pinged then.
+    /// Since when the links whose distance is in doubt wait for an empty uplink, to be pinged then.
     measures: Option<Time>,
     /// When that was last done without any payload on its way.
     quiet_ping: Option<Time>,
@@ -72,11 +72,7 @@ impl Pings {
     /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings all, because
     /// the others cannot tell its queues from a distance.
     pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
-        let doubts = doubts(cx).map(|(_, doubt)| doubt);
-        self.measures = match doubts.max() {
-            Some(doubt) if cx.is_scale_free() => Some(cx.now() + doubt.min(MAX_DOUBT) * 3),
-            _ => None,
-        };
+        self.measures = (cx.is_scale_free() && doubts(cx).next().is_some()).then(|| cx.now());
         self.next_round.set(cx.now() + cx.config.detection.ping_interval);
         if cx.is_scale_free() {
             ping_neighbours(cx, is_busy);
@@ -103,25 +99,25 @@ impl Pings {
         }
     }
 
-    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Returns until when their
-    /// further payloads have to wait for that.
+    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Their further payloads
+    /// wait for that. Returns the time at which the next of these waits ends.
     ///
-    /// The other links go on, because their prompt answers show that they fill no queue at this peer.
+    /// Each link waits only as long as its own doubt allows, because that of a limping neighbour may never be empty. The
+    /// other links go on, because their prompt answers show that they fill no queue at this peer.
     pub fn measure(&mut self, cx: &mut Context, gossip: &mut Plumtree) -> Option<Time> {
-        let mut doubted = Vec::new();
-        if let Some(until) = self.measures {
-            doubted.extend(doubts(cx).map(|(conn, _)| conn));
-            let is_empty = !doubted.iter().any(|conn| gossip.uplink.is_link_busy(*conn));
+        let mut waits: Vec<(Conn, Time)> = Vec::new();
+        if let Some(since) = self.measures {
+            waits.extend(doubts(cx).map(|(conn, doubt)| (conn, since + doubt.min(MAX_DOUBT) * 3)));
+            let is_empty = !waits.iter().any(|(conn, _)| gossip.uplink.is_link_busy(*conn));
             if is_empty && !gossip.is_receiving(cx.now()) {
                 self.quiet_ping = Some(cx.now());
-                ping(cx, doubted.clone());
+                ping(cx, waits.iter().map(|(conn, _)| *conn).collect());
             }
-            if is_empty || until <= cx.now() {
-                (self.measures, doubted) = (None, Vec::new());
-            }
+            waits.retain(|(_, until)| !is_empty && cx.now() < *until);
+            self.measures.take_if(|_| waits.is_empty());
         }
-        gossip.uplink.hold_back(doubted);
-        self.measures
+        gossip.uplink.hold_back(waits.iter().map(|(conn, _)| *conn).collect());
+        waits.into_iter().map(|(_, until)| until).min()
     }
 
     pub fn ping_received(&mut self, now: Time, conn: Conn, number: u64) {
