@@ -263,7 +263,7 @@ fn rare_troubles_harm_no_healthy_member() {
         854,  // The source is slow, and the rates of the other neighbours are unknown.
         434,  // It has limped since its link began, so it seems far.
         471,  // A message is requested from a limping neighbour just before a healthy one has it.
-        480,  // Limping members fetch snapshots from a healthy one, whose other link is in doubt too.
+        480,  // Limping members fetch snapshots from a healthy one, and all its links are in doubt.
         627,  // Two limping neighbours send messages at the same time.
         746,  // All older neighbours limp, and only their receivers lag.
         933,  // Two members are cut off together.
