@@ -11,7 +11,6 @@ use super::node::{Kind, NodeId, seed_addr};
 use super::services::Services;
 use super::wire::PacketLoss;
 use super::world::World;
-use crate::support::depth::from_env;
 
 /// Interval at which the services act, and a test looks at the network.
 pub const STEP: Duration = Duration::from_millis(50);
@@ -59,9 +58,7 @@ impl Deployment {
         (world.disks_survive, world.keeps_neighbours) = (true, true);
         (world.conditions.is_orderly, world.replies) = (true, Some(Vec::new()));
         world.watch = Some(Box::default());
-        if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {
-            world.trace.in_words();
-        }
+        world.trace.in_words_if_replayed();
         let listed = |place| match listing {
             Listing::Addresses => seed_addr(place),
             Listing::Names => Addr::named(&format!("seed-{place}.test"), 5000).unwrap(),

@@ -107,6 +107,7 @@ impl<'a> Run<'a> {
             processors.slow_down(*id, *slowness);
         }
         world.processors = Some(Box::new(processors));
+        world.trace.in_words_if_replayed();
         let (now, subscribers) = (world.now, vec![(Audience::WITH_HISTORY, Subscriber::default())]);
         Self {
             programs: vec![
@@ -248,6 +249,7 @@ impl<'a> Run<'a> {
 
     fn finish(mut self) -> Outcome {
         self.deliver_all();
+        self.world.trace.write_file("load");
         self.run_for(20 * SECOND);
         let work = |run: &Self| run.world.processors.as_ref().unwrap().work_done;
         let before = work(&self);

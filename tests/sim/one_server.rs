@@ -25,7 +25,6 @@ use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_se
 use super::node::{Kind, NodeId, State};
 use super::tally::Tally;
 use super::world::World;
-use crate::support::depth::from_env;
 use crate::support::lock_history::{Answer, LockHistory};
 
 const fn ms(millis: u64) -> Duration {
@@ -119,9 +118,7 @@ impl Run {
         (world.old_nodes, world.disks_survive, world.conditions.is_orderly) = (0, true, true);
         world.checks = None;
         world.plant(flaw);
-        if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {
-            world.trace.in_words();
-        }
+        world.trace.in_words_if_replayed();
         let add = |place| {
             world.add(peer_addr(place), Kind::Peer(fast_config(peer_addr(place), &network)))
         };

@@ -47,6 +47,15 @@ impl Trace {
         self.words = Some(String::new());
     }
 
+    /// Does so if `RUMORMILL_SIM_SEED` replays a single number.
+    #[cfg(test)]
+    pub fn in_words_if_replayed(&mut self) {
+        use crate::support::depth::from_env;
+        if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {
+            self.in_words();
+        }
+    }
+
     /// Stops recording.
     pub fn off(&mut self) {
         (self.hashing, self.words) = (false, None);

@@ -23,7 +23,6 @@ use super::check::Checks;
 use super::distance::Regions;
 use super::node::{Kind, NodeId, seed_addr};
 use super::world::World;
-use crate::support::depth::from_env;
 
 /// Time after which a client repeats a refused request.
 const RETRY: Duration = Duration::from_millis(10);
@@ -127,9 +126,7 @@ impl Workload {
         load.world.run_for(settling);
         load.world.replies = Some(Vec::new());
         load.world.watch = Some(Box::default());
-        if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {
-            load.world.trace.in_words();
-        }
+        load.world.trace.in_words_if_replayed();
         load
     }
 
