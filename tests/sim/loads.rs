@@ -304,6 +304,11 @@ fn a_flood_starts_at_its_first_message_although_its_publisher_has_dropped_that()
 }
 
 #[test]
+fn an_offer_with_small_messages_that_fill_a_gap_overfills_no_receiver() {
+    assert!(run("867", 867, &Load::draw(867)).broken.is_empty());
+}
+
+#[test]
 fn hard_loads_are_exact_and_more_publishers_keep_the_rate() {
     let named = Load::named();
     let outcomes = for_all(0..named.len() as u64, |place| {

@@ -10,7 +10,7 @@ use super::list::{cost_of, share_of};
 use super::missing::RECHECK;
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
-use super::runs::{count_of, lowest, without};
+use super::runs::{count_of, without};
 use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -150,7 +150,7 @@ impl Plumtree {
         if let Some(first) = first {
             self.list.note_offered(now, tag, first);
             if !is_left_to_tree && !self.is_downlink_busy(now, conn) {
-                wanted = lowest(&needed, self.count_fetchable(now, tag, first, cost));
+                wanted = self.fetchable(now, tag, &needed, cost);
             }
         }
         // This neighbour is the next source of the messages that are on their way from others.
@@ -245,6 +245,20 @@ impl Plumtree {
                 && !link.inflow.is_much_slower_than(now, &offering.inflow)
         });
         offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
+    }
+
+    /// The lowest of the `needed` messages for which there is room. The held ones between two runs take room too.
+    fn fetchable(&self, now: Time, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
+        let (mut wanted, mut count) = (Runs::new(), 0);
+        for (first, many) in needed {
+            let fit = self.count_fetchable(now, tag, *first, cost).saturating_sub(count).min(*many);
+            wanted.extend((fit > 0).then_some((*first, fit)));
+            count += fit;
+            if fit < *many {
+                break;
+            }
+        }
+        wanted
     }
 
     /// Number of messages from `first` on that fit the room and the rate of their origin. Each has this cost in bytes.
