@@ -309,6 +309,11 @@ fn an_offer_with_small_messages_that_fill_a_gap_overfills_no_receiver() {
 }
 
 #[test]
+fn a_delivery_waits_while_the_missing_messages_are_in_line_at_a_busy_neighbour() {
+    assert!(run("735", 735, &Load::draw(735)).broken.is_empty());
+}
+
+#[test]
 fn hard_loads_are_exact_and_more_publishers_keep_the_rate() {
     let named = Load::named();
     let outcomes = for_all(0..named.len() as u64, |place| {

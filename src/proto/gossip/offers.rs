@@ -15,7 +15,7 @@ use super::uplink::{LARGE, Traffic};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::order::Ordered;
+use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
 use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
 
@@ -189,10 +189,27 @@ impl Plumtree {
     }
 
     fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
+        self.name_next_in_line(turn, conn, offer.tag);
         let bytes = offer.bytes as usize;
         self.uplink.begin_offer(turn, Traffic::Messages, conn, bytes, is_batch(&offer));
         self.counters.announced += count_of(&offer.runs);
         turn.send(conn, Signal::Offer(offer));
+    }
+
+    /// Tells a neighbour that rarely gets an offer which messages wait behind that of `offered`. Their turn may come
+    /// later than a delivery waits without a sign of progress.
+    fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, conn: Conn, offered: Tag) {
+        if let Some(link) = self.links.get(&conn).filter(|link| link.takes_long_offers)
+            && self.uplink.is_passed_over(turn.now, conn)
+        {
+            let others = link.owed.origins().iter().filter(|(tag, _)| **tag != offered);
+            let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
+            let notices: Vec<Notice> =
+                cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();
+            if !notices.is_empty() {
+                turn.send(conn, Ordered::Moving(notices));
+            }
+        }
     }
 
     /// Owes messages that the other side lacks according to its request or a comparison.

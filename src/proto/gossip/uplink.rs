@@ -450,6 +450,11 @@ impl Uplink {
         (!self.awaits_turn(now, conn)).then_some(bytes)
     }
 
+    /// Whether a link has had no offer lately.
+    pub fn is_passed_over(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.is_passed_over(now))
+    }
+
     pub fn is_link_busy(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
     }

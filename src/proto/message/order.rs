@@ -21,6 +21,8 @@ pub(crate) const MAX_OWN_PAST: usize = 6;
 
 /// Maximum number of notices in a message.
 pub(crate) const MAX_NOTICES: usize = 16;
+/// Number of links that a notice crosses. So it dies out in a circle of peers.
+pub(crate) const MAX_HOPS: u8 = 8;
 
 /// Maximum bytes of [`TagOrder::prompt`]. It has room for all present names, and as many removed ones.
 pub(crate) const MAX_PROMPT: usize = 2 * MAX_TAGS;
@@ -77,7 +79,7 @@ pub enum Cargo {
     Message(Tag, u64),
 }
 
-/// Says that a cargo is arriving at some peer.
+/// Says that a cargo is arriving at some peer, or is in line for the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Notice {
     pub cargo: Cargo,

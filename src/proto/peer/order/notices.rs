@@ -8,15 +8,13 @@ use std::time::Duration;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::message::order::{Cargo, MAX_NOTICES, Notice, Ordered};
+use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered};
 use crate::proto::peer::context::Context;
 
 /// Least time between two messages with notices.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Least time between two notices of one cargo.
 const REPEAT: Duration = Duration::from_secs(1);
-/// Number of links that a notice crosses. So it dies out in a circle of peers.
-const MAX_HOPS: u8 = 8;
 /// Maximum number of cargoes that are remembered.
 const MAX_HEARD: usize = 256;
 
