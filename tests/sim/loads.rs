@@ -304,7 +304,7 @@ fn a_flood_starts_at_its_first_message_although_its_publisher_has_dropped_that()
 }
 
 #[test]
-fn an_offer_with_small_messages_that_fill_a_gap_overfills_no_receiver() {
+fn a_publisher_overfills_no_receiver_whose_gaps_another_neighbour_closes() {
     assert!(run("867", 867, &Load::draw(867)).broken.is_empty());
 }
 

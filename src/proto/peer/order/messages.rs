@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::new_messages::HistoryEnd;
 use super::{
-    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, Sources, Waiting, wait_limit,
+    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, REPAIR_AFTER, Sources,
+    Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
@@ -71,9 +72,10 @@ impl DeliveryOrder {
                 .sequences
                 .next(&tag)
                 .is_some_and(|next| next < first && gossip.is_gone(cx.now(), tag, next));
-            // A sender that had to wait much longer would leave this peer behind, and so the wait would lose messages.
-            let makes_progress =
-                !is_gone && cx.now() < line.advanced + wait_limit(cx).min(MAX_STALL / 2);
+            // What one neighbour has dropped may still come from another. A sender that had to wait much longer than
+            // this would leave the peer behind, and so the wait would lose messages.
+            let patience = if is_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
+            let makes_progress = cx.now() < line.advanced + wait_limit(cx).min(patience);
             Some((tag, Undelivered { first, makes_progress }))
         };
         self.lines.values().filter_map(of_line).collect()
