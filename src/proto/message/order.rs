@@ -83,7 +83,7 @@ pub enum Cargo {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Notice {
     pub cargo: Cargo,
-    /// Number of links between that peer and the sender.
+    /// Number of links between that peer and the sender, or `MAX_HOPS` if the notice is only for its receiver.
     pub hops: u8,
 }
 
