@@ -47,7 +47,7 @@ impl Trace {
         self.words = Some(String::new());
     }
 
-    /// Does so if `RUMORMILL_SIM_SEED` replays a single number.
+    /// Records the trace as text if `RUMORMILL_SIM_SEED` replays a single number.
     #[cfg(test)]
     pub fn in_words_if_replayed(&mut self) {
         use crate::support::depth::from_env;

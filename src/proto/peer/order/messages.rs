@@ -72,8 +72,8 @@ impl DeliveryOrder {
                 .sequences
                 .next(&tag)
                 .is_some_and(|next| next < first && gossip.is_gone(cx.now(), tag, next));
-            // What one neighbour has dropped may still come from another. A sender that had to wait much longer than
-            // this would leave the peer behind, and so the wait would lose messages.
+            // Another neighbour may still send a dropped message. The wait is short, because a sender leaves a
+            // stalled peer behind. That peer would lose messages.
             let patience = if is_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
             let makes_progress = cx.now() < line.advanced + wait_limit(cx).min(patience);
             Some((tag, Undelivered { first, makes_progress }))
