@@ -18,10 +18,17 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// Maximum number of cargoes that are remembered.
 const MAX_HEARD: usize = 256;
 
+/// What was lately heard of a cargo.
+#[derive(Debug)]
+struct Heard {
+    /// When it was known to move.
+    at: Time,
+    is_passed_on: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    /// When each cargo was last known to move.
-    heard: SortedMap<Cargo, Time>,
+    heard: SortedMap<Cargo, Heard>,
     unsent: Vec<Notice>,
     last_sent: Time,
 }
@@ -33,21 +40,18 @@ impl Notices {
 
     /// Notes that a cargo is arriving at this peer.
     pub fn add_own(&mut self, now: Time, cargo: Cargo) {
-        if self.remember(now, &cargo) {
-            self.pass_on(Notice { cargo, hops: 0 });
-        }
+        self.hear(now, cargo, Some(0));
     }
 
     /// Handles a neighbour's notice. It spreads among the peers that lack the cargo, and past the sender of the transfer.
     pub fn received(&mut self, now: Time, Notice { cargo, hops }: Notice, is_lacking: bool) {
-        if self.remember(now, &cargo) && (is_lacking || hops == 0) && hops < MAX_HOPS - 1 {
-            self.pass_on(Notice { cargo, hops: hops + 1 });
-        }
+        let spreads = (is_lacking || hops == 0) && hops < MAX_HOPS - 1;
+        self.hear(now, cargo, spreads.then(|| hops + 1));
     }
 
     /// The last time at which one of these cargoes was known to move.
     pub fn last_of(&self, is_wanted: impl Fn(&Cargo) -> bool) -> Option<Time> {
-        self.heard.iter().filter(|(cargo, _)| is_wanted(cargo)).map(|(_, at)| *at).max()
+        self.heard.iter().filter(|(cargo, _)| is_wanted(cargo)).map(|(_, heard)| heard.at).max()
     }
 
     /// Sends the notices, if it is time for that.
@@ -60,19 +64,38 @@ impl Notices {
         }
     }
 
-    /// Returns whether this is news.
-    fn remember(&mut self, now: Time, cargo: &Cargo) -> bool {
-        self.heard.retain(|_, at| now.since(*at) < REPEAT);
-        let is_news = self.heard.len() < MAX_HEARD && !self.heard.contains_key(cargo);
-        if is_news {
-            self.heard.insert(cargo.clone(), now);
+    /// Notes that a cargo moves. With `hops` that is passed on, unless it was lately.
+    fn hear(&mut self, now: Time, cargo: Cargo, hops: Option<u8>) {
+        self.heard.retain(|_, heard| now.since(heard.at) < REPEAT);
+        let is_news = match self.heard.get(&cargo) {
+            Some(heard) => hops.is_some() && !heard.is_passed_on,
+            None => self.heard.len() < MAX_HEARD,
+        };
+        if !is_news {
+            return;
         }
-        is_news
+        self.heard.insert(cargo.clone(), Heard { at: now, is_passed_on: hops.is_some() });
+        if let Some(hops) = hops.filter(|_| self.unsent.len() < MAX_NOTICES) {
+            self.unsent.push(Notice { cargo, hops });
+        }
     }
+}
 
-    fn pass_on(&mut self, notice: Notice) {
-        if self.unsent.len() < MAX_NOTICES {
-            self.unsent.push(notice);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cargo_is_passed_on_once_whatever_was_heard_of_it_before() {
+        let (now, cargo) = (Time::from_millis(1_000), Cargo::Message(Default::default(), 1));
+        for (hops, is_lacking) in [(MAX_HOPS, true), (MAX_HOPS - 1, true), (1, false)] {
+            let mut notices = Notices::default();
+            notices.received(now, Notice { cargo: cargo.clone(), hops }, is_lacking);
+            assert_eq!((notices.unsent.len(), notices.last_of(|_| true)), (0, Some(now)));
+            for at in [now, now + REPEAT / 2] {
+                notices.received(at, Notice { cargo: cargo.clone(), hops: 0 }, is_lacking);
+                assert_eq!(notices.unsent, [Notice { cargo: cargo.clone(), hops: 1 }]);
+            }
         }
     }
 }
