@@ -247,11 +247,20 @@ impl Plumtree {
         offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }
 
-    /// The lowest of the `needed` messages for which there is room. The held ones between two runs take room too.
+    /// The lowest of the `needed` messages that fit the room and the rate of their origin. Each has this cost in bytes.
+    /// The held ones between two runs take room too.
     fn fetchable(&self, now: Time, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
+        let (mut reserved, mut within_rate) = (0, self.list.within_rate(now, tag));
+        for (_, fetch) in self.fetches_of(now, tag) {
+            let count = count_of(&fetch.runs);
+            reserved += fetch.bytes.max(count as usize * share_of(0));
+            within_rate = within_rate.saturating_sub(count);
+        }
         let (mut wanted, mut count) = (Runs::new(), 0);
         for (first, many) in needed {
-            let fit = self.count_fetchable(now, tag, *first, cost).saturating_sub(count).min(*many);
+            let room = self.room_for(now, tag, *first).saturating_sub(reserved);
+            let most = within_rate.min(room.div_ceil(cost.max(share_of(0))) as u64);
+            let fit = most.saturating_sub(count).min(*many);
             wanted.extend((fit > 0).then_some((*first, fit)));
             count += fit;
             if fit < *many {
@@ -259,17 +268,5 @@ impl Plumtree {
             }
         }
         wanted
-    }
-
-    /// Number of messages from `first` on that fit the room and the rate of their origin. Each has this cost in bytes.
-    fn count_fetchable(&self, now: Time, tag: &Tag, first: u64, cost: usize) -> u64 {
-        let (mut room, mut within_rate) =
-            (self.room_for(now, tag, first), self.list.within_rate(now, tag));
-        for (_, fetch) in self.fetches_of(now, tag) {
-            let count = count_of(&fetch.runs);
-            room = room.saturating_sub(fetch.bytes.max(count as usize * share_of(0)));
-            within_rate = within_rate.saturating_sub(count);
-        }
-        within_rate.min(room.div_ceil(cost.max(share_of(0))) as u64)
     }
 }
