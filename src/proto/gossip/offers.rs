@@ -202,7 +202,7 @@ impl Plumtree {
         if let Some(link) = self.links.get(&conn).filter(|link| link.takes_long_offers)
             && self.uplink.is_passed_over(turn.now, conn)
         {
-            let others = link.owed.origins().iter().filter(|(tag, _)| **tag != offered);
+            let others = link.owed.in_turn().filter(|(tag, _)| **tag != offered);
             let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
             let notices: Vec<Notice> =
                 cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();

@@ -157,17 +157,22 @@ impl Owed {
         self.origins.values().map(|range| range.paused_until).min()
     }
 
+    /// The origins in the order of their next turns.
+    pub fn in_turn(&self) -> impl Iterator<Item = (&Tag, &OwedRange)> {
+        let later = self.origins.range((Excluded(self.last_origin), Unbounded));
+        later.chain(self.origins.range((Unbounded, Included(self.last_origin))))
+    }
+
     /// The origin whose turn it is. Without `may_offer`, only one whose messages need no offer.
     pub fn next_origin(&mut self, now: Time, may_offer: bool) -> Option<(Tag, OwedRange)> {
-        let later = self.origins.range((Excluded(self.last_origin), Unbounded));
-        let mut in_turn = later.chain(self.origins.range((Unbounded, Included(self.last_origin))));
-        let (tag, range) = in_turn
+        let (&tag, &range) = self
+            .in_turn()
             .find(|(_, range)| range.paused_until <= now && (may_offer || !range.needs_offer()))?;
         // Pushes do not take the turn of an origin that waits for its offer.
         if may_offer || self.origins.values().all(|range| !range.needs_offer()) {
-            self.last_origin = *tag;
+            self.last_origin = tag;
         }
-        Some((*tag, *range))
+        Some((tag, range))
     }
 
     /// The next batch of an origin. None if nothing of it is owed any more.

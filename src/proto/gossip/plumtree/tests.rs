@@ -7,12 +7,16 @@ use rand::rngs::SmallRng;
 use super::*;
 use crate::proto::base::protocol_version::{VERSION_10, VERSION_15, VERSION_16};
 use crate::proto::gossip::MAX_AGE;
+use crate::proto::gossip::delivered::Undelivered;
+use crate::proto::gossip::runs::count_of;
+use crate::proto::gossip::uplink::LARGE;
 use crate::proto::machine::delivery::Audience;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
-use crate::proto::message::signal::{Offer, Signal};
-use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message};
+use crate::proto::message::order::{Cargo, MAX_NOTICES, Ordered};
+use crate::proto::message::signal::{Answer, Offer, Signal};
+use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message, Runs};
 
 mod bursts;
 
@@ -70,9 +74,12 @@ impl TestPeer {
 
     /// Receives a message of another peer over the fast link.
     fn hear(&mut self, number: u64, bytes: usize) {
+        self.hear_of(addr(9), number, bytes);
+    }
+
+    fn hear_of(&mut self, origin: Addr, number: u64, bytes: usize) {
         let payload = vec![8; bytes].into();
-        let incarnation = START.millis();
-        let (origin, signature) = (addr(9), None);
+        let (incarnation, signature) = (START.millis(), None);
         let gossip =
             Gossip { origin, life: incarnation, number, offset: 0, age: 0, payload, signature };
         let heard = self.act(|plumtree, turn| {
@@ -84,6 +91,18 @@ impl TestPeer {
             )
         });
         assert!(heard.is_ok());
+    }
+
+    /// Answers an offer of the messages that `hear` receives, each of this many bytes.
+    fn answer(&mut self, conn: Conn, runs: Runs, bytes: u64) -> Answer {
+        let (tag, bytes) = (tag(&addr(9), START.millis()), bytes * count_of(&runs));
+        let offer = Offer { tag, held_from: 1, dropped_from: 1, bytes, runs };
+        let taken = self.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Offer(offer)));
+        assert!(taken.is_ok());
+        match self.said.pop() {
+            Some(Effect::Send { message: Envelope::Flow(Signal::Answer(answer)), .. }) => answer,
+            _ => panic!("the offer has no answer"),
+        }
     }
 
     /// The number of payloads pushed over a link.
@@ -320,21 +339,49 @@ fn an_answer_to_a_needless_offer_declines_the_later_messages_too() {
         peer.pass(Duration::from_millis(2));
         peer.hear(number, 10);
     }
-    let mut declined = |conn, first, many| {
-        let (tag, runs) = (tag(&addr(9), START.millis()), vec![(first, many)]);
-        let offer = Offer { tag, held_from: 1, dropped_from: 1, bytes: 100 * many, runs };
-        let taken = peer.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Offer(offer)));
-        assert!(taken.is_ok());
-        match peer.said.pop() {
-            Some(Effect::Send { message: Envelope::Flow(Signal::Answer(answer)), .. }) => {
-                answer.declined
-            }
-            _ => panic!("the offer has no answer"),
-        }
-    };
+    let mut declined = |conn, first, many| peer.answer(conn, vec![(first, many)], 100).declined;
     assert_eq!(declined(new, 1, 10), [(1, 99)]);
     assert_eq!(declined(new, 101, 10), [(101, 2_048)]);
     assert_eq!(declined(new, 2_001, 10), [(2_001, 500)]);
     assert_eq!(declined(earlier, 1, 10), [(1, 10)]);
     assert_eq!(declined(new, 95, 10), [(95, 5), (101, 4)]);
+}
+
+#[test]
+fn messages_that_are_held_between_two_offered_runs_take_room() {
+    for (held, runs_that_fit) in [(3, 2), (9, 1)] {
+        let mut peer = TestPeer::new();
+        peer.plumtree.link_down(SLOW);
+        (2..2 + held).for_each(|number| peer.hear(number, 1_000_000));
+        let waiting = Undelivered { first: 1, makes_progress: true };
+        let of_origin = (tag(&addr(9), START.millis()), waiting);
+        peer.plumtree.set_undelivered(START, [of_origin].into_iter().collect());
+        let runs = vec![(1, 1), (2 + held, 1)];
+        assert_eq!(peer.answer(FAST, runs.clone(), 100).wanted, runs[..runs_that_fit]);
+    }
+}
+
+#[test]
+fn a_rare_offer_names_the_origin_that_is_next_among_many() {
+    let (mut peer, conn, origins) = (TestPeer::new(), 5, 2 * MAX_NOTICES as u16);
+    peer.plumtree.link_up(START, conn, addr(5), Some(VERSION_16));
+    assert!(peer.act(|plumtree, turn| plumtree.on_signal(turn, conn, Signal::Hello)).is_ok());
+    (0..origins).for_each(|origin| peer.hear_of(addr(10 + origin), 1, LARGE));
+    let mut named = None;
+    for _ in 0..origins {
+        peer.now = peer.now + Duration::from_secs(1);
+        peer.said.clear();
+        peer.act(|plumtree, turn| plumtree.make_offer(turn, conn));
+        let [
+            Effect::Send { message: Envelope::Ordered(moving), .. },
+            ..,
+            Effect::Send { message: Envelope::Flow(Signal::Offer(offer)), .. },
+        ] = &peer.said[..]
+        else {
+            panic!("no offer with notices: {:?}", peer.said);
+        };
+        let Ordered::Moving(notices) = &**moving else { panic!("{moving:?}") };
+        assert!(named.is_none_or(|cargo| cargo == Cargo::Message(offer.tag, 1)));
+        named = Some(notices[0].cargo.clone());
+    }
 }
