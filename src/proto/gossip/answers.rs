@@ -209,14 +209,26 @@ impl Plumtree {
 
     /// Whether the fetches over a link are slow by any measure, and the other links show that the cause is not here.
     fn limps(&self, now: Time, conn: Conn, link: &Link) -> bool {
-        let (inflow, now) = (&link.inflow, now.saturating_sub(self.uplink.round_trips(conn)));
-        if !inflow.is_overdue(now) {
+        let inflow = &link.inflow;
+        let Some(fetch) = inflow.fetches.front().filter(|_| inflow.is_overdue(now)) else {
             return false;
+        };
+        let others =
+            || self.links.iter().filter(|(other, _)| **other != conn).map(|(_, other)| other);
+        // A second copy of small fetches costs little. So a ping is proof enough, however far this link seems.
+        let is_prompt = |other: &Link| {
+            fetch.since < other.answered_ping
+                && other.answered.since(other.answered_ping) <= MAX_DELAY
+        };
+        let bytes: usize = inflow.fetches.iter().map(|fetch| fetch.bytes).sum();
+        if bytes < LARGE && others().any(is_prompt) {
+            return true;
         }
+        let now = now.saturating_sub(self.uplink.round_trips(conn));
         let is_request_queued = !inflow.is_arriving(now)
             && link.round_trip > Some(self.healthy_round_trip(self.uplink.distance(conn)));
-        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
-        is_request_queued || others.any(|(_, other)| inflow.is_behind(now, &other.inflow))
+        inflow.is_overdue(now)
+            && (is_request_queued || others().any(|other| inflow.is_behind(now, &other.inflow)))
     }
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.
