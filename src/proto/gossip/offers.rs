@@ -262,10 +262,12 @@ impl Plumtree {
         } else {
             // The mark ends the neighbour's wait in either case, and unsent messages are offered again. An earlier release
             // would take an empty transfer for a fast one.
-            if !link.takes_long_offers || !self.uplink.awaits_turn(turn.now, conn) {
+            if !link.takes_long_offers
+                || !self.uplink.awaits_turn(turn.now, Traffic::Messages, conn)
+            {
                 self.send_messages(turn, conn, &wanted_positions, true);
             }
-            self.uplink.serve_offer(turn.now, conn, Some(*serial));
+            self.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
         }
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, *tag);

@@ -96,8 +96,8 @@ struct Mark {
     /// Number of payloads since the mark before.
     count: usize,
     at: Time,
-    /// Whether the neighbour has accepted them in an offer.
-    was_offered: bool,
+    /// The lane of the offer in which the neighbour has accepted them, if it has.
+    offered_in: Option<Traffic>,
 }
 
 /// The sending side of one link.
@@ -126,8 +126,8 @@ struct Outflow {
     wants_receipt: bool,
     /// The serial of the last answer that was served.
     served: u64,
-    /// Whether an offer was served in this turn.
-    has_served: bool,
+    /// The lane of an offer that was served in this turn.
+    served_in: Option<Traffic>,
     /// Bytes of the offer that waits for its answer, and the time at which it was first made.
     offer: Option<(u64, Time)>,
     last_offer: Time,
@@ -245,7 +245,7 @@ impl Outflow {
             Some((bytes, at)) if !self.is_far => Some((bytes, at + OFFER_HOLD)),
             _ => None,
         };
-        let transfer = self.marks.iter().find(|mark| mark.was_offered).map(|mark| {
+        let transfer = self.marks.iter().find(|mark| mark.offered_in.is_some()).map(|mark| {
             let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
             (self.under_way(), mark.at.max(self.last_receipt) + expected + OFFER_HOLD)
         });
@@ -447,7 +447,7 @@ impl Uplink {
     /// Bytes of the next frame of writes. None if another link has taken this one's turn since its offer.
     pub fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
         let bytes = self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE);
-        (!self.awaits_turn(now, conn)).then_some(bytes)
+        (!self.awaits_turn(now, Traffic::Writes, conn)).then_some(bytes)
     }
 
     /// Whether a link has had no offer lately.
@@ -568,7 +568,7 @@ impl Uplink {
         for sent in payloads.0.drain(..) {
             match sent {
                 Sent::Bytes(conn, bytes) => self.count_sent(now, conn, bytes),
-                Sent::EndOfOffer(conn) => self.serve_offer(now, conn, None),
+                Sent::EndOfOffer(conn) => self.serve_offer(now, Traffic::Writes, conn, None),
             }
         }
     }
@@ -588,7 +588,7 @@ impl Uplink {
     pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.unmarked.drain(..) {
             let Some(link) = self.links.get_mut(&conn) else { continue };
-            let was_offered = std::mem::take(&mut link.has_served);
+            let offered_in = link.served_in.take();
             if std::mem::take(&mut link.wants_receipt) || link.sent > link.marked {
                 if link.marks.is_empty() {
                     link.window.begin(turn.now, link.confirmed);
@@ -597,8 +597,8 @@ impl Uplink {
                 let (serial, total) = (link.serial, link.sent);
                 let count = std::mem::take(&mut link.unmarked_count);
                 link.marked_count += count;
-                link.marks.push_back(Mark { serial, total, count, at: turn.now, was_offered });
-            } else if !was_offered {
+                link.marks.push_back(Mark { serial, total, count, at: turn.now, offered_in });
+            } else if offered_in.is_none() {
                 continue;
             }
             (link.marked, link.last_mark) = (link.sent, turn.now);
@@ -637,7 +637,7 @@ impl Uplink {
         while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
             let (bytes, since) = (mark.total - link.confirmed, mark.at.max(link.last_receipt));
-            if mark.was_offered {
+            if mark.offered_in.is_some() {
                 self.last_transfer = (now, now.since(since + link.window.round_trip()));
             }
             link.frame.confirm(bytes, now.since(since), was_late);
@@ -646,12 +646,12 @@ impl Uplink {
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
                 link.crawls_until = now + RATE_LIFETIME;
                 // The neighbour may only have paused. A prompt receipt then spares it the wait for a turn.
-                if is_choked && bytes > 0 && !mark.was_offered {
+                if is_choked && bytes > 0 && mark.offered_in.is_none() {
                     link.wants_receipt = true;
                     self.unmarked.push(conn);
                 }
             }
-            if mark.was_offered && bytes >= LONG_TRANSFER {
+            if mark.offered_in.is_some() && bytes >= LONG_TRANSFER {
                 link.served_rate = (rate_of(bytes, now.since(since)), now);
             }
             (link.confirmed, link.last_receipt, link.was_late) = (mark.total, now, Some(was_late));
@@ -702,10 +702,10 @@ impl Uplink {
     }
 
     /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it has one.
-    pub fn serve_offer(&mut self, now: Time, conn: Conn, serial: Option<u64>) {
+    pub fn serve_offer(&mut self, now: Time, lane: Traffic, conn: Conn, serial: Option<u64>) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.end_offer(now);
-            link.has_served = true;
+            link.served_in = Some(lane);
             self.served_in_order =
                 if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
             link.accepts_since.get_or_insert(link.last_offer);
@@ -739,12 +739,14 @@ impl Uplink {
     }
 
     /// Whether a link has to wait for the end of a transfer. The crawling links of a choked peer take turns. Otherwise
-    /// each would carry the same payloads, and this peer's requests would wait behind them all.
+    /// each would carry the same payloads, and this peer's requests would wait behind them all. Each lane has its own
+    /// turns, because the first answer takes the turn, and that could always be one of the other lane.
     ///
     /// A turn has a time limit, because its link may be dead. A stop has its own order (`prefer_one_neighbour`).
-    pub fn awaits_turn(&self, now: Time, conn: Conn) -> bool {
-        let is_turn =
-            |mark: &Mark| mark.was_offered && mark.count > 0 && now < mark.at + RATE_LIFETIME;
+    pub fn awaits_turn(&self, now: Time, lane: Traffic, conn: Conn) -> bool {
+        let is_turn = |mark: &Mark| {
+            mark.offered_in == Some(lane) && mark.count > 0 && now < mark.at + RATE_LIFETIME
+        };
         self.links.get(&conn).is_some_and(|link| link.crawls(now))
             && self.next_trial.is_none()
             && self.is_choked(now)
@@ -763,7 +765,7 @@ impl Uplink {
         for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
             let Some(link) = self.links.get(&conn) else { continue };
             match link.ready_at().map(|at| at.max(not_before)) {
-                Some(_) if self.awaits_turn(now, conn) => wake(now + SILENCE),
+                Some(_) if self.awaits_turn(now, lane, conn) => wake(now + SILENCE),
                 Some(at) if at <= now => ready.push((lane, conn, link)),
                 Some(at) => wake(at),
                 None => {}
@@ -823,16 +825,17 @@ mod tests {
             &mut PeerTurn { now: Time::from_millis(1_000), ahead: 0, effects: &mut Vec::new() };
         for conn in [paused, dead] {
             uplink.add(conn);
-            uplink.begin_offer(turn, Traffic::Messages, conn, LARGE, false);
+            uplink.begin_offer(turn, Traffic::Writes, conn, LARGE, false);
         }
         uplink
             .end_part(turn, &mut Payloads(vec![Sent::Bytes(dead, LARGE), Sent::EndOfOffer(dead)]));
         turn.now = turn.now + 2 * SILENCE;
         uplink.end_part(turn, &mut Payloads(vec![Sent::EndOfOffer(paused)]));
-        assert!(uplink.awaits_turn(turn.now, paused));
-        assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), paused));
+        assert!(uplink.awaits_turn(turn.now, Traffic::Writes, paused));
+        assert!(!uplink.awaits_turn(turn.now, Traffic::Messages, paused));
+        assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), Traffic::Writes, paused));
         uplink.confirm(turn.now, paused, 1);
-        assert!(!uplink.awaits_turn(turn.now, paused));
+        assert!(!uplink.awaits_turn(turn.now, Traffic::Writes, paused));
         assert_eq!(uplink.mode(turn.now, paused), Mode::Open);
     }
 
