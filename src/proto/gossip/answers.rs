@@ -74,6 +74,11 @@ impl Plumtree {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
+    /// When messages have last shown that a link is fast.
+    pub(crate) fn was_fast(&self, conn: Conn) -> Time {
+        self.links.get(&conn).map_or(Time::default(), |link| link.inflow.was_fast)
+    }
+
     /// A peer that lags asks for offers, because pushes may bring a payload over each of its links. It says so at once:
     /// the next mark may wait behind many seconds of them.
     pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::uplink::{SLOW_FACTOR, duration_of};
+use super::uplink::{LONG_TRANSFER, SLOW_FACTOR, duration_of};
 use super::window::rate_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -56,6 +56,8 @@ pub(super) struct Inflow {
     ended: Time,
     /// Bytes a second of the last fetch.
     last_rate: Option<u64>,
+    /// The end of the last long fetch that was much faster than `LEAST_RATE`.
+    pub was_fast: Time,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
@@ -76,7 +78,11 @@ impl Inflow {
         if last_message < fetch.since {
             return Some(Fetch { bytes: 0, ..fetch });
         }
-        self.last_rate = Some(fetch_rate(fetch.bytes as u64, now.since(fetch.since)));
+        let rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
+        self.last_rate = Some(rate);
+        if fetch.bytes as u64 >= LONG_TRANSFER && rate >= LEAST_RATE * u64::from(SLOW_FACTOR) {
+            self.was_fast = now;
+        }
         Some(fetch)
     }
 

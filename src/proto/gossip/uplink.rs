@@ -35,7 +35,7 @@ pub(super) const WINDOW: usize = 32 << 10;
 /// and its receiver passes it on before a second copy can fill the uplink.
 const SHARED_WINDOW: usize = LARGE;
 /// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
-const LONG_TRANSFER: u64 = 24 << 10;
+pub(super) const LONG_TRANSFER: u64 = 24 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it. A link gets that many only once it has
 /// carried them in a moment (`FrameSize`), because no unordered message can pass what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;

@@ -24,7 +24,9 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{MAX_COUNT, VersionVector};
+use crate::proto::gossip::downlink::LEAST_RATE;
 use crate::proto::gossip::runs;
+use crate::proto::gossip::uplink::duration_of;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, StoreSync};
 
@@ -131,6 +133,8 @@ const MIN_PACE_AFTER: Duration = Duration::from_secs(30);
 /// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of another
 /// neighbour, so a deliberately slow peer cannot block the others.
 const MIN_PACE: u64 = 64 << 10;
+/// Bytes up to which a slow snapshot gives way to one over a fast link. That link brings them again in a moment.
+const FIRST_BYTES: u64 = 4 * FRAME as u64;
 
 #[derive(Debug)]
 struct SnapshotFetch {
@@ -150,6 +154,9 @@ struct SnapshotFetch {
     /// Number of slow fetches in a row that gave way. Each halves the pace that the next one needs,
     /// because the slow link may be this replica's own.
     restarts: u32,
+    /// Another link that has been fast since the transfer began. A ping would not show that: an idle thin link answers
+    /// promptly too.
+    fast_link: Option<Conn>,
 }
 
 #[derive(Debug)]
@@ -239,9 +246,20 @@ impl SnapshotTransfers {
         self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
     }
 
-    /// Whether a snapshot is being fetched that would not give way to another one.
-    pub fn is_fetching_well(&self, now: Time) -> bool {
-        self.fetching.as_ref().is_some_and(|fetching| !fetching.is_slow(now))
+    /// Whether a snapshot is being fetched that would not give way to one over `conn`.
+    pub fn is_fetching_well(&self, now: Time, conn: Conn) -> bool {
+        self.fetching
+            .as_ref()
+            .is_some_and(|fetch| !fetch.is_slow(now) && !fetch.is_outrun(now, conn))
+    }
+
+    /// Notes when a link has last been fast.
+    pub fn note_fast(&mut self, conn: Conn, at: Time) {
+        if let Some(fetch) =
+            self.fetching.as_mut().filter(|fetch| fetch.from != conn && fetch.began < at)
+        {
+            fetch.fast_link = Some(conn);
+        }
     }
 
     fn end_serving(&mut self, ends: impl Fn(Conn, &SnapshotServe) -> bool) {
@@ -328,8 +346,7 @@ impl SnapshotTransfers {
         conn: Conn,
         seen: &VersionVector,
     ) -> Option<StoreSync> {
-        let gives_way = |fetching: &SnapshotFetch| fetching.from != conn && fetching.is_slow(now);
-        if !self.fetching.as_ref().is_none_or(gives_way) {
+        if self.is_fetching_from(conn) || self.is_fetching_well(now, conn) {
             return None;
         }
         let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
@@ -348,6 +365,7 @@ impl SnapshotTransfers {
             versions: 0,
             writes: 0,
             restarts,
+            fast_link: None,
         });
         Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
     }
@@ -447,6 +465,15 @@ impl SnapshotFetch {
             now.since(self.began),
             self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts)),
         )
+    }
+
+    /// Whether the first parts arrive slowly, and the link `conn` is fast. Only the first of several fetches in a row gives
+    /// way like that, because a rate limiter may let each idle link seem fast.
+    fn is_outrun(&self, now: Time, conn: Conn) -> bool {
+        self.fast_link == Some(conn)
+            && self.restarts == 0
+            && self.bytes < FIRST_BYTES
+            && now > self.began + duration_of(self.bytes + FRAME as u64, LEAST_RATE)
     }
 
     /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.

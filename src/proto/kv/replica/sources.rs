@@ -214,6 +214,11 @@ impl Replication {
         self.sources.suppliers.get(&conn).is_some_and(|supplier| supplier.rate.is_some())
     }
 
+    /// Notes when a link has last been fast.
+    pub(crate) fn note_fast(&mut self, conn: Conn, at: Time) {
+        self.transfers.note_fast(conn, at);
+    }
+
     /// Sets how long the offers of a neighbour are declined in favour of others, and the allowance for its distance.
     pub(crate) fn set_patience(
         &mut self,
@@ -315,7 +320,7 @@ impl Replication {
                 turn.send(conn, Message::Ping(turn.wall().micros()));
             }
         }
-        if has_source || self.transfers.is_fetching_well(now) || self.jobs.is_merging() {
+        if has_source || self.transfers.is_fetching_well(now, conn) || self.jobs.is_merging() {
             return false;
         }
         // While pushes bring what the last offer had, they will bring these writes too.

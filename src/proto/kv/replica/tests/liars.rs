@@ -75,6 +75,25 @@ fn a_slow_snapshot_sender_does_not_block_other_senders() {
 }
 
 #[test]
+fn a_slow_snapshot_gives_way_once_to_a_link_that_has_been_fast_since_it_began() {
+    let (mut transfers, nothing, fast) =
+        (SnapshotTransfers::default(), VersionVector::new(), LINK + 2);
+    let later = |seconds| NOW + Duration::from_secs(seconds);
+    assert!(transfers.begin_fetch(later(1), LINK, &nothing).is_some());
+    transfers.note_fast(fast, NOW);
+    assert!(
+        transfers.is_fetching_well(later(5), fast),
+        "this replica's own link may have become thin"
+    );
+    transfers.note_fast(fast, later(2));
+    assert!(transfers.is_fetching_well(later(2), fast), "no part is overdue");
+    assert!(transfers.is_fetching_well(later(5), fast + 2));
+    assert!(transfers.begin_fetch(later(5), fast, &nothing).is_some());
+    transfers.note_fast(LINK, later(6));
+    assert!(transfers.is_fetching_well(later(20), LINK));
+}
+
+#[test]
 fn a_snapshot_beyond_the_store_limit_is_abandoned() {
     let mut stage = TestReplica::new();
     stage.replica.transfers.limit = 1 << 20;
