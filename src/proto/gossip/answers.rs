@@ -74,9 +74,9 @@ impl Plumtree {
         self.links.values().any(|link| link.is_receiving(now))
     }
 
-    /// When messages have last shown that a link is fast.
-    pub(crate) fn was_fast(&self, conn: Conn) -> Time {
-        self.links.get(&conn).map_or(Time::default(), |link| link.inflow.was_fast)
+    /// The last time at which messages have shown that a link is fast.
+    pub(crate) fn last_fast(&self, conn: Conn) -> Time {
+        self.links.get(&conn).map_or(Time::default(), |link| link.inflow.last_fast)
     }
 
     /// A peer that lags asks for offers, because pushes may bring a payload over each of its links. It says so at once:
@@ -215,25 +215,30 @@ impl Plumtree {
     /// Whether the fetches over a link are slow by any measure, and the other links show that the cause is not here.
     fn limps(&self, now: Time, conn: Conn, link: &Link) -> bool {
         let inflow = &link.inflow;
-        let Some(fetch) = inflow.fetches.front().filter(|_| inflow.is_overdue(now)) else {
-            return false;
-        };
-        let others =
-            || self.links.iter().filter(|(other, _)| **other != conn).map(|(_, other)| other);
-        // A second copy of small fetches costs little. So a ping is proof enough, however far this link seems.
-        let is_prompt = |other: &Link| {
-            fetch.since < other.answered_ping
-                && other.answered.since(other.answered_ping) <= MAX_DELAY
-        };
-        let bytes: usize = inflow.fetches.iter().map(|fetch| fetch.bytes).sum();
-        if bytes < LARGE && others().any(is_prompt) {
+        if inflow.is_overdue(now) && self.is_small_and_outrun(conn, link) {
             return true;
         }
         let now = now.saturating_sub(self.uplink.round_trips(conn));
+        if !inflow.is_overdue(now) {
+            return false;
+        }
         let is_request_queued = !inflow.is_arriving(now)
             && link.round_trip > Some(self.healthy_round_trip(self.uplink.distance(conn)));
-        inflow.is_overdue(now)
-            && (is_request_queued || others().any(|other| inflow.is_behind(now, &other.inflow)))
+        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
+        is_request_queued || others.any(|(_, other)| inflow.is_behind(now, &other.inflow))
+    }
+
+    /// Whether the fetches over a link are small, and another link has answered a later ping promptly. A second copy
+    /// of them costs little. So that ping is proof enough, however far this link seems.
+    fn is_small_and_outrun(&self, conn: Conn, link: &Link) -> bool {
+        let fetches = &link.inflow.fetches;
+        let Some(oldest) = fetches.front() else { return false };
+        let is_prompt = |other: &Link| {
+            oldest.since < other.answered_ping
+                && other.answered.since(other.answered_ping) <= MAX_DELAY
+        };
+        fetches.iter().map(|fetch| fetch.bytes).sum::<usize>() < LARGE
+            && self.links.iter().any(|(other, link)| *other != conn && is_prompt(link))
     }
 
     /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.

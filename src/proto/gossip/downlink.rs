@@ -57,7 +57,7 @@ pub(super) struct Inflow {
     /// Bytes a second of the last fetch.
     last_rate: Option<u64>,
     /// The end of the last long fetch that was much faster than `LEAST_RATE`.
-    pub was_fast: Time,
+    pub last_fast: Time,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
     /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
@@ -81,7 +81,7 @@ impl Inflow {
         let rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
         self.last_rate = Some(rate);
         if fetch.bytes as u64 >= LONG_TRANSFER && rate >= LEAST_RATE * u64::from(SLOW_FACTOR) {
-            self.was_fast = now;
+            self.last_fast = now;
         }
         Some(fetch)
     }

@@ -255,8 +255,9 @@ impl SnapshotTransfers {
 
     /// Notes when a link has last been fast.
     pub fn note_fast(&mut self, conn: Conn, at: Time) {
-        if let Some(fetch) =
-            self.fetching.as_mut().filter(|fetch| fetch.from != conn && fetch.began < at)
+        if let Some(fetch) = &mut self.fetching
+            && fetch.from != conn
+            && fetch.began < at
         {
             fetch.fast_link = Some(conn);
         }

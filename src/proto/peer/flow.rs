@@ -222,7 +222,7 @@ impl PeerMachine {
                 self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(self.cx.now(), conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => {
-                self.replica.note_fast(conn, self.gossip.was_fast(conn));
+                self.replica.note_fast(conn, self.gossip.last_fast(conn));
                 // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
                 let is_avoided = self.cx.is_starting
                     && self.cx.is_slow(&link.addr)

@@ -18,10 +18,10 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// Maximum number of cargoes that are remembered.
 const MAX_HEARD: usize = 256;
 
-/// What was lately heard of a cargo.
+/// The last notice of a cargo.
 #[derive(Debug)]
 struct Heard {
-    /// When it was known to move.
+    /// The time at which the cargo was known to move.
     at: Time,
     is_passed_on: bool,
 }
@@ -64,7 +64,7 @@ impl Notices {
         }
     }
 
-    /// Notes that a cargo moves. With `hops` that is passed on, unless it was lately.
+    /// Notes that a cargo moves. With `hops` this peer passes the notice on, at most once in `REPEAT`.
     fn hear(&mut self, now: Time, cargo: Cargo, hops: Option<u8>) {
         self.heard.retain(|_, heard| now.since(heard.at) < REPEAT);
         let is_news = match self.heard.get(&cargo) {
@@ -75,7 +75,9 @@ impl Notices {
             return;
         }
         self.heard.insert(cargo.clone(), Heard { at: now, is_passed_on: hops.is_some() });
-        if let Some(hops) = hops.filter(|_| self.unsent.len() < MAX_NOTICES) {
+        if let Some(hops) = hops
+            && self.unsent.len() < MAX_NOTICES
+        {
             self.unsent.push(Notice { cargo, hops });
         }
     }
