@@ -2,7 +2,6 @@
 //! afterwards.
 
 use std::any::Any;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -114,8 +113,6 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     }
     if in_words {
         world.trace.in_words();
-    }
-    if in_words || std::env::var_os("RUMORMILL_SIM_HASH").is_some() {
         world.trace.hashed();
     }
     world.disks_survive = rng.random_bool(0.6);
@@ -438,11 +435,6 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
     }
     healing.sort();
     println!("{runs} runs from number {first}:\n{tally}");
-    if std::env::var_os("RUMORMILL_SIM_HASH").is_some() {
-        let mut all = DefaultHasher::new();
-        outcomes.iter().for_each(|outcome| outcome.hash.hash(&mut all));
-        println!("{rule:?}: hash of all inputs and effects {:016x}", all.finish());
-    }
     if let (Some(median), Some(last)) = (healing.get(healing.len() / 2), healing.last()) {
         println!("healed after {median:?} (median), {last:?} (the slowest)");
     }

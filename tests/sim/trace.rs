@@ -32,9 +32,22 @@ pub fn shortened(words: fmt::Arguments<'_>) -> String {
     start.0
 }
 
+/// Whether each run prints its hash at its end. `.ci/hashes` collects those lines.
+fn prints_hashes() -> bool {
+    std::env::var_os("RUMORMILL_SIM_HASH").is_some()
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        if prints_hashes() {
+            println!("hash of a run: {:016x}", self.hash());
+        }
+    }
+}
+
 impl Trace {
     pub fn new(start: Time) -> Self {
-        Self { hash: DefaultHasher::new(), hashing: false, start, words: None }
+        Self { hash: DefaultHasher::new(), hashing: prints_hashes(), start, words: None }
     }
 
     /// Records a hash of the trace from here on.
