@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import threading
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ._data import Gap, Message
 from ._stream import Feed, Stream
@@ -13,8 +13,6 @@ from ._topics import Topics
 
 if TYPE_CHECKING:
     import typing_extensions
-
-    from ._hub import Hub, Hubs
 
     # With the default, a plain `Subscription` is one of messages. Python has that only from 3.13 on.
     Item = typing_extensions.TypeVar("Item", default=Message)
@@ -25,13 +23,24 @@ else:
 ALWAYS_KEPT = 64
 
 
+class Source(Protocol):
+    """What fills feeds with messages: one stream of the peer, or all streams of a client."""
+
+    def join(self, feed: MessageFeed) -> None: ...
+
+    def leave(self, feed: MessageFeed) -> None: ...
+
+
 class MessageFeed(Feed[Any]):
     """The threads of the streams change only the end of `items`, and the program only the front."""
 
-    def __init__(self, hubs: Hubs, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
+    def __init__(self, hubs: Source, topics: Topics, wants_gaps: bool, retry_for: float) -> None:
         super().__init__(f"the subscription to {topics}", retry_for)
-        self._hubs, self.topics, self._wants_gaps = hubs, topics, wants_gaps
-        self.hub: Hub | None = None
+        self.topics = topics
+        self._wants_gaps = wants_gaps
+        self._hubs = hubs
+        #: The stream that `_hubs` has chosen for this feed.
+        self.hub: Source | None = None
         #: The time of its start by the peer's clock. Earlier messages are not for it.
         self.since = 0
         self._after_gap = False
