@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::grants::{CaughtUp, DataWaiter, Inherited};
+use super::poll::EndedPoll;
 use super::{
     CHECK_INTERVAL, DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting,
     is_at_neighbour, wait_limit,
@@ -128,7 +129,9 @@ impl DeliveryOrder {
     }
 
     pub(super) fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some((grants, mut findings)) = self.poll.advance(cx, from.has_member_list) {
+        while let Some(EndedPoll { waiters: grants, mut findings }) =
+            self.poll.advance(cx, from.has_member_list)
+        {
             if from.replica.is_recovered() {
                 findings.recovered.push(cx.me());
                 findings.writes.merge(&from.replica.own_past());

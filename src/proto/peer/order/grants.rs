@@ -1,4 +1,9 @@
-//! Finds out which writes the next holder of a name has to wait for, and what it passes on (docs/design/order.md).
+//! Finds out which writes the next holder of a lock has to wait for, and what it passes on
+//! (docs/design/order.md).
+//!
+//! A replica applies a write only after the writes that it depends on. So a past names only the
+//! latest writes, and each of them *stands for* the earlier ones. If such a write is lost, nothing
+//! names those earlier ones any more.
 
 use std::time::Duration;
 
@@ -20,12 +25,13 @@ use crate::proto::peer::event::{Patience, WonName};
 /// How the wait for the writes of the last holders has ended.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inherited {
-    /// The writes that are here, and those that are missing.
+    /// The needed writes that are here.
     pub had: VersionVector,
+    /// The entries of the needed past that the store has not reached.
     pub lacks: VersionVector,
     missing: MissingWrites,
-    /// Whether an unconfirmed write was dropped. It may still take effect, or its peer may have confirmed it behind a
-    /// cut. So the last holder counts as lost.
+    /// Whether an unconfirmed write was dropped. It may still take effect, or its peer may have
+    /// confirmed it behind a cut. So the last holder counts as lost.
     pub has_left_write_behind: bool,
     /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
@@ -72,15 +78,20 @@ pub(crate) struct DataWaiter {
     patience: Patience,
     /// The start of the wait, if all members are asked because the seeds may have missed a holder.
     closes_gap: Option<Time>,
-    /// The members that were asked, and have not answered. This peer stands for those that were not asked.
+    /// The members that were asked, and have not answered. This peer stands for those that were not
+    /// asked.
     silent: Vec<Addr>,
     /// The needed writes that no other member has. It is known only if all have answered.
     nowhere: VersionVector,
+    /// See [`Inherited::has_left_write_behind`].
     has_left_write_behind: bool,
+    /// Whether a wait has ended in vain already, so that no further poll follows.
     has_last_poll: bool,
 }
 
 impl DataWaiter {
+    /// Works out which writes a lock that was just won needs. It starts from the seeds' record of
+    /// the last holders, and adjusts that to what this replica has.
     pub(super) fn new(
         cx: &Context,
         store: &StoreState,
@@ -88,20 +99,36 @@ impl DataWaiter {
         caught_up: Option<&CaughtUp>,
     ) -> Self {
         let WonName { held, mut needed, gap, patience } = won;
+
+        // An operator's write-off has given up the lost writes of all earlier releases. Instead of
+        // such a past, each write that a member has is needed.
         if !store.covers(&needed.past) && needed.is_written_off(store.write_off().as_ref()) {
             needed = NeededWrites::of_all_members(VersionVector::new());
         }
+
+        // The seeds may have missed a holder before the time `gap`. So each write that a member had
+        // then is needed. This peer asks the members for that only once, and not for each lock.
         let mut closes_gap = None;
-        match (gap, caught_up) {
-            (None, _) => {}
-            (Some(gap), Some(CaughtUp { at, writes })) if gap <= *at => needed.past.merge(writes),
-            (Some(_), _) => (needed.all, closes_gap) = (true, Some(cx.now())),
+        if let Some(gap) = gap {
+            match caught_up {
+                Some(CaughtUp { at, writes }) if gap <= *at => needed.past.merge(writes),
+                _ => {
+                    needed.all = true;
+                    closes_gap = Some(cx.now());
+                }
+            }
         }
-        let (arrived, still_missing) = split(store, &needed.given_up);
-        needed.past.merge(&arrived);
-        needed.given_up = still_missing;
+
+        // An earlier holder has run without some writes. Those that have arrived since are part of
+        // the past again.
+        let given_up = split(store, &needed.given_up);
+        needed.past.merge(&given_up.had);
+        needed.given_up = given_up.lacks;
+
+        // A write leaves its peer only once it is on that disk. So one that is here is confirmed.
         let NeededWrites { past, unconfirmed, .. } = &mut needed;
         unconfirmed.retain(|replica, _| store.count(replica) < past.get(replica));
+
         Self {
             held,
             needed,
@@ -138,76 +165,118 @@ impl DataWaiter {
         })
     }
 
-    /// Prepares one more poll after a wait in vain, if an unconfirmed write is missing. Its peer may have given it up by now.
-    pub(super) fn needs_last_poll(&mut self, store: &StoreState) -> bool {
-        let is_needed = !std::mem::replace(&mut self.has_last_poll, true)
-            && !self.needed.unconfirmed.is_empty();
+    /// Prepares one more poll after a wait in vain, if an unconfirmed write is missing. Its peer
+    /// may have given it up by now. Returns whether that poll is needed, which it is at most once.
+    pub(super) fn prepare_last_poll(&mut self, store: &StoreState) -> bool {
+        let is_needed = !self.has_last_poll && !self.needed.unconfirmed.is_empty();
+        self.has_last_poll = true;
         if is_needed {
-            self.patience = Patience::UsedUpFor(split(store, &self.needed.past).1);
+            self.patience = Patience::UsedUpFor(split(store, &self.needed.past).lacks);
         }
         is_needed
     }
 
-    /// Stops needing the unconfirmed writes that no member has, because no peer can confirm them any more. Such a write
-    /// may stand for others, so each write that a member has is needed instead.
+    /// Stops needing the unconfirmed writes that no member has, because no peer can confirm them
+    /// any more. It is called only if all members have answered.
     fn drop_unconfirmed(&mut self, store: &StoreState, findings: &Findings) {
         let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
         for (replica, first) in unconfirmed.clone().iter() {
-            if findings.writes.get(replica).max(store.count(replica)) < past.get(replica) {
-                (*past, *unconfirmed) = (past.without(replica), unconfirmed.without(replica));
-                past.raise(replica, first.saturating_sub(1));
-                *all = true;
-                let has_keys = !is_anchor_name(replica) && !is_seal_name(replica);
-                self.has_left_write_behind |= has_keys || findings.unconfirmed.get(replica) == 0;
+            let available = findings.writes.get(replica).max(store.count(replica));
+            if available >= past.get(replica) {
+                continue;
             }
+
+            // The writer's entry goes back to its last confirmed write.
+            *past = past.without(replica);
+            *unconfirmed = unconfirmed.without(replica);
+            past.raise(replica, first.saturating_sub(1));
+
+            // The dropped write may have been the only one to name the earlier writes that it
+            // depends on. So each write that a member has is needed instead.
+            *all = true;
+
+            // The next holder is warned, because the write may still take effect, or was confirmed
+            // behind a cut. An anchor or a seal changes no key, and needs no warning if its writer
+            // reports that it still waits for the disk.
+            let has_keys = !is_anchor_name(replica) && !is_seal_name(replica);
+            let is_reported_unconfirmed = findings.unconfirmed.get(replica) != 0;
+            self.has_left_write_behind |= has_keys || !is_reported_unconfirmed;
         }
     }
 
-    /// Adds the needed writes that the members have. Returns the time for which the missing writes are known to have made
-    /// no progress, because their writers have ended and no member has them.
+    /// Updates the needed writes with the `findings` of a poll, in which the members have reported
+    /// their writes.
+    ///
+    /// Returns the time for which the missing writes are known to have made no progress, because
+    /// their writers have ended and no member has them. The wait for them is shorter by that time.
     pub(super) fn add_findings(
         &mut self,
         cx: &Context,
         store: &StoreState,
         findings: &Findings,
     ) -> Duration {
-        // A seal hides the entries of the runs that it ends.
-        let may_hide_some =
-            |replica: &str, count| is_seal_name(replica) && store.count(replica) < count;
+        // A write is certainly at no member only if all have answered, and no answer may hide it.
         let is_certain = findings.silent.is_empty()
-            && !findings.writes.iter().any(|(replica, count)| may_hide_some(replica, count));
-        // A write that a member has is confirmed by now, unless its writer says otherwise.
+            && !findings
+                .writes
+                .iter()
+                .any(|(replica, count)| is_missing_seal(store, replica, count));
+
+        // A write that a member has is confirmed by now, unless its writer reports otherwise.
         let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
         unconfirmed.merge(&findings.unconfirmed);
         if is_certain {
             self.drop_unconfirmed(store, findings);
         }
+
+        self.add_found_writes(store, findings);
+
+        // A lost holder that is back with its disk has named all of its writes, whichever members
+        // are silent.
         let needed = &mut self.needed;
-        for (replica, count) in findings.writes.iter() {
-            let is_of_lost_holder = !is_anchor_name(replica)
-                && run_of(replica).is_some_and(|(at, _)| needed.lost_holders.contains(&at.into()));
-            let is_needed = needed.all || is_of_lost_holder || may_hide_some(replica, count);
-            let count = if is_needed { count } else { count.min(needed.given_up.get(replica)) };
-            needed.past.raise(replica, count);
-        }
-        // A lost holder that is back with its disk has named all of its writes, whichever members are silent.
-        needed
-            .lost_holders
-            .retain(|at| !findings.recovered.contains(at) || findings.silent.contains(at));
+        needed.lost_holders.retain(|holder| {
+            !findings.recovered.contains(holder) || findings.silent.contains(holder)
+        });
         needed.forget_needless_notes();
+
+        // These two explain an incomplete grant, and show whether waiting can help.
         self.silent.clone_from(&findings.silent);
         if is_certain {
             self.nowhere.clone_from(&needed.past);
             self.nowhere.retain(|replica, count| findings.writes.get(replica) < count);
         }
-        let missing = needed.past.iter().filter(|(replica, count)| store.count(replica) < *count);
-        let stalled_for =
-            missing.map(|(replica, _)| match findings.writes.get(replica) > store.count(replica) {
-                true => Duration::ZERO,
-                false => ended_for(cx, replica).unwrap_or_default(),
-            });
-        stalled_for.min().unwrap_or_default()
+
+        self.stalled_for(cx, store, findings)
+    }
+
+    /// Adds to the past those writes of the members that this grant needs.
+    fn add_found_writes(&mut self, store: &StoreState, findings: &Findings) {
+        let needed = &mut self.needed;
+        for (replica, count) in findings.writes.iter() {
+            let is_of_lost_holder = !is_anchor_name(replica)
+                && run_of(replica)
+                    .is_some_and(|(writer, _)| needed.lost_holders.contains(&writer.into()));
+            let needs_all =
+                needed.all || is_of_lost_holder || is_missing_seal(store, replica, count);
+
+            // Of any other writer, only the writes that an earlier holder has run without are
+            // needed.
+            let count = if needs_all { count } else { count.min(needed.given_up.get(replica)) };
+            needed.past.raise(replica, count);
+        }
+    }
+
+    /// The time for which none of the missing writes has made progress. It is zero if a member has
+    /// one of them, or if a writer still runs.
+    fn stalled_for(&self, cx: &Context, store: &StoreState, findings: &Findings) -> Duration {
+        let missing =
+            self.needed.past.iter().filter(|(replica, count)| store.count(replica) < *count);
+        let stalls = missing.map(|(replica, _)| {
+            let is_at_member = findings.writes.get(replica) > store.count(replica);
+            if is_at_member { Duration::ZERO } else { ended_for(cx, replica).unwrap_or_default() }
+        });
+        stalls.min().unwrap_or_default()
     }
 
     /// Whether this claim has already waited in vain for writes that are still missing.
@@ -215,21 +284,26 @@ impl DataWaiter {
         matches!(&self.patience, Patience::UsedUpFor(writes) if !store.covers(writes))
     }
 
-    /// What is missing now.
+    /// Describes the needed writes that are missing now, for a program or an operator. `silent` are
+    /// the members that may have further ones.
     pub(super) fn missing(
         &self,
         cx: &Context,
         store: &StoreState,
         silent: Vec<Addr>,
     ) -> MissingWrites {
-        let lacks = split(store, &self.needed.past).1;
-        let writers = lacks.iter().filter_map(|(replica, _)| Some(run_of(replica)?.0));
+        let lacks = split(store, &self.needed.past).lacks;
+
+        // A write-off has no writer that an operator could start again.
+        let writers =
+            lacks.iter().filter_map(|(replica, _)| run_of(replica)).map(|(writer, _)| writer);
         let writers: SortedSet<Addr> =
-            writers.filter(|at| *at != NO_WRITER).map(Addr::from).collect();
+            writers.filter(|writer| *writer != NO_WRITER).map(Addr::from).collect();
+
         let are_lost = !store.covers(&self.nowhere);
         MissingWrites {
             count: store.count_missing(&lacks),
-            are_writers_back: are_lost && writers.iter().all(|at| is_back(cx, &lacks, *at)),
+            are_writers_back: are_lost && writers.iter().all(|writer| is_back(cx, &lacks, *writer)),
             writers: writers.into_iter().collect(),
             silent,
             are_lost,
@@ -241,42 +315,41 @@ impl DataWaiter {
         Inherited { given: self.needed.clone(), accepted: self.needed, ..Inherited::default() }
     }
 
-    /// Ends the wait.
+    /// Ends the wait for the writes of the last holders, whether they have arrived or not. Returns
+    /// what the new holder has and lacks, and what it passes on to the next one.
     pub(super) fn end(
         mut self,
         cx: &Context,
         store: &StoreState,
         caught_up: &mut Option<CaughtUp>,
     ) -> Inherited {
-        let ((had, lacks), unfound) =
-            (split(store, &self.needed.past), split(store, &self.needed.given_up).1);
-        let NeededWrites { lost_holders, all, .. } = &self.needed;
+        let Split { had, lacks } = split(store, &self.needed.past);
+        let unfound = split(store, &self.needed.given_up).lacks;
+
+        // A grant that does not wait has asked no member, so this peer is named in their place.
+        // Silent members matter only if they may have needed writes that the past does not name.
         let mut silent =
             if self.waits() { std::mem::take(&mut self.silent) } else { vec![cx.me()] };
-        if unfound.is_empty() && lost_holders.is_empty() && !all {
+        let names_all_writes =
+            unfound.is_empty() && self.needed.lost_holders.is_empty() && !self.needed.all;
+        if names_all_writes {
             silent.clear();
         }
-        let mut accepted =
-            NeededWrites { past: had, given_up: lacks.clone(), ..NeededWrites::default() };
-        // A missing write stands for others, which may be here.
-        if !lacks.is_empty() {
-            accepted.past.merge(store.cover());
-        }
-        shorten(store, &mut accepted.past);
-        if !silent.is_empty() {
-            accepted.given_up.merge(&unfound);
-        }
-        // The writes that only a lost holder has are given up.
-        if silent.iter().any(|peer| *all || !lost_holders.contains(peer)) {
-            (accepted.lost_holders, accepted.all) = (lost_holders.clone(), *all);
-        }
+        let accepted = self.needed_if_accepted(store, had, &lacks, &unfound, &silent);
+
+        // This replica now has all writes of the holders that the seeds may have missed. So other
+        // locks need no poll for the same gap.
         let is_complete = lacks.is_empty() && silent.is_empty();
         if is_complete && let Some(at) = self.closes_gap {
             *caught_up = Some(CaughtUp { at, writes: store.cover().clone() });
         }
+
         let missing = self.missing(cx, store, silent);
         let had = accepted.past.clone();
         let has_left_write_behind = self.has_left_write_behind;
+
+        // Only a holder that has waited for missing writes, and then runs, gives them up. Any other
+        // holder of an incomplete grant passes on all that it needed.
         let (given, accepted) = match (is_complete, self.waits()) {
             (true, _) => (accepted.clone(), accepted),
             (false, true) => (self.needed, accepted),
@@ -284,18 +357,71 @@ impl DataWaiter {
         };
         Inherited { had, lacks, missing, has_left_write_behind, given, accepted }
     }
+
+    /// The writes that the next holder needs if this one runs with the writes that it `had`, and so
+    /// gives up those that it `lacks`.
+    ///
+    /// `unfound` are the writes that earlier holders have given up, and that are still missing. The
+    /// `silent` members have not reported their writes.
+    fn needed_if_accepted(
+        &self,
+        store: &StoreState,
+        had: VersionVector,
+        lacks: &VersionVector,
+        unfound: &VersionVector,
+        silent: &[Addr],
+    ) -> NeededWrites {
+        let mut accepted =
+            NeededWrites { past: had, given_up: lacks.clone(), ..NeededWrites::default() };
+
+        // A missing write also stands for the earlier writes that it depends on. Some of those may
+        // be in this store, and no other entry names them. So the next holder needs all that this
+        // store has.
+        if !lacks.is_empty() {
+            accepted.past.merge(store.cover());
+        }
+        shorten(store, &mut accepted.past);
+
+        // A silent member may have the writes that were given up earlier, so the next holder asks
+        // for them again.
+        if !silent.is_empty() {
+            accepted.given_up.merge(unfound);
+        }
+
+        // It also asks again for the writes of lost or unknown holders, unless only the lost
+        // holders themselves are silent. The writes that only a lost holder has are given up.
+        let NeededWrites { lost_holders, all, .. } = &self.needed;
+        if silent.iter().any(|peer| *all || !lost_holders.contains(peer)) {
+            accepted.lost_holders = lost_holders.clone();
+            accepted.all = *all;
+        }
+        accepted
+    }
 }
 
-/// Splits writes into those that the store has, and the entries of which it lacks some.
-fn split(store: &StoreState, writes: &VersionVector) -> (VersionVector, VersionVector) {
-    let (mut had, mut lacks) = (VersionVector::new(), VersionVector::new());
+/// Some writes, divided by whether the store has them.
+struct Split {
+    had: VersionVector,
+    /// The entries of which the store lacks some writes.
+    lacks: VersionVector,
+}
+
+fn split(store: &StoreState, writes: &VersionVector) -> Split {
+    let mut had = VersionVector::new();
+    let mut lacks = VersionVector::new();
     for (replica, count) in writes.iter() {
         had.raise(replica, count.min(store.count(replica)));
         if store.count(replica) < count {
             lacks.raise(replica, count);
         }
     }
-    (had, lacks)
+    Split { had, lacks }
+}
+
+/// Whether an entry of a member's answer is a seal that this store lacks. A seal hides the entries
+/// of the runs that it ends, so the member may have more writes than its answer shows.
+fn is_missing_seal(store: &StoreState, replica: &str, count: u64) -> bool {
+    is_seal_name(replica) && store.count(replica) < count
 }
 
 /// Whether a later run than those of the `lacking` writes is a member at this address.
@@ -305,19 +431,21 @@ fn is_back(cx: &Context, lacking: &VersionVector, writer: Addr) -> bool {
     cx.members.alive(&writer).is_some() && runs.all(|(replica, _)| ended_for(cx, replica).is_some())
 }
 
-/// Lets the heads of the store stand for many writes that it has.
+/// Replaces a long past, which the store has, by the few latest writes of the store. Those stand
+/// for all of its writes, and fit into a release.
 fn shorten(store: &StoreState, past: &mut VersionVector) {
     if past.len() > SHORT_PAST && store.cover().len() < past.len() {
         *past = store.cover().clone();
     }
 }
 
-/// The time since the end of the run that has written under this name. None while that run is a member.
+/// The time since the end of the run that has written under this name. None while that run is a
+/// member. A run that this peer does not know counts as having ended long ago.
 fn ended_for(cx: &Context, replica: &str) -> Option<Duration> {
-    let record =
-        run_of(replica).and_then(|(at, started)| Some((cx.members.get(&at.into())?, started)));
-    let Some((record, started)) = record else { return Some(Duration::MAX) };
-    let has_ended =
-        record.status != Status::Alive || record.incarnation.saturating_sub(started) > RESTART_RISE;
+    let Some((writer, started)) = run_of(replica) else { return Some(Duration::MAX) };
+    let Some(record) = cx.members.get(&writer.into()) else { return Some(Duration::MAX) };
+
+    let has_restarted = record.incarnation.saturating_sub(started) > RESTART_RISE;
+    let has_ended = record.status != Status::Alive || has_restarted;
     has_ended.then(|| cx.wall().since(Time::from_millis(record.at)))
 }

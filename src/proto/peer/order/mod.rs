@@ -504,7 +504,7 @@ impl DeliveryOrder {
                 return self.release_message(cx, from, (arrival, audience), lacks_writes);
             }
             Item::Grant(mut grant) => {
-                return match lacks_writes && grant.needs_last_poll(from.replica.store()) {
+                return match lacks_writes && grant.prepare_last_poll(from.replica.store()) {
                     true => self.poll.add(cx.now(), *grant),
                     false => self.end_grant(cx, from.replica.store(), *grant),
                 };

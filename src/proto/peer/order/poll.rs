@@ -1,7 +1,8 @@
-//! Asks all members for their writes, because some that a name's next holder needs are unknown, or may be lost.
+//! A *poll* asks all members for their writes, because some writes that a lock's next holder needs
+//! are unknown, or may be lost.
 //!
-//! One poll runs at a time. So a holder of many names that crashes costs each member only a few questions. A member
-//! that does not answer soon is also asked over the links (`poll_relay`).
+//! One poll runs at a time. So a holder of many names that crashes costs each member only a few
+//! questions. A member that does not answer soon is also asked over the links (`poll_relay`).
 
 use std::time::Duration;
 
@@ -15,23 +16,34 @@ use crate::proto::message::poll::{MAX_POLLED, PollStep, RelayedPoll};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
-/// Time in which a member has to answer. The next holder has to have the name within a second after the lease.
+/// Time in which a member has to answer. The next holder has to have the name within a second after
+/// the lease.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_millis(500);
-/// The same time for a neighbour that keeps sending. Its answer may wait behind a transfer on a slow link.
+/// The same time for a neighbour that keeps sending. Its answer may wait behind a transfer on a
+/// slow link.
 const BUSY_ANSWER_TIME: Duration = Duration::from_secs(2);
-/// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for longer.
+/// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for
+/// longer.
 const FRESH: Duration = Duration::from_millis(250);
 
 /// The result of a poll.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
+    /// All writes that the answering members have.
     pub writes: VersionVector,
     /// For some writers, the first write that waits for their disk.
     pub unconfirmed: VersionVector,
-    /// The members that may run, and have not answered. This peer stands for those that it does not know yet.
+    /// The members that may run, and have not answered. This peer stands for those that it does not
+    /// know yet.
     pub silent: Vec<Addr>,
     /// The members that have all writes of their own addresses.
     pub recovered: Vec<Addr>,
+}
+
+/// The outcome of a poll, with the waiters that it serves.
+pub(super) struct EndedPoll<W> {
+    pub waiters: Vec<W>,
+    pub findings: Findings,
 }
 
 /// A poll for the waiters `W`.
@@ -39,22 +51,31 @@ pub(super) struct Findings {
 pub(in crate::proto::peer) struct Poll<W> {
     began: Time,
     unasked: Vec<Addr>,
-    /// The members that were asked, each with the end of its time.
+    /// The members that were asked, each with the time by which it has to answer.
     open: SortedMap<Addr, Time>,
     /// When the members that have not answered by then are asked over the links.
     relay_at: Option<Time>,
     findings: Findings,
+    /// The waiters of the poll that runs.
     waiters: Vec<W>,
     /// The waiters that need a later poll.
     later: Vec<W>,
-    /// The end of their wait for the list of members.
+    /// The time up to which that later poll waits for the list of members.
     list_awaited: Option<Time>,
 }
 
 impl<W> Default for Poll<W> {
     fn default() -> Self {
-        let (began, unasked, open, findings, waiters, later) = Default::default();
-        Self { began, unasked, open, findings, waiters, later, relay_at: None, list_awaited: None }
+        Self {
+            began: Time::default(),
+            unasked: Vec::new(),
+            open: SortedMap::new(),
+            relay_at: None,
+            findings: Findings::default(),
+            waiters: Vec::new(),
+            later: Vec::new(),
+            list_awaited: None,
+        }
     }
 }
 
@@ -67,9 +88,11 @@ impl<W> Poll<W> {
         self.began
     }
 
-    /// Adds a waiter. `advance` has to follow.
+    /// Adds a waiter to the running poll if that has just begun, and otherwise to the next one.
+    /// `advance` has to follow.
     pub fn add(&mut self, now: Time, waiter: W) {
-        if !self.open.is_empty() && now.since(self.began) < FRESH {
+        let is_running = !self.open.is_empty();
+        if is_running && now.since(self.began) < FRESH {
             self.waiters.push(waiter);
         } else {
             self.later.push(waiter);
@@ -108,56 +131,111 @@ impl<W> Poll<W> {
         }
     }
 
-    /// Handles the answer of a member. None if there is none.
+    /// Handles the answer of a member. `writes` is None if the member has failed to answer.
     pub fn answered(&mut self, peer: Addr, writes: Option<&VersionVector>) {
-        if self.open.remove(&peer).is_some() {
-            match writes {
-                Some(writes) if self.findings.writes.is_sane() => {
-                    self.findings.writes.merge(writes)
-                }
-                _ => self.findings.silent.push(peer),
-            }
+        if self.open.remove(&peer).is_none() {
+            return;
+        }
+
+        // Once the findings have outgrown the limits of a version vector, further members count as
+        // silent.
+        match writes {
+            Some(writes) if self.findings.writes.is_sane() => self.findings.writes.merge(writes),
+            _ => self.findings.silent.push(peer),
         }
     }
 
-    /// Asks further members. Returns the waiters of a poll that has ended, with its findings.
+    /// Takes the steps that are due: begins a poll, gives up on late members, and asks further
+    /// ones.
+    ///
+    /// Returns the poll once each member has answered or counts as silent. The caller then calls
+    /// again, because further waiters may need the next poll.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,
         has_member_list: bool,
-    ) -> Option<(Vec<W>, Findings)> {
+    ) -> Option<EndedPoll<W>> {
+        self.relay_if_due(cx);
+
+        let is_idle = self.waiters.is_empty() && self.open.is_empty();
+        if is_idle && !self.begin_next(cx, has_member_list) {
+            return None;
+        }
+
+        self.end_overdue(cx);
+        self.ask_further(cx);
+        if !self.open.is_empty() {
+            return None;
+        }
+
+        let waiters = std::mem::take(&mut self.waiters);
+        let findings = std::mem::take(&mut self.findings);
+        Some(EndedPoll { waiters, findings })
+    }
+
+    /// Asks the members whose answers are late over the links too. Such a member may take no new
+    /// connection, as behind a firewall.
+    fn relay_if_due(&mut self, cx: &mut Context) {
         let now = cx.now();
-        if self.relay_at.take_if(|at| *at <= now).is_some() && !self.open.is_empty() {
+        let is_due = self.relay_at.take_if(|at| *at <= now).is_some();
+        if is_due && !self.open.is_empty() {
             let step = PollStep::Question(self.open.keys().copied().collect());
             let poll = RelayedPoll { asker: cx.me(), serial: (cx.own.incarnation(), now), step };
             cx.flood(None, Envelope::Poll(Box::new(poll)));
         }
-        if self.waiters.is_empty() && self.open.is_empty() {
-            (self.unasked, self.findings, self.relay_at) = Default::default();
-            if self.later.is_empty() {
-                return None;
-            }
-            if !has_member_list {
-                if now < *self.list_awaited.get_or_insert(now + cx.config.delivery_wait) {
-                    return None;
-                }
-                self.findings.silent.push(cx.me());
-            }
-            self.list_awaited = None;
-            let others =
-                cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
-            (self.began, self.unasked) = (now, others.collect());
-            self.waiters = std::mem::take(&mut self.later);
+    }
+
+    /// Clears what the last poll has left, and begins one for the waiters in `later`. Returns
+    /// whether a poll has begun.
+    fn begin_next(&mut self, cx: &Context, has_member_list: bool) -> bool {
+        let now = cx.now();
+        self.unasked = Vec::new();
+        self.findings = Findings::default();
+        self.relay_at = None;
+        if self.later.is_empty() {
+            return false;
         }
+
+        // A peer that has just started would ask nobody, and take that for a whole answer. So it
+        // waits for the list of members. If none comes, it names itself as silent in their place.
+        if !has_member_list {
+            let wait_ends = *self.list_awaited.get_or_insert(now + cx.config.delivery_wait);
+            if now < wait_ends {
+                return false;
+            }
+            self.findings.silent.push(cx.me());
+        }
+        self.list_awaited = None;
+
+        let others = cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
+        self.unasked = others.collect();
+        self.began = now;
+        self.waiters = std::mem::take(&mut self.later);
+        true
+    }
+
+    /// Counts the members whose time to answer is over as silent.
+    fn end_overdue(&mut self, cx: &Context) {
+        let now = cx.now();
+
+        // A neighbour that keeps sending gets more time. Its answer may wait behind a transfer.
         let busy_until = self.began + BUSY_ANSWER_TIME;
         for (peer, until) in self.open.iter_mut().filter(|(_, until)| **until <= now) {
-            if cx.neighbours.get(peer).is_some_and(|link| now.since(link.heard) < ANSWER_TIME / 2) {
+            let is_sending =
+                cx.neighbours.get(peer).is_some_and(|link| now.since(link.heard) < ANSWER_TIME / 2);
+            if is_sending {
                 *until = busy_until.min(now + ANSWER_TIME);
             }
         }
+
         let overdue = self.open.iter().filter(|(_, until)| **until <= now);
         self.findings.silent.extend(overdue.map(|(peer, _)| *peer));
         self.open.retain(|_, until| now < *until);
+    }
+
+    /// Asks further members, so that at most `MAX_POLLED` questions are open.
+    fn ask_further(&mut self, cx: &mut Context) {
+        let now = cx.now();
         while !self.unasked.is_empty()
             && !Bound::Polled.is_reached(self.open.len(), MAX_POLLED)
             && let Some(peer) = self.unasked.pop()
@@ -166,8 +244,5 @@ impl<W> Poll<W> {
             self.relay_at.get_or_insert(now + ANSWER_TIME / 2);
             cx.report(PeerEvent::ReplicaChosen(peer));
         }
-        self.open
-            .is_empty()
-            .then(|| (std::mem::take(&mut self.waiters), std::mem::take(&mut self.findings)))
     }
 }
