@@ -24,55 +24,55 @@ impl DeliveryOrder {
             .get_or_insert_with(|| CaughtUp { at: self.started, writes: store.cover().clone() });
     }
 
-    /// Takes a name that was won. The members are asked first if its past may not be all that is needed, or may be lost.
-    pub fn add_grant(&mut self, cx: &mut Context, from: Sources<'_>, mut won: WonName) {
-        let store = from.replica.store();
-        won.needed.all |=
-            self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty();
+    /// Takes a lock for which the seeds have voted, and begins the wait for the writes of its last
+    /// holders. The wait ends with a `Due::Grant`.
+    pub fn add_grant(&mut self, cx: &mut Context, sources: Sources<'_>, mut won: WonName) {
+        if self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty() {
+            won.needed.all = true;
+        }
+        let store = sources.replica.store();
         let grant = DataWaiter::new(cx, store, won, self.caught_up.as_ref());
-        let may_be_lost = || {
-            from.has_member_list
-                && grant.lacks_ended_run(cx, store)
-                && !is_at_neighbour(cx, from, grant.past())
-        };
+
         if !cx.config.store.replicates {
+            // A peer without a replica waits for no writes.
             self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
-        } else if self.flaw != OrderFlaw::SkipsPoll
-            && (!grant.is_whole() || grant.only_polls() || may_be_lost())
-        {
+        } else if self.flaw != OrderFlaw::SkipsPoll && needs_poll(cx, sources, &grant) {
+            // The wait for writes begins when the members have reported which ones they have.
             self.poll.add(cx.now(), grant);
-            self.advance_poll(cx, from);
+            self.advance_poll(cx, sources);
         } else {
-            self.await_grant(cx, from, grant, Duration::ZERO);
+            self.await_grant(cx, sources, grant, Duration::ZERO);
         }
     }
 
-    /// Waits for the past of a grant, whose missing writes have made no progress for the time `stalled`.
+    /// Lets a grant wait for the writes of its past. `stalled` is the time for which the missing
+    /// ones are known to have made no progress. It counts as time that the grant has waited.
     fn await_grant(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         grant: DataWaiter,
         mut stalled: Duration,
     ) {
         if grant.only_polls() {
-            return self.end_grant(cx, from.replica.store(), grant);
+            return self.end_grant(cx, sources.replica.store(), grant);
         }
-        if grant.has_waited_in_vain(from.replica.store()) {
-            // One more check shows whether they are on their way by now.
+
+        // A claim does not wait in full a second time for the same writes. One more check shows
+        // whether they are on their way by now.
+        if grant.has_waited_in_vain(sources.replica.store()) {
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
         }
-        let (id, past) = (LineId::Grant(grant.held.token), grant.past().clone());
-        let waiting = Waiting {
-            item: Item::Grant(Box::new(grant)),
-            past,
-            since: cx.now().saturating_sub(stalled),
-        };
-        self.add_waiting(cx, from, (id, 0), waiting);
+
+        let id = LineId::Grant(grant.held.token);
+        let past = grant.past().clone();
+        let since = cx.now().saturating_sub(stalled);
+        self.add(cx, sources, id, Waiting { item: Item::Grant(Box::new(grant)), past, since });
     }
 
+    /// Ends the wait of a grant, complete or not, and makes the grant due.
     pub(super) fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: DataWaiter) {
         let held = grant.held.clone();
         let mut inherited = grant.end(cx, store, &mut self.caught_up);
@@ -98,48 +98,66 @@ impl DeliveryOrder {
         token: FencingToken,
     ) -> MissingWrites {
         let line = self.lines.get(&LineId::Grant(token));
-        match line.and_then(|line| line.waiting.values().next()) {
-            Some(Waiting { item: Item::Grant(grant), .. }) => grant.missing(cx, store, Vec::new()),
-            _ => (self.poll.waiters().find(|(grant, _)| grant.held.token == token))
-                .map_or_else(MissingWrites::default, |(grant, silent)| {
-                    grant.missing(cx, store, silent)
-                }),
+        if let Some(Waiting { item: Item::Grant(grant), .. }) = line.and_then(|line| line.first()) {
+            return grant.missing(cx, store, Vec::new());
+        }
+
+        // A grant that is in no line may still wait for the answers of the members.
+        match self.poll.waiters().find(|(grant, _)| grant.held.token == token) {
+            Some((grant, silent)) => grant.missing(cx, store, silent),
+            None => MissingWrites::default(),
         }
     }
 
     pub fn count_incomplete_grant(&mut self, cx: &mut Context, lacks_writes: bool) {
         let silence = "a member that may have writes of the last holder does not answer";
-        self.count_incomplete(
-            cx,
-            Kind::Grant,
-            Some(if lacks_writes { LACKS_WRITES } else { silence }),
-        );
+        let reason = if lacks_writes { LACKS_WRITES } else { silence };
+        self.count_incomplete(cx, Kind::Grant, Some(reason));
     }
 
-    /// Handles the answer of a member that was asked for its writes. None if there is none.
+    /// Handles the answer of a member that was asked for its writes. `writes` is None if the member
+    /// has failed to answer.
     pub fn answered(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         peer: Addr,
         writes: Option<&VersionVector>,
     ) {
         self.poll.answered(peer, writes);
-        self.advance_poll(cx, from);
+        self.advance_poll(cx, sources);
     }
 
-    pub(super) fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some(EndedPoll { waiters: grants, mut findings }) =
-            self.poll.advance(cx, from.has_member_list)
+    /// Advances the poll of the members. When one ends, its grants begin to wait for the writes
+    /// that it has found.
+    pub(super) fn advance_poll(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        while let Some(EndedPoll { waiters, mut findings }) =
+            self.poll.advance(cx, sources.has_member_list)
         {
-            if from.replica.is_recovered() {
+            // This peer may be the lost holder itself. If it is back with its disk, it answers for
+            // its own writes.
+            if sources.replica.is_recovered() {
                 findings.recovered.push(cx.me());
-                findings.writes.merge(&from.replica.own_past());
+                findings.writes.merge(&sources.replica.own_past());
             }
-            for mut grant in grants {
-                let stalled = grant.add_findings(cx, from.replica.store(), &findings);
-                self.await_grant(cx, from, grant, stalled);
+
+            for mut grant in waiters {
+                let stalled = grant.add_findings(cx, sources.replica.store(), &findings);
+                self.await_grant(cx, sources, grant, stalled);
             }
         }
     }
+}
+
+/// Whether the members have to be asked for their writes before a grant waits. That is so if its
+/// past may not be all that is needed, or may be lost.
+fn needs_poll(cx: &Context, sources: Sources<'_>, grant: &DataWaiter) -> bool {
+    if !grant.is_whole() || grant.only_polls() {
+        return true;
+    }
+
+    // A missing write may be lost if its writer has ended, and no neighbour has it.
+    sources.has_member_list
+        && grant.lacks_ended_run(cx, sources.replica.store())
+        && !is_at_neighbour(cx, sources, grant.past())
 }

@@ -1,12 +1,12 @@
-//! The waits of messages: for their turn, behind a history that a subscriber does not want, and not for so long that the
-//! list drops them.
+//! The waits of messages. A message waits for the earlier ones of its publisher, but not for so
+//! long that the message list drops it. A subscriber that wants only new messages does not wait for
+//! the history.
 
 use std::time::Duration;
 
-use super::new_messages::HistoryEnd;
 use super::{
-    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, REPAIR_AFTER, Sources,
-    Waiting, wait_limit,
+    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, PlaceInLine, REPAIR_AFTER,
+    Sources, Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
@@ -27,131 +27,188 @@ use crate::proto::peer::pings::ping;
 const RISK_CHECK_BYTES: usize = 1 << 20;
 /// Maximum number of publishers whose new messages can pass their history at a time.
 const MAX_HISTORIES: usize = 4_096;
-/// Time that the request for new messages may spend on an empty link. Without it the first of them could count as old.
+/// Time that the request for new messages may spend on an empty link. Without it the first of them
+/// could count as old.
 const REQUEST_DELAY: Duration = Duration::from_secs(1);
+const OUT_OF_TURN: &str = "a message of its publisher has not arrived in its turn";
 
 impl DeliveryOrder {
-    /// Takes a message. Own ones do not wait, and nor do those without a past.
-    pub fn add_message(&mut self, cx: &mut Context, from: Sources<'_>, mut arrival: Arrival) {
-        let ((tag, number), past) = ((arrival.tag, arrival.gossip.number), arrival.past.take());
+    /// Takes a message that has just entered the message list. It is delivered once this peer has
+    /// its past and its publisher's earlier messages. Own messages and unordered ones do not wait.
+    pub fn add_message(&mut self, cx: &mut Context, sources: Sources<'_>, mut arrival: Arrival) {
+        let tag = arrival.tag;
+        let past = arrival.past.take();
         self.unchecked_bytes += share_of(arrival.gossip.payload.len());
+
         if let Some(link) = arrival.from {
-            // All messages of a run that began after this peer's start are owed to it, unless they are too old to be kept.
-            let since_start = u64::try_from(arrival.gossip.offset).unwrap_or(u64::MAX);
-            let run_age = Duration::from_millis(arrival.gossip.age.saturating_add(since_start));
-            let is_later_run = run_age <= arrival.at.since(self.started).min(MAX_AGE);
-            self.sequences.arrived(cx, from.gossip, (tag, number), link.conn, is_later_run);
+            let is_later_run = self.is_of_later_run(&arrival);
+            self.sequences.arrived(
+                cx,
+                sources.gossip,
+                tag,
+                arrival.gossip.number,
+                link.conn,
+                is_later_run,
+            );
         }
-        match past.filter(|_| arrival.from.is_some()) {
-            Some(past) => {
-                self.add(
-                    cx,
-                    from,
-                    (LineId::Publisher(tag), number),
-                    Item::Message(arrival, Audience::All),
-                    past,
-                );
+
+        let is_own = arrival.from.is_none();
+        let id = LineId::Publisher(tag);
+        match past {
+            Some(past) if !is_own => {
+                let item = Item::Message(arrival, Audience::All);
+                self.add(cx, sources, id, Waiting { item, past, since: cx.now() });
             }
-            None => {
+            _ => {
                 self.due.push_back(Due::Message(arrival, None, Audience::All));
-                self.advance(cx, from, LineId::Publisher(tag));
+                // Later messages may have waited for this number.
+                self.advance(cx, sources, id);
             }
         }
+
+        // Arriving messages push older ones out of the list. Those may still be waiting here.
         if self.unchecked_bytes >= RISK_CHECK_BYTES {
             self.unchecked_bytes = 0;
-            self.release_at_risk(cx, from);
+            self.release_at_risk(cx, sources);
         }
     }
 
-    /// The publishers whose messages wait.
-    pub fn undelivered(&self, cx: &Context, gossip: &Plumtree) -> SortedMap<Tag, Undelivered> {
-        let of_line = |line: &OriginQueue| {
-            let (tag, first) =
-                line.messages().next().map(|first| (first.tag, first.gossip.number))?;
-            let is_gone = self
-                .sequences
-                .next(&tag)
-                .is_some_and(|next| next < first && gossip.is_gone(cx.now(), tag, next));
-            // Another neighbour may still send a dropped message. The wait is short, because a sender leaves a
-            // stalled peer behind. That peer would lose messages.
-            let patience = if is_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
-            let makes_progress = cx.now() < line.advanced + wait_limit(cx).min(patience);
-            Some((tag, Undelivered { first, makes_progress }))
-        };
-        self.lines.values().filter_map(of_line).collect()
+    /// Whether a message's publisher has started after this peer, and so recently that none of its
+    /// messages is too old to be kept. All messages of that run are then owed to this peer.
+    fn is_of_later_run(&self, arrival: &Arrival) -> bool {
+        let since_start = u64::try_from(arrival.gossip.offset).unwrap_or(u64::MAX);
+        let run_age = Duration::from_millis(arrival.gossip.age.saturating_add(since_start));
+        run_age <= arrival.at.since(self.started).min(MAX_AGE)
     }
 
-    /// Delivers the messages that the list will drop soon. Streams read them from there, and need some time for that.
-    fn release_at_risk(&mut self, cx: &mut Context, from: Sources<'_>) {
-        let list = from.gossip.list();
-        let share = |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
-        let firsts =
-            self.lines.iter().filter_map(|(id, line)| Some((share(line.messages().next()?), *id)));
-        let mut lines: Vec<_> = firsts.collect();
-        let mut of_others: usize = lines.iter().map(|(share, _)| share).sum();
+    /// The publishers whose messages wait. The senders are slowed down for those that make
+    /// progress.
+    pub fn undelivered(&self, cx: &Context, gossip: &Plumtree) -> SortedMap<Tag, Undelivered> {
+        let firsts = self.lines.values().filter_map(|line| {
+            let message = line.messages().next()?;
+            let makes_progress = self.is_advancing(cx, gossip, line, message);
+            Some((message.tag, Undelivered { first: message.gossip.number, makes_progress }))
+        });
+        firsts.collect()
+    }
+
+    /// Whether a line of messages has advanced lately. `first` is its first message.
+    fn is_advancing(
+        &self,
+        cx: &Context,
+        gossip: &Plumtree,
+        line: &OriginQueue,
+        first: &Arrival,
+    ) -> bool {
+        let is_awaited_message_gone = self.sequences.next(&first.tag).is_some_and(|next| {
+            next < first.gossip.number && gossip.is_gone(cx.now(), first.tag, next)
+        });
+
+        // Another neighbour may still send a dropped message. The wait is short, because a sender
+        // leaves a stalled peer behind. That peer would lose messages.
+        let patience = if is_awaited_message_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
+        cx.now() < line.advanced + wait_limit(cx).min(patience)
+    }
+
+    /// Ends the waits of the messages that the message list will drop soon. Subscribers' streams
+    /// read delivered messages from that list, and need some time for that.
+    fn release_at_risk(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        // The share of a line is the room that the list needs for its first message and all later
+        // ones.
+        let list = sources.gossip.list();
+        let share_from =
+            |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
+        let shares = self
+            .lines
+            .iter()
+            .filter_map(|(id, line)| Some((share_from(line.messages().next()?), *id)));
+        let mut shares: Vec<_> = shares.collect();
+        let mut share_of_others: usize = shares.iter().map(|(share, _)| share).sum();
+
         // The longest lines make room first.
-        sort(&mut lines);
-        for (before, id) in lines.into_iter().rev() {
-            of_others -= before;
+        sort(&mut shares);
+        for (share_before, id) in shares.into_iter().rev() {
+            share_of_others -= share_before;
+
             while let Some(first) = self.lines.get(&id).and_then(|line| line.messages().next()) {
-                if !list.is_at_risk(
-                    &first.tag,
-                    first.gossip.number,
-                    first.position,
-                    of_others + share(first),
-                ) {
-                    of_others += share(first);
+                let needed = share_of_others + share_from(first);
+                if !list.is_at_risk(&first.tag, first.gossip.number, first.position, needed) {
+                    // The rest of this line goes on waiting, and counts against the next lines.
+                    share_of_others += share_from(first);
                     break;
                 }
-                self.release_first(cx, from, id);
+                self.release_first(cx, sources, id);
             }
-            self.advance(cx, from, id);
+            self.advance(cx, sources, id);
         }
     }
 
-    /// Makes a message due, and flags it if something is missing.
+    /// Makes a message due. It is flagged as incomplete if the replica `lacks_writes` of its past,
+    /// or if it is not the next one of its publisher.
     pub(super) fn release_message(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
-        (arrival, audience): (Arrival, Audience),
+        sources: Sources<'_>,
+        arrival: Arrival,
+        audience: Audience,
         lacks_writes: bool,
     ) {
+        // The audience is already narrowed if some subscribers have got the message ahead of the
+        // history.
         let audience =
             if audience == Audience::All { self.new.audience_of(&arrival) } else { audience };
+
+        // This peer is owed the messages that were published since its start. Older ones are
+        // history.
         let is_owed = self.started <= arrival.published();
-        let is_in_turn = match self.sequences.next(&arrival.tag) {
+        let is_in_turn = self.is_in_turn(&arrival, is_owed);
+        let flag = if lacks_writes {
+            Some(Incomplete::Writes)
+        } else if is_in_turn || self.flaw == OrderFlaw::IgnoresNumbers {
+            None
+        } else if is_owed {
+            Some(Incomplete::OutOfTurn)
+        } else {
+            Some(Incomplete::Old)
+        };
+        self.sequences.delivered(cx, sources.gossip, &arrival);
+
+        // An incomplete message of the history is counted, but causes no warning.
+        if flag.is_some() {
+            let reason = if lacks_writes { LACKS_WRITES } else { OUT_OF_TURN };
+            self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
+        }
+
+        let flag = if self.flaw == OrderFlaw::HidesMark { None } else { flag };
+        self.due.push_back(Due::Message(arrival, flag, audience));
+    }
+
+    /// Whether a message is the next one of its publisher. `is_owed` is false for a message from
+    /// before this peer's start.
+    fn is_in_turn(&self, arrival: &Arrival, is_owed: bool) -> bool {
+        match self.sequences.next(&arrival.tag) {
             Some(next) if arrival.gossip.number < next => false,
             Some(next) if arrival.gossip.number == next => true,
             // A history may begin anywhere.
             _ => !is_owed && !self.sequences.has_delivered(&arrival.tag),
-        };
-        let (mark, reason) =
-            match (lacks_writes, is_in_turn || self.flaw == OrderFlaw::IgnoresNumbers) {
-                (true, _) => (Some(Incomplete::Writes), LACKS_WRITES),
-                (false, true) => (None, ""),
-                (false, false) => {
-                    let mark = if is_owed { Incomplete::OutOfTurn } else { Incomplete::Old };
-                    (Some(mark), "a message of its publisher has not arrived in its turn")
-                }
-            };
-        self.sequences.delivered(cx, from.gossip, &arrival);
-        if mark.is_some() {
-            self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
         }
-        let mark = if self.flaw == OrderFlaw::HidesMark { None } else { mark };
-        self.due.push_back(Due::Message(arrival, mark, audience));
     }
 
     /// Handles a neighbour's question where the messages of an origin start.
-    pub fn start_asked(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, conn: Conn) {
-        self.sequences.asked(cx, from.gossip, tag, conn);
+    pub fn start_asked(&mut self, cx: &mut Context, sources: Sources<'_>, tag: Tag, conn: Conn) {
+        self.sequences.asked(cx, sources.gossip, tag, conn);
     }
 
-    /// Handles the answer.
-    pub fn start_received(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, number: u64) {
-        self.sequences.answered(cx, from.gossip, tag, number);
-        self.advance(cx, from, LineId::Publisher(tag));
+    /// Handles a neighbour's answer that the messages of an origin start at `number`.
+    pub fn start_received(
+        &mut self,
+        cx: &mut Context,
+        sources: Sources<'_>,
+        tag: Tag,
+        number: u64,
+    ) {
+        self.sequences.answered(cx, sources.gossip, tag, number);
+        self.advance(cx, sources, LineId::Publisher(tag));
     }
 }
 
@@ -159,79 +216,105 @@ impl DeliveryOrder {
 impl DeliveryOrder {
     /// Notes that the subscribers that want only new messages have all begun at this time or later.
     ///
-    /// The time in force never moves back, because the neighbours have named the first new messages by it. A stream that
-    /// resumes from an earlier time gets all messages in their turn. Nor does it move on while a history is fetched, so
-    /// a stream that breaks meanwhile does not have to wait for that.
+    /// The time in force never moves back, because the neighbours have named the first new messages
+    /// by it. A stream that resumes from an earlier time gets all messages in their turn. Nor does
+    /// it move on while a history is fetched, so a stream that breaks meanwhile does not have to
+    /// wait for that.
     pub fn set_new_since(&mut self, cx: &mut Context, time: Time) {
-        let is_fetched = |(tag, end): (&Tag, &HistoryEnd)| {
+        let is_later = self.new.since < Some(time);
+        if !is_later || self.is_fetching_history() {
+            return;
+        }
+        self.new.since = Some(time);
+
+        // A ping shows the neighbours how long the request has waited in queues. A new link begins
+        // with a ping anyway.
+        ping(cx, cx.links());
+        self.request_new_first(cx, cx.links());
+    }
+
+    /// Whether messages of some publisher wait for its old ones.
+    fn is_fetching_history(&self) -> bool {
+        self.new.origins.iter().any(|(tag, end)| {
             self.lines.contains_key(&LineId::Publisher(*tag))
                 && self.sequences.next(tag).is_none_or(|next| next < end.first_new)
-        };
-        if self.new.since < Some(time) && !self.new.origins.iter().any(is_fetched) {
-            self.new.since = Some(time);
-            // It shows the neighbours how long the request has waited in queues. A new link begins with one anyway.
-            ping(cx, cx.links());
-            self.request_new_first(cx, cx.links());
-        }
+        })
     }
 
     /// Lets these neighbours offer new messages without a wait for the old ones.
     pub fn request_new_first(&self, cx: &mut Context, mut links: Vec<Conn>) {
-        let Some(since) = self.new.since.filter(|_| self.flaw != OrderFlaw::AwaitsHistory) else {
+        let Some(since) = self.new.since else { return };
+        if self.flaw == OrderFlaw::AwaitsHistory {
             return;
-        };
+        }
+
         links.retain(|conn| cx.connections.has(*conn, Ability::OffersNewFirst));
         let age = cx.now().since(since) + REQUEST_DELAY;
         cx.turn().send_many(links, Ordered::WantsNew(age));
     }
 
-    /// Handles a neighbour's word that the lower numbers of a publisher are old.
+    /// Handles a neighbour's report that a publisher's messages below `number` are old. The later
+    /// ones may then go to the subscribers that want only new messages, without a wait for the old
+    /// ones.
     pub fn first_new_received(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         tag: Tag,
         number: u64,
     ) {
-        // A neighbour of an earlier release that got the request late takes some new messages for old ones. The subscribers may have had the first.
-        let held = self.new.since.and_then(|since| from.gossip.lowest_after(&tag, since));
-        let number = number.min(held.unwrap_or(u64::MAX));
+        // A neighbour of an earlier release that got the request late takes some new messages for
+        // old ones. The subscribers may have had the first of them. So no new message that is here
+        // counts as old.
+        let lowest_new_here =
+            self.new.since.and_then(|since| sources.gossip.lowest_after(&tag, since));
+        let number = number.min(lowest_new_here.unwrap_or(u64::MAX));
+
+        // A full table keeps only the publishers whose old messages are known to be still awaited.
         let origins = &mut self.new.origins;
         if origins.len() >= MAX_HISTORIES {
             origins.retain(|tag, end| {
                 self.sequences.next(tag).is_some_and(|next| next < end.first_new)
             });
         }
+
         if origins.len() < MAX_HISTORIES {
             let end = origins.entry(tag).or_default();
             end.first_new = end.first_new.max(number);
-            self.advance(cx, from, LineId::Publisher(tag));
+            self.advance(cx, sources, LineId::Publisher(tag));
         }
     }
 
-    /// Gives those subscribers the new messages of a publisher that wait only for old ones.
-    pub(super) fn deliver_new(&mut self, cx: &Context, from: Sources<'_>, tag: Tag) {
-        let (Some(since), Some(end), Some(line)) = (
-            self.new.since,
-            self.new.origins.get_mut(&tag),
-            self.lines.get_mut(&LineId::Publisher(tag)),
-        ) else {
-            return;
-        };
+    /// Lets the new messages of a publisher pass its history, for the subscribers that want only
+    /// new messages. Each message stays in its line, and goes to the other subscribers in its turn.
+    pub(super) fn deliver_new(&mut self, cx: &Context, sources: Sources<'_>, tag: Tag) {
+        let Some(since) = self.new.since else { return };
+        let Some(end) = self.new.origins.get_mut(&tag) else { return };
+        let Some(line) = self.lines.get_mut(&LineId::Publisher(tag)) else { return };
+
         loop {
+            // New messages keep their order among each other, so only the next number may pass.
             let least = end.first_new.max(end.passed).max(self.sequences.next(&tag).unwrap_or(0));
-            let next = from.gossip.skip_unordered(&tag, least);
-            let key = line.waiting.range((next, 0)..=(next, u64::MAX)).next().map(|(key, _)| *key);
-            let Some(Waiting { item: Item::Message(arrival, audience), past, .. }) =
-                key.and_then(|key| line.waiting.get_mut(&key))
-            else {
+            let number = sources.gossip.skip_unordered(&tag, least);
+            let places =
+                PlaceInLine { number, arrival: 0 }..=PlaceInLine { number, arrival: u64::MAX };
+            let place = line.waiting.range(places).next().map(|(place, _)| *place);
+            let waiting = place.and_then(|place| line.waiting.get_mut(&place));
+            let Some(Waiting { item: Item::Message(arrival, audience), past, .. }) = waiting else {
                 return;
             };
-            if cx.config.store.replicates && !from.replica.store().covers(past) {
+
+            // It still has to wait for the writes of its past.
+            if cx.config.store.replicates && !sources.replica.store().covers(past) {
                 return;
             }
+
             self.due.push_back(Due::Message(arrival.clone(), None, Audience::Since(since)));
-            (*audience, arrival.was_logged, end.passed) = (Audience::Before(since), true, next + 1);
+            end.passed = number + 1;
+
+            // Its second delivery is only for the other subscribers, and is not logged again.
+            *audience = Audience::Before(since);
+            arrival.was_logged = true;
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Holds deliveries back until this peer has what came before them (docs/design/order.md).
 //!
-//! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its past, and for the
-//! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
-//! same, and flagged as incomplete.
+//! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its
+//! *past*, which is the writes that it depends on. It also waits for the earlier deliveries in its
+//! *line*, such as the earlier messages of the same publisher. The wait goes on while it makes
+//! progress. Otherwise the delivery is made all the same, and flagged as incomplete.
 //!
-//! This file has the lines and that rule. `messages` and `grant_waits` add what only one kind needs.
+//! This file has the lines and that rule. `messages` and `grant_waits` add what only one kind
+//! needs.
 
 mod grant_waits;
 pub(super) mod grants;
@@ -37,6 +39,7 @@ use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::kv::replica::Replication;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::calls::ReceivedCall;
 use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::delivery::{Audience, Incomplete};
@@ -45,19 +48,21 @@ use crate::proto::message::claims::FencingToken;
 use crate::proto::message::order::{Cargo, Notice};
 use crate::proto::message::tags::TaggedMember;
 
-/// Maximum bytes of the deliveries that wait. The message list has the same limit, and shares the payloads.
+/// Maximum bytes of the deliveries that wait. The message list has the same limit, and shares the
+/// payloads.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 /// Bytes that each delivery counts beyond its payload.
 const ITEM_BYTES: usize = 512;
 /// Interval at which the waits are checked for progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without progress after which the neighbours are asked for the missing data, and the interval of that.
+/// Time without progress after which the neighbours are asked for the missing data, and the
+/// interval of that.
 const REPAIR_AFTER: Duration = Duration::from_secs(1);
 
-/// Time from which a transfer is slow, so that the peers nearby are told of it.
+/// Time from which a transfer counts as slow. The peers nearby then get notices of its progress.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// Something for the program.
+/// The content of a delivery to the program.
 #[derive(Debug)]
 enum Item {
     Message(Arrival, Audience),
@@ -75,18 +80,27 @@ enum Kind {
     Grant,
 }
 
-/// Their names in the log and the metrics.
+/// The name of each `Kind` in the log and the metrics.
 pub(crate) const KINDS: [&str; 4] = ["message", "request", "tags", "grant"];
 const LACKS_WRITES: &str = "earlier writes have not arrived";
 
 impl Item {
+    /// The bytes that this delivery counts towards `MAX_WAITING_BYTES`.
     fn bytes(&self) -> usize {
-        ITEM_BYTES
-            + match self {
-                Self::Message(arrival, _) => arrival.gossip.payload.len(),
-                Self::Call(received) => received.call.payload_size(),
-                Self::Tags(_) | Self::Grant(_) => 0,
-            }
+        let payload = match self {
+            Self::Message(arrival, _) => arrival.gossip.payload.len(),
+            Self::Call(received) => received.call.payload_size(),
+            Self::Tags(_) | Self::Grant(_) => 0,
+        };
+        ITEM_BYTES + payload
+    }
+
+    /// The number of a message. The other deliveries have none, and count as 0.
+    fn number(&self) -> u64 {
+        match self {
+            Self::Message(arrival, _) => arrival.gossip.number,
+            Self::Call(_) | Self::Tags(_) | Self::Grant(_) => 0,
+        }
     }
 }
 
@@ -94,13 +108,13 @@ impl Item {
 #[derive(Debug)]
 pub(super) enum Due {
     Message(Arrival, Option<Incomplete>, Audience),
-    /// With whether it is incomplete.
+    /// A request or a reply, and whether it is incomplete.
     Call(ReceivedCall, bool),
     Tags(TaggedMember),
     Grant(HeldName, Box<Inherited>),
 }
 
-/// The deliveries that keep their order among each other.
+/// The name of a *line*: of deliveries that keep their order among each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LineId {
     Publisher(Tag),
@@ -110,17 +124,34 @@ enum LineId {
     Single(u64),
 }
 
+/// A delivery that is not made yet.
 #[derive(Debug)]
 struct Waiting {
     item: Item,
+    /// The writes that the replica needs first.
     past: VersionVector,
+    /// The start of the wait.
     since: Time,
 }
 
+/// The place of a delivery in its line. Messages are ordered by number, and all else by arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PlaceInLine {
+    number: u64,
+    arrival: u64,
+}
+
+/// The earlier messages of a publisher that the first message of its line waits for.
+struct EarlierMessages {
+    tag: Tag,
+    /// Empty if the first message is next, and waits only for writes.
+    numbers: Range<u64>,
+}
+
+/// The deliveries that wait in one line, and the progress of that wait.
 #[derive(Debug, Default)]
 struct OriginQueue {
-    /// By the number of the message or 0, and then in the order of arrival.
-    waiting: SortedMap<(u64, u64), Waiting>,
+    waiting: SortedMap<PlaceInLine, Waiting>,
     /// The time of its last complete delivery, or since which it has not been empty.
     advanced: Time,
     /// The last sign of progress.
@@ -130,6 +161,10 @@ struct OriginQueue {
 }
 
 impl OriginQueue {
+    fn first(&self) -> Option<&Waiting> {
+        self.waiting.values().next()
+    }
+
     fn messages(&self) -> impl DoubleEndedIterator<Item = &Arrival> {
         self.waiting.values().filter_map(|waiting| match &waiting.item {
             Item::Message(arrival, _) => Some(arrival),
@@ -137,59 +172,79 @@ impl OriginQueue {
         })
     }
 
-    /// Notes the progress of the writes that the first delivery waits for.
+    /// Notes the progress of the writes that the first delivery waits for. Progress prolongs the
+    /// wait.
+    ///
+    /// `is_store_moving` is whether the replica has got any write, or a part of a snapshot, since
+    /// the last check.
     fn check_writes(
         &mut self,
         cx: &Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         notices: &mut Notices,
         is_store_moving: bool,
     ) {
         let Some(Waiting { past, since, .. }) = self.waiting.values().next() else { return };
-        let store = from.replica.store();
+        let now = cx.now();
+        let store = sources.replica.store();
+
+        // It is progress if a missing write has arrived, or is in line behind others that are
+        // arriving.
         let missing = store.count_missing(past);
-        if self.missing.replace(missing).is_some_and(|before| missing < before)
-            || is_store_moving && is_at_neighbour(cx, from, past)
-        {
-            self.progress = cx.now();
+        let has_write_arrived = self.missing.is_some_and(|before| missing < before);
+        self.missing = Some(missing);
+        if has_write_arrived || (is_store_moving && is_at_neighbour(cx, sources, past)) {
+            self.progress = now;
         }
-        // Other peers wait in line for the same snapshot, or behind this one.
-        if is_store_moving && from.replica.is_fetching(past) && cx.now().since(*since) >= SLOW {
-            for (replica, _) in past.iter().filter(|(replica, count)| store.count(replica) < *count)
-            {
-                let next = Dot { replica: replica.clone(), count: store.count(replica) + 1 };
-                notices.add_own(cx.now(), Cargo::Write(next));
+
+        // Other peers wait in line for the same snapshot, or behind this peer. They see no progress
+        // of their own, so they get a notice of this slow fetch.
+        if is_store_moving && sources.replica.is_fetching(past) && now.since(*since) >= SLOW {
+            for (replica, needed) in past.iter() {
+                let count = store.count(replica);
+                if count < needed {
+                    let next = Dot { replica: replica.clone(), count: count + 1 };
+                    notices.add_own(now, Cargo::Write(next));
+                }
             }
         }
-        let is_awaited = |cargo: &Cargo| match cargo {
-            Cargo::Write(dot) => {
-                let needed = past.get(&dot.replica);
-                dot.count <= needed && store.count(&dot.replica) < needed
-            }
-            Cargo::Message(..) => false,
-        };
-        self.progress = self.progress.max(notices.last_of(is_awaited).unwrap_or_default());
+
+        // A notice that a needed write is moving nearby counts as progress too.
+        let last_notice = notices.last_of(|cargo| is_towards_past(cargo, store, past));
+        self.progress = self.progress.max(last_notice.unwrap_or_default());
     }
 
-    /// Notes the progress of the earlier messages that the first delivery waits for.
+    /// Notes the progress of the earlier messages that the first delivery waits for. Progress
+    /// prolongs the wait.
     fn check_messages(
         &mut self,
         now: Time,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         notices: &mut Notices,
-        tag: Tag,
-        numbers: Range<u64>,
+        earlier: &EarlierMessages,
     ) {
-        if !numbers.is_empty() && from.gossip.is_coming(now, tag, numbers.start) {
+        let EarlierMessages { tag, numbers } = earlier;
+
+        // It is progress if a neighbour offers or sends the first missing message. If that is slow,
+        // the peers nearby get a notice, because they see no progress of their own.
+        if !numbers.is_empty() && sources.gossip.is_coming(now, *tag, numbers.start) {
             self.progress = now;
-            if self.waiting.values().next().is_some_and(|first| now.since(first.since) >= SLOW) {
-                notices.add_own(now, Cargo::Message(tag, numbers.start));
+            if self.first().is_some_and(|first| now.since(first.since) >= SLOW) {
+                notices.add_own(now, Cargo::Message(*tag, numbers.start));
             }
         }
-        // The sender serves its other neighbours with the message before, and only then goes on with the missing one.
-        let in_line = numbers.start.saturating_sub(u64::from(!numbers.is_empty()))..numbers.end;
-        let is_awaited = |cargo: &Cargo| matches!(cargo, Cargo::Message(of, number) if *of == tag && in_line.contains(number));
-        self.progress = self.progress.max(notices.last_of(is_awaited).unwrap_or_default());
+
+        // A notice that a missing message is moving nearby counts too. So does a notice of the
+        // message before: the sender serves its other neighbours with that one, and only then goes
+        // on with the missing one.
+        let lowest =
+            if numbers.is_empty() { numbers.start } else { numbers.start.saturating_sub(1) };
+        let awaited = lowest..numbers.end;
+        let last_notice = notices.last_of(|cargo| match cargo {
+            Cargo::Message(origin, number) => origin == tag && awaited.contains(number),
+            Cargo::Write(_) => false,
+        });
+        self.progress = self.progress.max(last_notice.unwrap_or_default());
     }
 }
 
@@ -202,24 +257,31 @@ pub(super) struct Sources<'a> {
     pub has_member_list: bool,
 }
 
+/// All deliveries of this peer that wait, and those that are due.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryOrder {
     lines: SortedMap<LineId, OriginQueue>,
     sequences: Sequences,
     notices: Notices,
     /// When the replica was last checked for slow transfers.
-    last_look: Time,
+    last_fetch_check: Time,
     pub poll: Poll<DataWaiter>,
     caught_up: Option<CaughtUp>,
     new: NewMessages,
-    /// Bytes that the list has taken since the waiting messages were checked for being dropped soon.
+    /// Bytes that the message list has taken since the waiting messages were checked for being
+    /// dropped soon.
     unchecked_bytes: usize,
     due: VecDeque<Due>,
+    /// Bytes of the deliveries in all lines.
     bytes: usize,
+    /// Number of deliveries that were added so far.
     arrivals: u64,
-    /// The revision of the store at the last turn, and at the last check.
-    revisions: (u64, u64),
+    /// The revision of the store at the end of the last turn.
+    revision_at_turn: u64,
+    /// The revision of the store at the last check for progress.
+    revision_at_check: u64,
     next_check: Alarm,
+    /// When the neighbours were last asked for missing data.
     last_repair: Time,
     started: Time,
     /// Number of incomplete deliveries of each kind.
@@ -233,34 +295,46 @@ impl DeliveryOrder {
         self.started = now;
     }
 
+    /// Adds a request or a reply. It waits for its past, and for no other delivery.
     pub fn add_call(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         call: ReceivedCall,
         past: VersionVector,
     ) {
-        self.add(cx, from, (LineId::Single(self.arrivals), 0), Item::Call(call), past);
+        let waiting = Waiting { item: Item::Call(call), past, since: cx.now() };
+        self.add(cx, sources, LineId::Single(self.arrivals), waiting);
     }
 
+    /// Adds a change of a member's tags. It waits for its past, and for that member's earlier
+    /// changes.
     pub fn add_tags(
         &mut self,
         cx: &mut Context,
-        from: Sources<'_>,
+        sources: Sources<'_>,
         tags: TaggedMember,
         past: VersionVector,
     ) {
-        self.add(cx, from, (LineId::Tags(tags.member), 0), Item::Tags(tags), past);
+        let id = LineId::Tags(tags.member);
+        self.add(cx, sources, id, Waiting { item: Item::Tags(tags), past, since: cx.now() });
     }
 
-    /// Counts tags that have not waited, if a read can miss their past. A replica on hold lets the read wait instead.
-    pub fn count_early_tags(&mut self, cx: &mut Context, from: Sources<'_>, past: &VersionVector) {
-        if !from.replica.is_on_hold() && !self.has_past(cx, from, past) {
+    /// Counts tags that were shown without a wait as incomplete, if a read can miss their past. A
+    /// replica on hold lets the read wait instead.
+    pub fn count_early_tags(
+        &mut self,
+        cx: &mut Context,
+        sources: Sources<'_>,
+        past: &VersionVector,
+    ) {
+        if !sources.replica.is_on_hold() && !self.has_past(cx, sources, past) {
             self.count_incomplete(cx, Kind::Tags, None);
         }
     }
 
-    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never waits expects such deliveries.
+    /// Counts an incomplete delivery, and warns of it if there is a `reason`. A peer that never
+    /// waits expects such deliveries, and so does not warn.
     fn count_incomplete(&mut self, cx: &mut Context, kind: Kind, reason: Option<&str>) {
         self.incomplete[kind as usize] += 1;
         if let Some(reason) = reason
@@ -273,10 +347,15 @@ impl DeliveryOrder {
     }
 
     /// Handles a neighbour's notices of slow transfers.
-    pub fn notices_received(&mut self, cx: &mut Context, from: Sources<'_>, notices: Vec<Notice>) {
+    pub fn notices_received(
+        &mut self,
+        cx: &mut Context,
+        sources: Sources<'_>,
+        notices: Vec<Notice>,
+    ) {
         for notice in notices {
             let is_lacking = match &notice.cargo {
-                Cargo::Write(dot) => from.replica.store().count(&dot.replica) < dot.count,
+                Cargo::Write(dot) => sources.replica.store().count(&dot.replica) < dot.count,
                 Cargo::Message(tag, number) => {
                     self.sequences.next(tag).is_none_or(|next| next <= *number)
                 }
@@ -285,51 +364,45 @@ impl DeliveryOrder {
         }
     }
 
-    fn add(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        place: (LineId, u64),
-        item: Item,
-        past: VersionVector,
-    ) {
-        self.add_waiting(cx, from, place, Waiting { item, past, since: cx.now() });
-    }
-
-    fn add_waiting(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        (id, number): (LineId, u64),
-        waiting: Waiting,
-    ) {
+    /// Makes a delivery due at once if it lacks nothing. Otherwise it waits in the line `id`.
+    fn add(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId, waiting: Waiting) {
         self.arrivals += 1;
+
         // This is the usual case, and needs no line.
-        if !self.lines.contains_key(&id) && self.may_deliver(cx, from, id, &waiting) {
-            return self.release(cx, from, waiting);
+        if !self.lines.contains_key(&id) && self.may_deliver(cx, sources, id, &waiting) {
+            return self.release(cx, sources, waiting);
         }
+
         self.bytes += waiting.item.bytes();
+        let place = PlaceInLine { number: waiting.item.number(), arrival: self.arrivals };
         let line = self
             .lines
             .entry(id)
             .or_insert_with(|| OriginQueue { advanced: cx.now(), ..OriginQueue::default() });
-        if line.waiting.last_key_value().is_some_and(|((last, _), _)| number < *last) {
+
+        // A message that later ones have waited for is progress.
+        let fills_gap =
+            line.waiting.last_key_value().is_some_and(|(last, _)| place.number < last.number);
+        if fills_gap {
             line.progress = cx.now();
         }
-        line.waiting.insert((number, self.arrivals), waiting);
-        self.advance(cx, from, id);
-        while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_WAITING_BYTES) {
-            let first_since =
-                |line: &OriginQueue| line.waiting.values().next().map(|waiting| waiting.since);
-            let Some((&oldest, _)) = self.lines.iter().min_by_key(|(_, line)| first_since(line))
-            else {
-                break;
-            };
-            self.release_first(cx, from, oldest);
-            self.advance(cx, from, oldest);
-        }
+        line.waiting.insert(place, waiting);
+
+        self.advance(cx, sources, id);
+        self.limit_waiting_bytes(cx, sources);
         if !self.lines.is_empty() {
             self.next_check.set_if_unset(cx.now() + CHECK_INTERVAL);
+        }
+    }
+
+    /// Ends the oldest waits early, while the waiting deliveries take too much memory.
+    fn limit_waiting_bytes(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_WAITING_BYTES) {
+            let oldest =
+                self.lines.iter().min_by_key(|(_, line)| line.first().map(|first| first.since));
+            let Some((&id, _)) = oldest else { break };
+            self.release_first(cx, sources, id);
+            self.advance(cx, sources, id);
         }
     }
 }
@@ -358,187 +431,244 @@ impl DeliveryOrder {
     }
 
     /// Ends a turn, in which writes or the list of members may have arrived.
-    pub fn end_turn(&mut self, cx: &mut Context, from: Sources<'_>) {
-        self.advance_poll(cx, from);
+    pub fn end_turn(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        self.advance_poll(cx, sources);
+
+        // The peers nearby may wait for the same writes, so they get notices of slow fetches.
         let now = cx.now();
-        if now.since(self.last_look) >= CHECK_INTERVAL {
-            self.last_look = now;
-            for dot in from.replica.slow_fetches(now, SLOW) {
+        if now.since(self.last_fetch_check) >= CHECK_INTERVAL {
+            self.last_fetch_check = now;
+            for dot in sources.replica.slow_fetches(now, SLOW) {
                 self.notices.add_own(now, Cargo::Write(dot));
             }
         }
         self.notices.send(cx);
-        let revision = from.replica.revision();
-        if std::mem::replace(&mut self.revisions.0, revision) != revision {
-            self.advance_all(cx, from);
+
+        // New writes may complete the past of a delivery in any line.
+        let revision = sources.replica.revision();
+        if revision != self.revision_at_turn {
+            self.revision_at_turn = revision;
+            self.advance_all(cx, sources);
         }
     }
 
-    /// Finds out which waits have made progress, and ends those that have made none for too long.
-    pub fn wake(&mut self, cx: &mut Context, from: Sources<'_>) {
-        self.advance_poll(cx, from);
+    /// Handles the timers. Finds out which waits have made progress, and ends those that have made
+    /// none for too long.
+    pub fn wake(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        self.advance_poll(cx, sources);
         self.notices.send(cx);
+
         let now = cx.now();
         if self.next_check.next().is_none_or(|at| now < at) {
             return;
         }
-        let revision = from.replica.revision();
-        let is_store_moving = std::mem::replace(&mut self.revisions.1, revision) != revision
-            || now.since(from.replica.last_part()) <= CHECK_INTERVAL;
-        let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
-        let mut needs_repair = false;
-        for (id, line) in &mut self.lines {
-            let earlier = match (id, line.waiting.keys().next()) {
-                (LineId::Publisher(tag), Some((number, _))) => {
-                    self.sequences.next(tag).map(|next| (*tag, next..*number))
-                }
-                _ => None,
-            };
-            line.check_writes(cx, from, &mut self.notices, is_store_moving);
-            if let Some((tag, numbers)) = earlier.clone() {
-                line.check_messages(now, from, &mut self.notices, tag, numbers);
-            }
-            let Some(first) = line.waiting.values().next() else { continue };
-            if may_repair && now.since(line.progress.max(first.since)) >= REPAIR_AFTER {
-                needs_repair = true;
-                if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
-                    self.sequences.ask(cx, *tag, link.conn);
-                }
-                if let Some((tag, numbers)) = earlier.filter(|(_, numbers)| !numbers.is_empty()) {
-                    cx.report(PeerEvent::GapStalled(tag, numbers.start, numbers.end));
-                }
-            }
-        }
-        if needs_repair {
-            self.last_repair = now;
-            cx.report(PeerEvent::DeliveryStalled);
-        }
-        self.advance_all(cx, from);
+        self.check_lines(cx, sources);
+        self.advance_all(cx, sources);
+
         self.next_check.cancel();
         if !self.lines.is_empty() {
             self.next_check.set(now + CHECK_INTERVAL);
         }
     }
 
-    /// Lets no wait end because this process was asleep.
+    /// Notes the progress of each line of waiting deliveries. If a line has stalled, the missing
+    /// data is requested from the neighbours, at most once in `REPAIR_AFTER`.
+    fn check_lines(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        let now = cx.now();
+        let revision = sources.replica.revision();
+        let has_new_writes = revision != self.revision_at_check;
+        let is_snapshot_moving = now.since(sources.replica.last_part()) <= CHECK_INTERVAL;
+        let is_store_moving = has_new_writes || is_snapshot_moving;
+        self.revision_at_check = revision;
+
+        let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
+        let mut needs_repair = false;
+        for (id, line) in &mut self.lines {
+            // Only a message waits for earlier numbers, and only once its publisher's start is
+            // known.
+            let earlier = match (id, line.waiting.keys().next()) {
+                (LineId::Publisher(tag), Some(first)) => self
+                    .sequences
+                    .next(tag)
+                    .map(|next| EarlierMessages { tag: *tag, numbers: next..first.number }),
+                _ => None,
+            };
+            line.check_writes(cx, sources, &mut self.notices, is_store_moving);
+            if let Some(earlier) = &earlier {
+                line.check_messages(now, sources, &mut self.notices, earlier);
+            }
+
+            let Some(first) = line.first() else { continue };
+            let is_stalled = now.since(line.progress.max(first.since)) >= REPAIR_AFTER;
+            if may_repair && is_stalled {
+                needs_repair = true;
+                // The number at which the publisher's messages start may still be unknown.
+                if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
+                    self.sequences.ask(cx, *tag, link.conn);
+                }
+                if let Some(EarlierMessages { tag, numbers }) = earlier
+                    && !numbers.is_empty()
+                {
+                    cx.report(PeerEvent::GapStalled(tag, numbers.start, numbers.end));
+                }
+            }
+        }
+
+        if needs_repair {
+            self.last_repair = now;
+            cx.report(PeerEvent::DeliveryStalled);
+        }
+    }
+
+    /// Restarts all waits after this process was asleep, so that the sleep ends none of them.
     pub fn mark_awake(&mut self, now: Time) {
-        self.lines.values_mut().for_each(|line| line.progress = now);
+        for line in self.lines.values_mut() {
+            line.progress = now;
+        }
     }
 
     /// Ends all waits, because this peer stops.
-    pub fn stop(&mut self, cx: &mut Context, from: Sources<'_>) {
+    pub fn stop(&mut self, cx: &mut Context, sources: Sources<'_>) {
         while let Some(id) = self.lines.keys().next().copied() {
-            self.release_first(cx, from, id);
+            self.release_first(cx, sources, id);
         }
     }
 
-    fn advance_all(&mut self, cx: &mut Context, from: Sources<'_>) {
+    fn advance_all(&mut self, cx: &mut Context, sources: Sources<'_>) {
         for id in self.lines.keys().copied().collect::<Vec<_>>() {
-            self.advance(cx, from, id);
+            self.advance(cx, sources, id);
         }
     }
 
-    /// Makes the deliveries of a line whose waits are over.
-    fn advance(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
+    /// Makes the first deliveries of a line due, as long as they lack nothing or have waited too
+    /// long.
+    fn advance(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId) {
         while let Some(line) = self.lines.get(&id)
-            && let Some(first) = line.waiting.values().next()
-            && (self.may_deliver(cx, from, id, first)
+            && let Some(first) = line.first()
+            && (self.may_deliver(cx, sources, id, first)
                 || cx.now() >= end_of_wait(cx, first, line.progress))
         {
-            self.release_first(cx, from, id);
+            self.release_first(cx, sources, id);
         }
+
+        // Messages that wait only for a history may go to the subscribers that do not want it.
         if let LineId::Publisher(tag) = id {
-            self.deliver_new(cx, from, tag);
+            self.deliver_new(cx, sources, tag);
         }
     }
 
-    fn may_deliver(&self, cx: &Context, from: Sources<'_>, id: LineId, waiting: &Waiting) -> bool {
+    /// Whether a delivery lacks neither an earlier message nor a write.
+    fn may_deliver(
+        &self,
+        cx: &Context,
+        sources: Sources<'_>,
+        id: LineId,
+        waiting: &Waiting,
+    ) -> bool {
         let is_next = match (id, &waiting.item) {
             (LineId::Publisher(tag), Item::Message(arrival, _)) => {
                 self.sequences.next(&tag).is_some_and(|next| arrival.gossip.number <= next)
             }
             _ => true,
         };
-        (is_next || self.flaw == OrderFlaw::IgnoresNumbers)
-            && self.has_past(cx, from, &waiting.past)
+        let is_in_turn = is_next || self.flaw == OrderFlaw::IgnoresNumbers;
+        is_in_turn && self.has_past(cx, sources, &waiting.past)
     }
 
-    fn has_past(&self, cx: &Context, from: Sources<'_>, past: &VersionVector) -> bool {
+    /// Whether the replica has these writes. A peer without a replica waits for none.
+    fn has_past(&self, cx: &Context, sources: Sources<'_>, past: &VersionVector) -> bool {
         !cx.config.store.replicates
-            || from.replica.store().covers(past)
+            || sources.replica.store().covers(past)
             || self.flaw == OrderFlaw::IgnoresPast
     }
 
-    fn release_first(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
+    /// Ends the wait of the first delivery in a line, complete or not. An empty line is removed.
+    fn release_first(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId) {
         let Some(line) = self.lines.get_mut(&id) else { return };
         let first = line.waiting.pop_first();
         line.missing = None;
         let is_last = line.waiting.is_empty();
+
         if let Some((_, waiting)) = first {
             self.bytes -= waiting.item.bytes();
-            // The deliveries behind it have waited in line for data that has arrived.
-            if self.may_deliver(cx, from, id, &waiting) && waiting.since < cx.now() {
-                self.lines
-                    .entry(id)
-                    .and_modify(|line| (line.progress, line.advanced) = (cx.now(), cx.now()));
+
+            // If it has waited and is complete now, that is progress for the deliveries behind it.
+            // They have waited in line for data that has arrived.
+            let is_complete = self.may_deliver(cx, sources, id, &waiting);
+            let has_waited = waiting.since < cx.now();
+            if is_complete
+                && has_waited
+                && let Some(line) = self.lines.get_mut(&id)
+            {
+                line.progress = cx.now();
+                line.advanced = cx.now();
             }
-            self.release(cx, from, waiting);
+            self.release(cx, sources, waiting);
         }
+
         if is_last {
             self.lines.remove(&id);
         }
         debug_assert_eq!(self.bytes == 0, self.lines.is_empty());
     }
 
-    /// Makes a delivery due, and flags it if something is missing.
-    fn release(
-        &mut self,
-        cx: &mut Context,
-        from: Sources<'_>,
-        Waiting { item, past, .. }: Waiting,
-    ) {
-        let lacks_writes = !self.has_past(cx, from, &past);
-        let shows_mark = self.flaw != OrderFlaw::HidesMark;
-        let (kind, due) = match item {
+    /// Makes a delivery due, and flags it as incomplete if the replica lacks writes of its past.
+    fn release(&mut self, cx: &mut Context, sources: Sources<'_>, waiting: Waiting) {
+        let lacks_writes = !self.has_past(cx, sources, &waiting.past);
+
+        match waiting.item {
             Item::Message(arrival, audience) => {
-                return self.release_message(cx, from, (arrival, audience), lacks_writes);
+                self.release_message(cx, sources, arrival, audience, lacks_writes);
             }
             Item::Grant(mut grant) => {
-                return match lacks_writes && grant.prepare_last_poll(from.replica.store()) {
-                    true => self.poll.add(cx.now(), *grant),
-                    false => self.end_grant(cx, from.replica.store(), *grant),
-                };
+                // A missing write that was never confirmed may be gone by now. One more poll of the
+                // members finds that out.
+                let store = sources.replica.store();
+                if lacks_writes && grant.prepare_last_poll(store) {
+                    self.poll.add(cx.now(), *grant);
+                } else {
+                    self.end_grant(cx, store, *grant);
+                }
             }
-            Item::Call(call) => (Kind::Request, Due::Call(call, lacks_writes && shows_mark)),
-            Item::Tags(tagged) => (Kind::Tags, Due::Tags(tagged)),
-        };
-        if lacks_writes {
-            self.count_incomplete(cx, kind, Some(LACKS_WRITES));
+            Item::Call(call) => {
+                if lacks_writes {
+                    self.count_incomplete(cx, Kind::Request, Some(LACKS_WRITES));
+                }
+                let is_flagged = lacks_writes && self.flaw != OrderFlaw::HidesMark;
+                self.due.push_back(Due::Call(call, is_flagged));
+            }
+            Item::Tags(tagged) => {
+                if lacks_writes {
+                    self.count_incomplete(cx, Kind::Tags, Some(LACKS_WRITES));
+                }
+                self.due.push_back(Due::Tags(tagged));
+            }
         }
-        self.due.push_back(due);
     }
 }
 
-/// The time without progress after which a wait ends.
+/// The time without progress after which a wait ends. It allows for the farthest neighbour.
 fn wait_limit(cx: &Context) -> Duration {
-    let farthest =
-        || cx.neighbours.keys().map(|peer| cx.limits.allowance(peer)).max().unwrap_or_default();
     if cx.config.delivery_wait.is_zero() {
-        Duration::ZERO
-    } else {
-        cx.config.delivery_wait + farthest()
+        return Duration::ZERO;
     }
+    let farthest = cx.neighbours.keys().map(|peer| cx.limits.allowance(peer)).max();
+    cx.config.delivery_wait + farthest.unwrap_or_default()
 }
 
 /// The time at which a wait ends unless it makes further progress.
 fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
-    let (limit, since) = (wait_limit(cx), waiting.since.max(progress));
+    let limit = wait_limit(cx);
+    let since = waiting.since.max(progress);
+
     match &waiting.item {
-        // The program needs some of the caller's time.
+        // The caller waits only for `time_left`, and the program needs some of that time.
         Item::Call(ReceivedCall { time_left, .. }) => {
-            (since + limit.min(*time_left / 2)).min(waiting.since + time_left.mul_f64(0.8))
+            let without_progress = since + limit.min(*time_left / 2);
+            let at_the_latest = waiting.since + time_left.mul_f64(0.8);
+            without_progress.min(at_the_latest)
         }
-        // The list drops it at its maximum age.
+        // The message list drops a message at its maximum age, so the delivery has to come first.
         Item::Message(arrival, _) => {
             (since + limit).min(arrival.published() + (MAX_AGE - AGE_ERROR / 2))
         }
@@ -546,13 +676,23 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
     }
 }
 
-/// Whether a neighbour has one of the missing writes, so that it is on its way or waits for its turn.
+/// Whether a cargo is a write that brings the store closer to having `past`.
+fn is_towards_past(cargo: &Cargo, store: &StoreState, past: &VersionVector) -> bool {
+    let Cargo::Write(dot) = cargo else { return false };
+    let needed = past.get(&dot.replica);
+    dot.count <= needed && store.count(&dot.replica) < needed
+}
+
+/// Whether a neighbour has one of the missing writes, so that it is on its way or waits for its
+/// turn.
 ///
-/// A former neighbour or one with a blocked disk may never send it. The wait would then last as long as others write.
-fn is_at_neighbour(cx: &Context, from: Sources<'_>, past: &VersionVector) -> bool {
+/// A former neighbour or one with a blocked disk may never send it. The wait would then last as
+/// long as others write.
+fn is_at_neighbour(cx: &Context, sources: Sources<'_>, past: &VersionVector) -> bool {
     let senders = cx.neighbours.iter().filter(|(_, link)| !link.is_blocked);
-    let mut reports = senders.filter_map(|(peer, _)| from.copies.at(peer));
+    let mut reports = senders.filter_map(|(peer, _)| sources.copies.at(peer));
+
     // A neighbour's report may be on the link behind the writes themselves.
-    from.replica.is_fetching(past)
-        || reports.any(|theirs| from.replica.store().lacks_common(past, theirs))
+    sources.replica.is_fetching(past)
+        || reports.any(|theirs| sources.replica.store().lacks_common(past, theirs))
 }

@@ -14,20 +14,27 @@ pub(super) struct NewMessages {
     pub origins: SortedMap<Tag, HistoryEnd>,
 }
 
+/// The border between the old and the new messages of one publisher.
 #[derive(Debug, Default)]
 pub(super) struct HistoryEnd {
-    /// The lower numbers are old.
+    /// The number of the first new message. The lower numbers are old.
     pub first_new: u64,
     /// The number after that of the last new message that has passed the history.
     pub passed: u64,
 }
 
 impl NewMessages {
-    /// The subscribers of a message whose turn it is. Its age cannot decide that, because it lacks the time on slow links.
+    /// The subscribers that get a message whose turn it is. An old message goes only to those that
+    /// want the history.
+    ///
+    /// The age of the message cannot decide that, because it leaves out the time on slow links.
     pub fn audience_of(&self, message: &Arrival) -> Audience {
-        match self.since.zip(self.origins.get(&message.tag)) {
-            Some((since, end)) if message.gossip.number < end.first_new => Audience::Before(since),
-            _ => Audience::All,
+        if let Some(since) = self.since
+            && let Some(end) = self.origins.get(&message.tag)
+            && message.gossip.number < end.first_new
+        {
+            return Audience::Before(since);
         }
+        Audience::All
     }
 }

@@ -1,7 +1,9 @@
-//! Tells the peers nearby that a slow transfer is moving.
+//! Reports to the peers nearby that a slow transfer is moving.
 //!
-//! A large write or message is forwarded only once it is whole. So a peer that is some links away, or that waits in
-//! line at the same sender, sees no progress of its own for many seconds.
+//! A large write or message is forwarded only once it is whole. So a peer that is some links away,
+//! or that waits in line at the same sender, sees no progress of its own for many seconds. A
+//! *notice* gives it that sign of progress. It names a *cargo*: the write or the message that is
+//! moving.
 
 use std::time::Duration;
 
@@ -16,11 +18,11 @@ const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Least time between two notices of one cargo.
 const REPEAT: Duration = Duration::from_secs(1);
 /// Maximum number of cargoes that are remembered.
-const MAX_HEARD: usize = 256;
+const MAX_REMEMBERED: usize = 256;
 
 /// The last notice of a cargo.
 #[derive(Debug)]
-struct Heard {
+struct LastNotice {
     /// The time at which the cargo was known to move.
     at: Time,
     is_passed_on: bool,
@@ -28,7 +30,7 @@ struct Heard {
 
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    heard: SortedMap<Cargo, Heard>,
+    recent: SortedMap<Cargo, LastNotice>,
     unsent: Vec<Notice>,
     last_sent: Time,
 }
@@ -40,18 +42,23 @@ impl Notices {
 
     /// Notes that a cargo is arriving at this peer.
     pub fn add_own(&mut self, now: Time, cargo: Cargo) {
-        self.hear(now, cargo, Some(0));
+        self.note(now, cargo, Some(0));
     }
 
-    /// Handles a neighbour's notice. It spreads among the peers that lack the cargo, and past the sender of the transfer.
+    /// Handles a neighbour's notice. It spreads among the peers that lack the cargo.
+    ///
+    /// It also passes the direct neighbours of the transfer's receiver. One of them is the sender,
+    /// at which other peers wait in line.
     pub fn received(&mut self, now: Time, Notice { cargo, hops }: Notice, is_lacking: bool) {
-        let spreads = (is_lacking || hops == 0) && hops < MAX_HOPS - 1;
-        self.hear(now, cargo, spreads.then(|| hops + 1));
+        let is_from_receiver = hops == 0;
+        let has_hops_left = hops < MAX_HOPS - 1;
+        let spreads = (is_lacking || is_from_receiver) && has_hops_left;
+        self.note(now, cargo, spreads.then(|| hops + 1));
     }
 
     /// The last time at which one of these cargoes was known to move.
     pub fn last_of(&self, is_wanted: impl Fn(&Cargo) -> bool) -> Option<Time> {
-        self.heard.iter().filter(|(cargo, _)| is_wanted(cargo)).map(|(_, heard)| heard.at).max()
+        self.recent.iter().filter(|(cargo, _)| is_wanted(cargo)).map(|(_, last)| last.at).max()
     }
 
     /// Sends the notices, if it is time for that.
@@ -64,17 +71,21 @@ impl Notices {
         }
     }
 
-    /// Notes that a cargo moves. With `hops` this peer passes the notice on, at most once in `REPEAT`.
-    fn hear(&mut self, now: Time, cargo: Cargo, hops: Option<u8>) {
-        self.heard.retain(|_, heard| now.since(heard.at) < REPEAT);
-        let is_news = match self.heard.get(&cargo) {
-            Some(heard) => hops.is_some() && !heard.is_passed_on,
-            None => self.heard.len() < MAX_HEARD,
+    /// Notes that a cargo moves. With `hops` this peer passes the notice on, at most once in
+    /// `REPEAT`.
+    fn note(&mut self, now: Time, cargo: Cargo, hops: Option<u8>) {
+        self.recent.retain(|_, last| now.since(last.at) < REPEAT);
+
+        // An earlier notice that was not passed on must not keep this one from spreading.
+        let is_news = match self.recent.get(&cargo) {
+            Some(last) => hops.is_some() && !last.is_passed_on,
+            None => self.recent.len() < MAX_REMEMBERED,
         };
         if !is_news {
             return;
         }
-        self.heard.insert(cargo.clone(), Heard { at: now, is_passed_on: hops.is_some() });
+
+        self.recent.insert(cargo.clone(), LastNotice { at: now, is_passed_on: hops.is_some() });
         if let Some(hops) = hops
             && self.unsent.len() < MAX_NOTICES
         {

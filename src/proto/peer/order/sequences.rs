@@ -1,7 +1,8 @@
 //! Knows which message of each publisher is the next one to be delivered.
 //!
-//! The first message that arrives from an origin need not be its first one, and the earlier ones may be gone. So this
-//! peer asks its sender where to start. A sender that does not know that yet itself answers once it does.
+//! The first message that arrives from an origin need not be its first one, and the earlier ones
+//! may be gone. So this peer asks its sender where to start. A sender that does not know that yet
+//! itself answers once it does.
 
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedMap;
@@ -49,42 +50,62 @@ impl Sequences {
         self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
     }
 
-    /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
+    /// Notes a message that has arrived over the link `from`, and finds out at which number the
+    /// deliveries of its origin start. `is_later_run` is whether that origin has started after this
+    /// peer.
     pub fn arrived(
         &mut self,
         cx: &mut Context,
         gossip: &Plumtree,
-        (tag, number): (Tag, u64),
+        tag: Tag,
+        number: u64,
         from: Conn,
         is_later_run: bool,
     ) {
         if let Some(sequence) = self.origins.get_mut(&tag) {
             sequence.lowest = sequence.lowest.min(number);
             if let Some(next) = sequence.next {
+                // The start is known. Unordered messages wait in no line, so their numbers are
+                // skipped.
                 sequence.next = Some(gossip.skip_unordered(&tag, next));
                 // Another neighbour may have earlier messages than the one that was asked.
                 if number < next {
                     self.start(cx, gossip, tag, number);
                 }
                 return;
-            } else if number > 1 {
+            }
+            // A neighbour was asked for the start already. Only message 1 makes its answer
+            // needless.
+            if number > 1 {
                 return;
             }
         } else {
             self.forget_old(gossip);
             self.origins.insert(tag, Sequence { lowest: number, ..Sequence::default() });
         }
+
+        // All messages of a later run are owed to this peer, whatever a neighbour has.
         if number == 1 || is_later_run {
             return self.start(cx, gossip, tag, 1);
         }
-        if gossip.link_with_longer_history(from).is_some_and(|conn| self.ask(cx, tag, conn)) {
+
+        // A neighbour with a longer history may have earlier messages than the sender.
+        if let Some(conn) = gossip.link_with_longer_history(from)
+            && self.ask(cx, tag, conn)
+        {
             self.origins.entry(tag).and_modify(|sequence| sequence.unasked_sender = Some(from));
-        } else if !self.ask(cx, tag, from) {
+            return;
+        }
+
+        // If the sender's release cannot answer either, the deliveries start with this message.
+        let can_answer = self.ask(cx, tag, from);
+        if !can_answer {
             self.start(cx, gossip, tag, number);
         }
     }
 
-    /// Handles a neighbour's answer where to start. If it has no message of the origin yet, the sender is asked instead.
+    /// Handles a neighbour's answer where to start. If that neighbour has no message of the origin
+    /// yet, the sender of the first message is asked instead.
     pub fn answered(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
         let sender = self.origins.get_mut(&tag).and_then(|sequence| sequence.unasked_sender.take());
         let is_asked_again =
@@ -94,34 +115,33 @@ impl Sequences {
         }
     }
 
-    /// Asks a neighbour where to start, unless a message was delivered. Returns false if its release cannot answer.
-    ///
-    /// If that link has ended, any other one is asked. Without one the start stays unknown, and the wait asks again.
+    /// Asks a neighbour at which number the messages of an origin start, unless one was delivered.
+    /// Returns false if the neighbour's release cannot answer, so that the caller should not wait.
     pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
-        let open = if cx.connections.get(conn).is_some() {
-            Some(conn)
-        } else {
-            cx.links().first().copied()
-        };
-        let Some(conn) = open else { return true };
+        // If that link has ended, any other one is asked. Without a link the start stays unknown,
+        // and the stalled wait asks again.
+        let is_open = cx.connections.get(conn).is_some();
+        let open_link = if is_open { Some(conn) } else { cx.links().first().copied() };
+        let Some(conn) = open_link else { return true };
+
         let can_answer = match cx.connections.get(conn) {
             Some(Session::Neighbour(_)) => cx.connections.has(conn, Ability::KeepsOrder),
             Some(Session::Sync { .. }) => cx.connections.has(conn, Ability::AnswersGuests),
             _ => false,
         };
         let can_wait = !cx.config.delivery_wait.is_zero();
-        if can_answer
-            && can_wait
-            && self.origins.get(&tag).is_some_and(|sequence| !sequence.has_delivered)
-        {
+        let needs_start = self.origins.get(&tag).is_some_and(|sequence| !sequence.has_delivered);
+        if can_answer && can_wait && needs_start {
             cx.turn().send(conn, Ordered::AskStart(tag));
         }
         can_answer
     }
 
-    /// Handles a neighbour's question where to start.
+    /// Handles a neighbour's question where to start. The answer is the lowest number that this
+    /// peer can pass on.
     pub fn asked(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, conn: Conn) {
         let next = match self.origins.get_mut(&tag) {
+            // This peer does not know the start itself, and answers once it does.
             Some(Sequence { next: None, askers, .. }) => {
                 askers.retain(|asker| *asker != conn && cx.connections.get(*asker).is_some());
                 return askers.push(conn);
@@ -129,40 +149,46 @@ impl Sequences {
             Some(sequence) => sequence.next,
             None => None,
         };
+
         let lowest = gossip.start_for(cx.now(), conn, &tag).into_iter().chain(next).min();
         cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(NO_START)));
     }
 
     /// Sets the first number of an origin, unless a message was delivered.
     fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
-        if let Some(sequence) =
-            self.origins.get_mut(&tag).filter(|sequence| !sequence.has_delivered)
+        if let Some(sequence) = self.origins.get_mut(&tag)
+            && !sequence.has_delivered
         {
             sequence.next = Some(gossip.skip_unordered(&tag, number.min(sequence.lowest)));
             self.answer_askers(cx, gossip, tag);
         }
     }
 
+    /// Notes a delivery. A late message does not move the next number back.
     pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, message: &Arrival) {
-        let (tag, after) = (message.tag, message.gossip.number.saturating_add(1));
+        let tag = message.tag;
+        let after = message.gossip.number.saturating_add(1);
         let sequence = self.origins.entry(tag).or_default();
         sequence.next = sequence.next.max(Some(gossip.skip_unordered(&tag, after)));
         sequence.has_delivered = true;
+
         if !sequence.askers.is_empty() {
             self.answer_askers(cx, gossip, tag);
         }
     }
 
+    /// Answers the neighbours that have asked for the start before it was known here.
     fn answer_askers(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag) {
-        let askers =
-            self.origins.get_mut(&tag).map(|sequence| std::mem::take(&mut sequence.askers));
-        for conn in askers.into_iter().flatten() {
+        let Some(sequence) = self.origins.get_mut(&tag) else { return };
+        for conn in std::mem::take(&mut sequence.askers) {
             if cx.connections.get(conn).is_some() {
                 self.asked(cx, gossip, tag, conn);
             }
         }
     }
 
+    /// Drops the origins that the message list has forgotten, whenever the number of origins has
+    /// doubled.
     fn forget_old(&mut self, gossip: &Plumtree) {
         if self.origins.len() >= FEW_ORIGINS.max(2 * self.kept) {
             self.origins.retain(|tag, _| gossip.list().by_tag(tag).is_some());
