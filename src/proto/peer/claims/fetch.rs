@@ -1,7 +1,8 @@
 //! The wait of one name's claims for the writes of its last holders (docs/design/order.md).
 //!
-//! A waiter that has won the votes keeps them for a *grace period*. If the writes take longer, it gives the votes back and
-//! stands aside with its ticket, so that others can have the name. It returns to the line when the wait has ended.
+//! A waiter that has won the votes keeps them for a *grace period*. If the writes take longer, it
+//! gives the votes back and stands aside with its ticket, so that others can have the name. It
+//! returns to the line when the wait has ended.
 
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use crate::proto::peer::event::{Patience, PeerEvent, WonName};
 use crate::proto::peer::order::grants::Inherited;
 use crate::proto::peer::order::poll::ANSWER_TIME;
 
-/// First and longest time for which a waiter keeps the votes while writes are missing. The time doubles with each return,
-/// because the holders that have passed may have written more. Otherwise a waiter on a slow link would never begin.
+/// First and longest time for which a waiter keeps the votes while writes are missing. The time
+/// doubles with each return, because the holders that have passed may have written more. Otherwise
+/// a waiter on a slow link would never begin.
 const GRACE: Backoff =
     Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
-/// The grace period of a waiter that is not expected to get the writes soon. It only shows whether they are here.
+/// The grace period of a waiter that is not expected to get the writes soon. It only shows whether
+/// they are here.
 const GLANCE: Duration = Duration::from_millis(1);
 /// Pause before a claim that requires the writes tries again, after a wait in vain.
 const RETRY: Duration = Duration::from_secs(1);
@@ -31,11 +34,20 @@ struct Wait {
     last_token: u64,
 }
 
+/// A wait that has ended.
+#[derive(Debug)]
+struct EndedWait {
+    wait: Wait,
+    inherited: Inherited,
+    at: Time,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Fetch {
     running: Option<Wait>,
-    /// The last wait that has ended, with its outcome and its end.
-    ended: Option<(Wait, Inherited, Time)>,
+    /// The last wait that has ended.
+    ended: Option<EndedWait>,
+    /// Number of grace periods so far. Each doubles the next one.
     grace_periods: u32,
 }
 
@@ -47,30 +59,33 @@ impl Fetch {
 
     /// What was missing at the end of the last wait, if that was in vain.
     pub fn missing(&self) -> Option<&MissingWrites> {
-        self.ended.as_ref().and_then(|(_, inherited, _)| inherited.missing())
+        self.ended.as_ref()?.inherited.missing()
     }
 
     /// The time before which a claim that requires the writes does not try again.
     pub fn retry_at(&self) -> Option<Time> {
-        let (_, inherited, end) = self.ended.as_ref()?;
-        inherited.missing().map(|_| *end + RETRY)
+        let ended = self.ended.as_ref()?;
+        ended.inherited.missing().map(|_| ended.at + RETRY)
     }
 
-    /// Whether a claim stands aside now. `data` is None if it does without the order.
+    /// Whether a claim stands aside now. `data` is None for an unordered claim, which never does.
     pub fn holds_back(&self, now: Time, data: Option<DataWait>) -> bool {
-        data.is_some_and(|data| {
-            self.running.is_some() || data.is_required && self.retry_at().is_some_and(|at| now < at)
-        })
+        let Some(data) = data else { return false };
+        let awaits_retry = data.is_required && self.retry_at().is_some_and(|at| now < at);
+        self.running.is_some() || awaits_retry
     }
 
     /// The outcome of the last wait, if it has brought all writes, and no holder has come between.
     pub fn completed(&self, inheritance: &Inheritance) -> Option<&Inherited> {
-        let (wait, inherited, _) = self.ended.as_ref()?;
-        (wait.last_token == inheritance.last_token && inherited.missing().is_none())
-            .then_some(inherited)
+        let EndedWait { wait, inherited, .. } = self.ended.as_ref()?;
+        let has_same_holders = wait.last_token == inheritance.last_token;
+        (has_same_holders && inherited.missing().is_none()).then_some(inherited)
     }
 
-    /// Begins a wait, and returns the time up to which the waiter keeps its votes.
+    /// Begins a wait for the writes of the last holders, for a waiter that has just won the votes.
+    /// Returns the end of its grace period: the time up to which it keeps those votes.
+    ///
+    /// `is_synced` is whether the replica has had the data of the network since its start.
     pub fn begin(
         &mut self,
         cx: &mut Context,
@@ -80,22 +95,28 @@ impl Fetch {
         is_synced: bool,
     ) -> Time {
         debug_assert!(self.running.is_none(), "a name has two waits");
-        let in_vain = self.ended.as_ref().filter(|_| self.missing().is_some());
+
+        // After a wait in vain, a claim that accepts an incomplete grant does not wait in full for
+        // the same writes again.
+        let in_vain = self.ended.as_ref().filter(|ended| ended.inherited.missing().is_some());
         let patience = match in_vain {
-            Some((_, inherited, _)) if !data.is_required => {
-                Patience::UsedUpFor(inherited.lacks.clone())
-            }
+            Some(ended) if !data.is_required => Patience::UsedUpFor(ended.inherited.lacks.clone()),
             _ => Patience::Full,
         };
-        let is_hopeless =
-            in_vain.is_some() && data.is_required || !is_synced && self.ended.is_none();
-        let poll = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
-        let grace = if is_hopeless {
+
+        // A waiter that is not expected to get the writes soon must not hold up the others. It only
+        // checks whether they are here. Any other one gets a period that grows with each return.
+        let is_retry = in_vain.is_some() && data.is_required;
+        let is_starting = !is_synced && self.ended.is_none();
+        let grace = if is_retry || is_starting {
             GLANCE
         } else {
-            GRACE.after(self.grace_periods) + poll + cx.quorum_allowance()
+            let poll_time = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
+            let period = GRACE.after(self.grace_periods);
+            self.grace_periods += 1;
+            period + poll_time + cx.quorum_allowance()
         };
-        self.grace_periods += u32::from(!is_hopeless);
+
         self.running = Some(Wait { token: held.token, last_token: inheritance.last_token });
         request(cx, held, inheritance, patience);
         cx.now() + grace
@@ -104,7 +125,7 @@ impl Fetch {
     /// Handles the end of a wait, if it is the one that goes on.
     pub fn end(&mut self, now: Time, token: FencingToken, inherited: &Inherited) {
         if let Some(wait) = self.running.take_if(|wait| wait.token == token) {
-            self.ended = Some((wait, inherited.clone(), now));
+            self.ended = Some(EndedWait { wait, inherited: inherited.clone(), at: now });
         }
     }
 
@@ -123,11 +144,6 @@ pub(super) fn request(
     inheritance: &Inheritance,
     patience: Patience,
 ) {
-    let Inheritance { needed, gap, .. } = inheritance;
-    cx.report(PeerEvent::NameWon(Box::new(WonName {
-        held,
-        needed: needed.clone(),
-        gap: *gap,
-        patience,
-    })));
+    let won = WonName { held, needed: inheritance.needed.clone(), gap: inheritance.gap, patience };
+    cx.report(PeerEvent::NameWon(Box::new(won)));
 }

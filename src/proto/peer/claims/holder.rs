@@ -1,4 +1,5 @@
-//! A name that a program holds: its renewals, its use of the store, and what it leaves to the next holder.
+//! A name that a program holds: its renewals, its use of the store, and what it leaves to the next
+//! holder.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +29,9 @@ use crate::proto::peer::order::grants::Inherited;
 pub(super) struct LocalWrites {
     /// The writes that the replica has confirmed or shown.
     pub shown: VersionVector,
-    /// The last write that it has accepted from a client. It may still wait for the disk.
+    /// The last write that the replica has accepted from a client. It may still wait for the disk.
     pub accepted: Option<Dot>,
-    /// The first own writes that do wait for it.
+    /// The first of this peer's own writes that wait for the disk.
     pub unconfirmed: VersionVector,
     pub is_disk_stalled: bool,
     /// The latest write that has given up the lost writes of all names.
@@ -57,19 +58,27 @@ pub(super) struct Held {
     /// The end of its time to live.
     pub ends: Option<Time>,
     pub renewals: Vec<Renewal>,
-    /// Whether the loss was reported. The name stays taken for the time that the holder was promised.
+    /// Whether the loss was reported. The name stays taken for the time that the holder was
+    /// promised.
     pub is_lost: bool,
     /// The state of the holder's work, if the holder has reported it.
     pub work: Option<Work>,
-    /// The last write that the replica had accepted at the grant. It is not the holder's, so the release names it only
-    /// once it is confirmed. Otherwise one write on a hung disk would hold up each lock that passes this peer.
+    /// The last write that the replica had accepted at the grant. It is not the holder's, so the
+    /// release names it only once it is confirmed. Otherwise one write on a hung disk would hold up
+    /// each lock that passes this peer.
     pub accepted_before: Option<Dot>,
     pub data: HolderData,
 }
 
 impl Held {
+    pub fn token(&self) -> FencingToken {
+        self.votes.token
+    }
+
+    /// The end of the votes, or of the time to live if that is earlier.
     pub fn valid_until(&self) -> Time {
-        self.ends.into_iter().fold(self.votes.valid_until(), Time::min)
+        let votes_end = self.votes.valid_until();
+        self.ends.map_or(votes_end, |ends| ends.min(votes_end))
     }
 
     fn need(&self, now: Time) -> Need {
@@ -79,74 +88,104 @@ impl Held {
 
     /// Reports to the program up to which time the claim is valid now.
     pub fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
-        let (name, token, until) = (Arc::clone(name), self.votes.token, self.valid_until());
-        cx.turn().reply(ClaimReply::Valid { name, token, until });
+        let name = Arc::clone(name);
+        cx.turn().reply(ClaimReply::Valid { name, token: self.token(), until: self.valid_until() });
     }
 
     /// Reports the end of the claim to the program, once. `what` is the event for the log.
     pub fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
-        if !std::mem::replace(&mut self.is_lost, true) {
-            log(cx, what, name, self.votes.token);
-            cx.turn().reply(ClaimReply::Lost { name: Arc::clone(name), token: self.votes.token });
-            for Renewal { command, .. } in self.renewals.drain(..) {
-                reply(cx, command, Err(ClaimError::Over));
-            }
+        if self.is_lost {
+            return;
+        }
+        self.is_lost = true;
+
+        log(cx, what, name, self.token());
+        cx.turn().reply(ClaimReply::Lost { name: Arc::clone(name), token: self.token() });
+        for Renewal { command, .. } in self.renewals.drain(..) {
+            reply(cx, command, Err(ClaimError::Over));
         }
     }
 
-    /// Answers the renewals of a time to live, and renews the votes. Returns the time at which that is due again.
+    /// Answers the commands that wait for a new time to live, and renews the votes at the seeds.
+    /// Returns the time at which that is due again.
     pub fn renew(&mut self, cx: &mut Context, name: &Arc<str>) -> Time {
+        // A lost grant only keeps the name taken for the time that its holder was promised.
         if self.is_lost {
             return self.valid_until();
         }
-        let (now, token) = (cx.now(), self.votes.token);
+
+        // A client is promised its time to live, so the votes have to cover it before the answer.
+        let now = cx.now();
         for renewal in std::mem::take(&mut self.renewals) {
             let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
             if self.votes.covers(now, need) {
-                (self.ends, self.command, self.is_remote) = (Some(now + renewal.ttl), None, true);
+                // From now on the grant goes by that time, and not by the command that has claimed
+                // it.
+                self.ends = Some(now + renewal.ttl);
+                self.command = None;
+                self.is_remote = true;
                 self.report_validity(cx, name);
-                reply(cx, renewal.command, Ok(token));
+                reply(cx, renewal.command, Ok(self.token()));
             } else if renewal.answer_by <= now {
                 reply(cx, renewal.command, Err(ClaimError::NoQuorum));
             } else {
                 self.renewals.push(renewal);
             }
         }
-        let next = self.votes.request(cx, name, self.need(now), !self.renewals.is_empty());
-        let answers = self.renewals.iter().map(|renewal| renewal.answer_by);
-        answers.fold(next.min(self.valid_until()), Time::min)
+
+        let is_awaited = !self.renewals.is_empty();
+        let next_request = self.votes.request(cx, name, self.need(now), is_awaited);
+        let deadlines = self.renewals.iter().map(|renewal| renewal.answer_by);
+        deadlines.fold(next_request.min(self.valid_until()), Time::min)
     }
 
-    /// The release of this holder.
+    /// The release of this holder, which the seeds keep for the next one. It shows whether the work
+    /// was finished, and which writes the next holder needs.
     pub fn release(&self, work: Work, local: &LocalWrites) -> Release {
+        // A holder that has not begun passes on how the holder before it has ended.
         let is_finished = match (work, self.data.inheritance.last_holder) {
-            _ if self.data.has_untold_loss => Some(false),
+            _ if self.data.has_unreported_loss => Some(false),
             (Work::Finished, _) | (Work::NotBegun, LastHolder::Released) => Some(true),
             (Work::Unfinished, _) | (Work::NotBegun, LastHolder::Lost) => Some(false),
             (Work::NotBegun, LastHolder::Unknown) => None,
         };
+
+        // If a needed write waits for a stalled disk, nobody will send it. The next holder then
+        // asks the members at once, instead of waiting for it.
         let mut needed = self.needed_next(work, local);
-        if needed.note_unconfirmed(&local.unconfirmed) {
-            // The next holder then asks the members at once, instead of waiting for a write that nobody will send.
-            needed.all |= local.is_disk_stalled;
+        let has_unconfirmed = needed.note_unconfirmed(&local.unconfirmed);
+        if has_unconfirmed && local.is_disk_stalled {
+            needed.all = true;
         }
-        Release { token: self.votes.token, needed, is_finished }
+
+        Release { token: self.token(), needed, is_finished }
     }
 
-    /// The writes that the next holder needs.
+    /// The writes that the next holder needs: those that this holder has inherited, and those that
+    /// it may have made or read.
     fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
         let HolderData { inherited, is_ordered, was_refused, was_served, .. } = &self.data;
+
+        // A holder that has run with an ordered grant has accepted that writes may be missing,
+        // unless the store has refused it for that. Any other holder passes on all that it was
+        // given. But missing writes from before an operator's write-off are needed only if a member
+        // has them.
         let has_used_order = *is_ordered && work != Work::NotBegun;
+        let lacks_written_off =
+            !inherited.lacks.is_empty() && inherited.given.is_written_off(local.write_off.as_ref());
         let mut needed = if has_used_order && !was_refused {
             inherited.accepted.clone()
-        } else if !inherited.lacks.is_empty()
-            && inherited.given.is_written_off(local.write_off.as_ref())
-        {
+        } else if lacks_written_off {
             NeededWrites::of_all_members(VersionVector::new())
         } else {
             inherited.given.clone()
         };
-        // The writes that may be on no second disk. Only a release that names them lets the next holder notice their loss.
+
+        // This peer does not know which writes were the holder's. So it names all that it has shown
+        // to clients, and the last one that it has accepted during the grant.
+        //
+        // `at_risk` has the writes that may be on no second disk. Only a release that names them
+        // lets the next holder notice their loss.
         let mut at_risk = VersionVector::new();
         if has_used_order || *was_served {
             needed.past.merge(&local.shown);
@@ -156,25 +195,38 @@ impl Held {
                 at_risk.add(accepted);
             }
         }
+
+        // A past that does not name the write-off would count as written off itself.
+        let has_past = !needed.past.is_empty() || !at_risk.is_empty();
         if let Some(write_off) = &local.write_off
-            && !(needed.past.is_empty() && at_risk.is_empty())
+            && has_past
         {
             at_risk.add(write_off);
         }
         needed.past.merge(&at_risk);
-        if needed.is_sane() {
-            return needed;
-        }
-        let lacking =
-            inherited.lacks.iter().filter(|(replica, count)| needed.past.get(replica) >= *count);
-        for (replica, count) in lacking.take(MAX_PAST - at_risk.len()) {
-            at_risk.raise(replica, count);
-        }
-        let mut cut = NeededWrites::of_all_members(at_risk);
-        cut.unconfirmed = needed.unconfirmed;
-        cut.forget_needless_notes();
-        cut
+
+        if needed.is_sane() { needed } else { shortened(needed, at_risk, &inherited.lacks) }
     }
+}
+
+/// Replaces needed writes that are too many for a release by "each write that a member has".
+///
+/// That would hide the loss of a write that no member has. So the result still names the writes
+/// `at_risk`, and as many of those that this peer `lacks` as there is room for.
+fn shortened(
+    needed: NeededWrites,
+    mut at_risk: VersionVector,
+    lacks: &VersionVector,
+) -> NeededWrites {
+    let still_needed = lacks.iter().filter(|(replica, count)| needed.past.get(replica) >= *count);
+    for (replica, count) in still_needed.take(MAX_PAST - at_risk.len()) {
+        at_risk.raise(replica, count);
+    }
+
+    let mut short = NeededWrites::of_all_members(at_risk);
+    short.unconfirmed = needed.unconfirmed;
+    short.forget_needless_notes();
+    short
 }
 
 /// The writes of the last holders, as far as the present holder has them.
@@ -185,12 +237,15 @@ pub(in crate::proto::peer) struct HolderData {
     is_ordered: bool,
     /// Set while the members are being asked again for those writes.
     asking: Option<Patience>,
-    /// Whether its last request to the store was refused for lack of them. It has then not accepted their loss.
+    /// Whether the holder's last request to the store was refused for lack of those writes. It has
+    /// then not accepted their loss.
     was_refused: bool,
-    /// Whether the store has served it. The release then names this peer's writes, whatever else the holder has declared.
+    /// Whether the store has served the holder. The release then names this peer's writes, whatever
+    /// else the holder has declared.
     was_served: bool,
-    /// Whether a write was left behind only after the grant. The next holder is told instead.
-    has_untold_loss: bool,
+    /// Whether a write was left behind only after the grant. The next holder gets the warning
+    /// instead.
+    has_unreported_loss: bool,
 }
 
 impl HolderData {
@@ -202,7 +257,7 @@ impl HolderData {
             asking: None,
             was_refused: false,
             was_served: false,
-            has_untold_loss: false,
+            has_unreported_loss: false,
         }
     }
 
@@ -213,13 +268,15 @@ impl HolderData {
         }
     }
 
-    /// Asks the members again before a request to the store is refused. The missing writes may be lost by now, or a
-    /// silent member may have been removed.
+    /// Asks the members again before a request to the store is refused. The missing writes may be
+    /// lost by now, or a silent member may have been removed.
     pub fn ask_before_refusal(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) {
+        // The refusal is noted now, because the grant may end while the request waits.
+        self.was_refused = self.inherited.is_behind(store);
+
+        // Writes that are known to be lost stay so, unless an operator has written them off.
         let is_final = self.inherited.missing().is_some_and(|missing| missing.are_lost)
             && !self.inherited.given.is_written_off(store.write_off().as_ref());
-        // The grant may end while the request waits.
-        self.was_refused = self.inherited.is_behind(store);
         if self.was_refused && !is_final && !self.is_polling() {
             self.ask(cx, held, Patience::PollOnly);
         }
@@ -242,23 +299,28 @@ impl HolderData {
         self.asking == Some(Patience::PollOnly)
     }
 
+    /// Takes the outcome of asking the members again after the grant.
     pub fn answered(&mut self, inherited: Inherited) {
-        self.has_untold_loss |=
-            inherited.has_left_write_behind && self.inheritance.last_holder != LastHolder::Lost;
-        (self.inherited, self.asking) = (inherited, None);
+        let was_warned = self.inheritance.last_holder == LastHolder::Lost;
+        self.has_unreported_loss |= inherited.has_left_write_behind && !was_warned;
+        self.inherited = inherited;
+        self.asking = None;
     }
 
-    /// Goes on without the missing writes that no member has. A missing write stands for earlier ones, which are unknown
-    /// here. So the holder needs each write that a member has instead. Returns false if no write is known to be missing.
+    /// Goes on without the missing writes that no member has. Returns false if no write is known to
+    /// be missing.
     pub fn give_up_lost(&mut self, cx: &mut Context, held: &HeldName, store: &StoreState) -> bool {
-        let lacks_some = !store.covers(&self.inherited.lacks);
-        if lacks_some {
-            self.stop_asking(cx, held.token);
-            self.inheritance.needed = NeededWrites::of_all_members(self.inherited.had.clone());
-            self.inherited = Inherited::unasked(cx.me(), self.inheritance.needed.clone());
-            log(cx, GIVEN_UP, &held.name, held.token);
+        if store.covers(&self.inherited.lacks) {
+            return false;
         }
-        lacks_some
+        self.stop_asking(cx, held.token);
+
+        // A missing write also stands for the earlier writes that it depends on, which are unknown
+        // here. So the holder needs each write that a member has instead.
+        self.inheritance.needed = NeededWrites::of_all_members(self.inherited.had.clone());
+        self.inherited = Inherited::unasked(cx.me(), self.inheritance.needed.clone());
+        log(cx, GIVEN_UP, &held.name, held.token);
+        true
     }
 
     pub fn has_silent(&self) -> bool {
@@ -270,7 +332,8 @@ impl HolderData {
         if self.inherited.is_behind(store) { self.inherited.missing() } else { None }
     }
 
-    /// Fails unless this replica has the writes of the last holders.
+    /// Checks a holder's request to the store. It fails unless this replica has the writes of the
+    /// last holders. The outcome is noted, because it decides what the release passes on.
     pub fn check(
         &mut self,
         cx: &mut Context,
@@ -278,18 +341,26 @@ impl HolderData {
         store: &StoreState,
     ) -> Result<(), StoreError> {
         self.was_refused = self.inherited.is_behind(store);
-        if let Some(missing) = self.missing(store).filter(|missing| missing.are_lost) {
+        self.was_served |= !self.was_refused;
+
+        // Waiting does not bring lost writes back, so the operator is advised what does help.
+        if let Some(missing) = self.missing(store)
+            && missing.are_lost
+        {
             let restart = if missing.are_writers_back {
                 ""
             } else {
                 "start the writer again with its data, or "
             };
-            let (reason, advice) =
-                (missing.to_string(), [restart, advice::GIVE_UP_WRITES].concat());
-            let keys = vec![("name", name.to_owned()), ("reason", reason), ("advice", advice)];
+            let advice = [restart, advice::GIVE_UP_WRITES].concat();
+            let keys = vec![
+                ("name", name.to_owned()),
+                ("reason", missing.to_string()),
+                ("advice", advice),
+            ];
             cx.warn_once("writes of the last holder are lost", keys);
         }
-        self.was_served |= !self.was_refused;
+
         if self.was_refused { Err(StoreError::Behind) } else { Ok(()) }
     }
 }

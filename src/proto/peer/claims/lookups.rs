@@ -1,7 +1,8 @@
 //! Finds out which members hold names, once or after each change.
 //!
-//! A claim is reported if a quorum of seeds has voted for it. If the seeds that answer leave that open,
-//! it is reported only if its peer has renewed a vote as the holder. So no mere candidate is reported.
+//! A claim is reported if a quorum of seeds has voted for it. If the seeds that answer leave that
+//! open, it is reported only if its peer has renewed a vote as the holder. So no mere candidate is
+//! reported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +23,36 @@ const DISAGREEMENT: Duration = Duration::from_millis(250);
 /// Interval at which a watch is renewed at the seeds.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The last report of one seed.
+#[derive(Debug)]
+struct SeedReport {
+    at: Time,
+    votes: Vec<ReportedVote>,
+}
+
+/// The reported votes for one claim.
+struct Tally<'a> {
+    claim: &'a NamedClaim,
+    votes: usize,
+    /// Whether its peer has renewed one of them as the holder.
+    is_renewed: bool,
+}
+
+/// The holders according to the reports so far.
+struct Holders {
+    claims: Vec<NamedClaim>,
+    /// Whether the seeds that have not reported could change that.
+    is_open: bool,
+}
+
+/// One command that asks for holders. A *watch* goes on, and replies again after each change.
 #[derive(Debug)]
 struct Lookup {
     command: RequestId,
     /// None for all names.
     name: Option<Arc<str>>,
     watches: bool,
-    /// The last report of each seed, and its time.
-    reports: SortedMap<Addr, (Time, Vec<ReportedVote>)>,
+    reports: SortedMap<Addr, SeedReport>,
     /// Time at which the lookup fails without a quorum.
     deadline: Time,
     /// Time since which the reports of a quorum leave a claim open.
@@ -41,59 +64,95 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// The claims according to the reports, and whether the remaining seeds could change that.
-    fn claims(&self, cx: &Context, flaw: ClaimFlaw) -> (Vec<NamedClaim>, bool) {
-        let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
-        let mut tally: SortedMap<_, (usize, bool, &NamedClaim)> = SortedMap::new();
-        for ReportedVote { claim, is_renewed } in self.reports.values().flat_map(|(_, votes)| votes)
+    /// Finds the claims that hold their names, by counting the votes in the seeds' reports.
+    fn holders(&self, cx: &Context, flaw: ClaimFlaw) -> Holders {
+        let mut tallies = SortedMap::new();
+        for ReportedVote { claim, is_renewed } in
+            self.reports.values().flat_map(|report| &report.votes)
         {
             let key = (&claim.name, claim.token, claim.holder);
-            let votes = tally.entry(key).or_insert((0, false, claim));
-            (votes.0, votes.1) = (votes.0 + 1, votes.1 || *is_renewed);
+            let tally = tallies.entry(key).or_insert(Tally { claim, votes: 0, is_renewed: false });
+            tally.votes += 1;
+            tally.is_renewed |= *is_renewed;
         }
-        let (mut claims, mut is_open) = (SortedMap::new(), false);
-        for (votes, is_renewed, claim) in tally.into_values() {
-            let may_have_quorum = votes < cx.quorum() && votes + silent >= cx.quorum();
+
+        let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
+        let mut claims = SortedMap::new();
+        let mut is_open = false;
+        for Tally { claim, votes, is_renewed } in tallies.into_values() {
+            let has_quorum = votes >= cx.quorum();
+            let may_have_quorum = !has_quorum && votes + silent >= cx.quorum();
             is_open |= may_have_quorum;
-            if votes >= cx.quorum()
-                || may_have_quorum && is_renewed
-                || flaw == ClaimFlaw::ListsCandidates
-            {
-                // Of two claims of a name, the one with the greater token comes later.
+
+            // If the silent seeds would decide, a renewal shows that the claim is no mere
+            // candidate.
+            let is_holder = has_quorum || (may_have_quorum && is_renewed);
+            if is_holder || flaw == ClaimFlaw::ListsCandidates {
+                // Of two claims of a name, the one with the greater token comes later, and stays.
                 claims.insert(&claim.name, claim);
             }
         }
-        (claims.into_values().cloned().collect(), is_open)
+
+        Holders { claims: claims.into_values().cloned().collect(), is_open }
     }
 
-    /// The result, if the reports are enough or the time is over.
+    /// The claims that hold their names, or the error if no quorum has reported in time. None while
+    /// the lookup still waits for seeds.
     fn result(
         &mut self,
         cx: &Context,
         flaw: ClaimFlaw,
     ) -> Option<Result<Vec<NamedClaim>, ClaimError>> {
-        let (now, seeds, answer_time) = (cx.now(), cx.config.network.seeds(), answer_time(cx));
-        self.reports.retain(|seed, (at, _)| seeds.contains(seed) && now < *at + answer_time);
+        let now = cx.now();
+        let seeds = cx.config.network.seeds();
+        let max_age = answer_time(cx);
+        self.reports.retain(|seed, report| seeds.contains(seed) && now < report.at + max_age);
         if self.reports.len() < cx.quorum() {
             self.open_since = None;
             return (self.deadline <= now).then_some(Err(ClaimError::NoQuorum));
         }
-        let (claims, is_open) = self.claims(cx, flaw);
+
+        // If the reports of a quorum leave a claim open, the remaining seeds get a short time.
+        let Holders { claims, is_open } = self.holders(cx, flaw);
         track_since(&mut self.open_since, is_open, now);
-        self.open_since.is_none_or(|since| since + DISAGREEMENT <= now).then_some(Ok(claims))
+        let is_decided = self.open_since.is_none_or(|since| since + DISAGREEMENT <= now);
+        is_decided.then_some(Ok(claims))
     }
 
+    /// Replies with a result, unless the last reply had the same holder's token or the same error.
+    fn reply_if_changed(&mut self, cx: &mut Context, claims: Result<Vec<NamedClaim>, ClaimError>) {
+        let outcome = match &claims {
+            Ok(claims) => Ok(claims.first().map(|claim| claim.token)),
+            Err(error) => Err(error.clone()),
+        };
+        if self.reported.as_ref() != Some(&outcome) {
+            self.reported = Some(outcome);
+            cx.turn().reply(ClaimReply::Found { request: self.command, claims });
+        }
+    }
+
+    /// Requests the reports that are missing. A watch is renewed at all seeds.
     fn request(&mut self, cx: &mut Context, number: u64) {
         let has_quorum = self.reports.len() >= cx.quorum();
         self.next = cx.now() + if has_quorum { WATCH_INTERVAL } else { REPEAT };
+
         for seed in cx.config.network.seeds().to_vec() {
+            if !self.watches && self.reports.contains_key(&seed) {
+                continue;
+            }
             let request = match self.name.clone() {
-                _ if !self.watches && self.reports.contains_key(&seed) => continue,
                 Some(name) => ToVoter::Read { name, number, watches: self.watches },
                 None => ToVoter::List { number },
             };
             send(cx, seed, request);
         }
+    }
+
+    /// The time of the next request, or an earlier one at which a wait for seeds ends.
+    fn wake_at(&self, now: Time) -> Time {
+        let disagreement_ends = self.open_since.map(|since| since + DISAGREEMENT);
+        let ends = [Some(self.deadline), disagreement_ends].into_iter().flatten();
+        ends.filter(|at| now < *at).fold(self.next, Time::min)
     }
 }
 
@@ -137,7 +196,7 @@ impl Lookups {
     /// Keeps a report for the next `wake`. Returns it if it belongs to no lookup.
     pub fn reported(&mut self, now: Time, seed: Addr, report: Report) -> Option<Report> {
         let Some(lookup) = self.open.get_mut(&report.number) else { return Some(report) };
-        lookup.reports.insert(seed, (now, report.votes));
+        lookup.reports.insert(seed, SeedReport { at: now, votes: report.votes });
         self.timers.set(report.number, now);
         None
     }
@@ -151,24 +210,20 @@ impl Lookups {
         let now = cx.now();
         while let Some((_, number)) = self.timers.due(now) {
             let Some(lookup) = self.open.get_mut(&number) else { continue };
+
+            // A result ends a lookup, but not a watch.
             if let Some(claims) = lookup.result(cx, flaw) {
-                let first = |claims: &Vec<NamedClaim>| claims.first().map(|claim| claim.token);
-                let news = Some(claims.as_ref().map(first).map_err(Clone::clone));
-                if std::mem::replace(&mut lookup.reported, news.clone()) != news {
-                    cx.turn().reply(ClaimReply::Found { request: lookup.command, claims });
-                }
+                lookup.reply_if_changed(cx, claims);
                 if !lookup.watches {
                     self.open.remove(&number);
                     continue;
                 }
             }
+
             if lookup.next <= now {
                 lookup.request(cx, number);
             }
-            let times =
-                [Some(lookup.deadline), lookup.open_since.map(|since| since + DISAGREEMENT)];
-            let times = times.into_iter().flatten().filter(|at| now < *at);
-            self.timers.set(number, times.fold(lookup.next, Time::min));
+            self.timers.set(number, lookup.wake_at(now));
         }
     }
 }

@@ -322,7 +322,7 @@ impl PeerClaims {
                 self.change(cx, &name, |claims, cx, _| claims.not_free(cx, seed, token));
             }
             ToClaimant::Released { name, token } => {
-                self.common.releases.acknowledged(cx, seed, (name, token));
+                self.common.releases.acknowledged(cx, seed, name, token);
             }
             ToClaimant::Free { name, .. } => {
                 self.change(cx, &name, |claims, _, _| claims.ask_anew(now))

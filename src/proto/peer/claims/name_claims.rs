@@ -430,7 +430,7 @@ impl NameClaims {
         common.last_ticket = common.last_ticket.max(report.last_ticket);
         let answered = self.answered.entry(seed).or_default();
         *answered = report.number.max(*answered);
-        self.ticket.heard_from(now, seed);
+        self.ticket.note_answer(now, seed);
     }
 
     pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {

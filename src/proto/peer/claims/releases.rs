@@ -19,8 +19,19 @@ use crate::proto::peer::context::Context;
 /// it, the release that would be dropped next is dropped at once.
 const MAX_RELEASES: usize = 2 * MAX_NAMES;
 
-/// A name and a token.
-type Key = (Arc<str>, FencingToken);
+/// The claim that a release ends.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    name: Arc<str>,
+    token: FencingToken,
+}
+
+/// A release that has named writes of this peer which still wait for the disk.
+#[derive(Debug)]
+struct EarlyRelease {
+    release: Release,
+    lease: Duration,
+}
 
 #[derive(Debug)]
 struct OpenRelease {
@@ -37,14 +48,15 @@ pub(super) struct Releases {
     unconfirmed: SortedSet<Key>,
     /// The time at which each release is dropped.
     expiries: Timers<Key>,
-    /// For each name the last release, if it has named writes of this peer that wait for the disk.
-    early: SortedMap<Arc<str>, (Release, Duration)>,
+    /// For each name the last release, if it has to be repeated when writes reach the disk.
+    early: SortedMap<Arc<str>, EarlyRelease>,
     /// Time of the next repetition.
     next: Time,
 }
 
 impl Releases {
-    /// Ends the votes for a token at all seeds.
+    /// Ends the votes for a token at all seeds. `held` is what a holder leaves to the next one, and
+    /// None if a candidate withdraws.
     pub fn release(
         &mut self,
         cx: &mut Context,
@@ -52,54 +64,71 @@ impl Releases {
         lease: &Lease,
         held: Option<Release>,
     ) {
-        match &held {
-            Some(release)
-                if !release.needed.unconfirmed.is_empty() && self.early.len() < MAX_RELEASES =>
-            {
-                self.early.insert(Arc::clone(name), (release.clone(), lease.longest));
+        // A release that names unconfirmed writes is kept for `amend`. It replaces an earlier one.
+        if let Some(release) = &held {
+            let has_unconfirmed = !release.needed.unconfirmed.is_empty();
+            if has_unconfirmed && self.early.len() < MAX_RELEASES {
+                let early = EarlyRelease { release: release.clone(), lease: lease.longest };
+                self.early.insert(Arc::clone(name), early);
+            } else {
+                self.early.remove(name);
             }
-            Some(_) => drop(self.early.remove(name)),
-            None => {}
         }
-        self.open(cx, (Arc::clone(name), lease.token), lease.longest, held);
+
+        let key = Key { name: Arc::clone(name), token: lease.token };
+        self.open(cx, key, lease.longest, held);
     }
 
-    /// Repeats each release of which further writes of this peer are on disk now. Their clients rely on them from now
-    /// on, so the next holder must not go on without them.
+    /// Repeats each release of which further writes of this peer are on disk now. Their clients
+    /// rely on them from now on, so the next holder must not go on without them.
     ///
     /// `before` and `now` are the first own writes that wait for the disk.
     pub fn amend(&mut self, cx: &mut Context, before: &VersionVector, now: &VersionVector) {
-        for (name, (mut release, lease)) in std::mem::take(&mut self.early) {
-            let named = release.needed.unconfirmed.clone();
+        for (name, EarlyRelease { mut release, lease }) in std::mem::take(&mut self.early) {
+            let last_sent = release.needed.unconfirmed.clone();
+
+            // The entries for this peer's own writes are made anew. Those of other writers stay.
             release.needed.unconfirmed.retain(|replica, _| before.get(replica) == 0);
-            if release.needed.note_unconfirmed(now) {
-                self.early.insert(Arc::clone(&name), (release.clone(), lease));
+            let still_waits = release.needed.note_unconfirmed(now);
+            if still_waits {
+                self.early
+                    .insert(Arc::clone(&name), EarlyRelease { release: release.clone(), lease });
             }
-            if release.needed.unconfirmed != named {
-                self.open(cx, (name, release.token), lease, Some(release));
+
+            if release.needed.unconfirmed != last_sent {
+                self.open(cx, Key { name, token: release.token }, lease, Some(release));
             }
         }
     }
 
+    /// Sends a release to all seeds, and keeps it until they have acknowledged it or it expires.
     fn open(&mut self, cx: &mut Context, key: Key, lease: Duration, held: Option<Release>) {
         // The release of a held name also ends this peer's earlier claims of it.
         if held.is_some() {
-            let earlier = self.open.range((Arc::clone(&key.0), FencingToken(0))..key.clone());
+            let lowest = Key { name: Arc::clone(&key.name), token: FencingToken(0) };
+            let earlier = self.open.range(lowest..key.clone());
             for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 self.remove(&key);
             }
         }
+
+        // A full table drops the release that would expire next.
         if self.open.len() >= MAX_RELEASES
             && let Some((_, first)) = self.expiries.due(Time::from_micros(u64::MAX))
         {
             self.remove(&first);
         }
+
+        // All releases without a quorum share one timer for repetitions.
         if self.unconfirmed.is_empty() {
             self.next = cx.now() + REPEAT;
         }
-        // Seeds that are down count the lease anew when they start.
-        self.expiries.set(key.clone(), cx.now() + lease + LEASES.1);
         self.unconfirmed.insert(key.clone());
+
+        // The release outlasts its lease, because seeds that are down count the lease anew when
+        // they start.
+        self.expiries.set(key.clone(), cx.now() + lease + LEASES.1);
+
         let release = OpenRelease { held, lease, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
@@ -113,7 +142,7 @@ impl Releases {
 
     /// Sends a release to the seeds that have not acknowledged it, or to `only` one of them.
     fn send(&self, cx: &mut Context, key: &Key, only: Option<Addr>) {
-        let (name, token) = key;
+        let Key { name, token } = key;
         let Some(OpenRelease { held, acknowledged, .. }) = self.open.get(key) else { return };
         for seed in cx.config.network.seeds().to_vec() {
             if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {
@@ -127,9 +156,13 @@ impl Releases {
         }
     }
 
-    pub fn acknowledged(&mut self, cx: &Context, seed: Addr, key: Key) {
+    /// Handles a seed that has a release on its disk. Once a quorum has it, the release is kept for
+    /// the other seeds for only one more lease.
+    pub fn acknowledged(&mut self, cx: &Context, seed: Addr, name: Arc<str>, token: FencingToken) {
+        let key = Key { name, token };
         let Some(release) = self.open.get_mut(&key) else { return };
         release.acknowledged.insert(seed);
+
         let seeds = cx.config.network.seeds();
         let count = seeds.iter().filter(|seed| release.acknowledged.contains(seed)).count();
         if count == seeds.len() {
@@ -141,7 +174,9 @@ impl Releases {
 
     /// Repeats the releases that may have been lost with an earlier connection.
     pub fn seed_connected(&self, cx: &mut Context, seed: Addr) {
-        self.open.keys().for_each(|key| self.send(cx, key, Some(seed)));
+        for key in self.open.keys() {
+            self.send(cx, key, Some(seed));
+        }
     }
 
     pub fn wake_at(&self) -> Option<Time> {
@@ -149,10 +184,12 @@ impl Releases {
         self.expiries.next().into_iter().chain(repetition).min()
     }
 
+    /// Drops the releases that have expired, and repeats one that no quorum has acknowledged.
     pub fn wake(&mut self, cx: &mut Context) {
         while let Some((_, key)) = self.expiries.due(cx.now()) {
             self.remove(&key);
         }
+
         // One release is enough to open a connection, or to find that one is dead.
         if self.next <= cx.now()
             && let Some(key) = self.unconfirmed.first()

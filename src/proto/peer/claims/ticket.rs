@@ -12,7 +12,7 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::claims::ClaimError;
-use crate::proto::message::claims::{LineState, REPEAT, Ticket, ToVoter};
+use crate::proto::message::claims::{FencingToken, LineState, REPEAT, Ticket, ToVoter};
 use crate::proto::peer::context::Context;
 
 /// Silence after which a seed no longer counts as reached. It covers two repetitions of the ticket.
@@ -23,9 +23,9 @@ const STUCK: Duration = Duration::from_millis(300);
 /// Interval of requests while a caller that does not wait needs an answer.
 const HURRIED: Duration = Duration::from_millis(25);
 
-/// The time from which a seed counts as silent, if its last answer arrived at `heard`.
-fn silent_at(cx: &Context, seed: &Addr, heard: Time) -> Time {
-    heard + SEED_SILENCE + cx.limits.allowance(seed)
+/// The time from which a seed counts as silent, if its last answer arrived at `answered`.
+fn silent_at(cx: &Context, seed: &Addr, answered: Time) -> Time {
+    answered + SEED_SILENCE + cx.limits.allowance(seed)
 }
 
 /// How a claim waits in line.
@@ -38,12 +38,22 @@ pub(super) enum Stance {
     Aside,
 }
 
+/// How well a seed's answer explains a refusal. A later variant is the better reason.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Weight {
+    /// Another peer is first in line, or a candidate.
+    Rival,
+    Full,
+    /// Of several votes, the one with the greatest token is the holder's.
+    Vote(FencingToken),
+}
+
 /// The ticket of this peer's first waiting claim of a name.
 #[derive(Debug, Default)]
 pub(super) struct OwnTicket {
     ticket: Option<Ticket>,
     /// The time of the last answer of each seed that is ready.
-    heard: SortedMap<Addr, Time>,
+    last_answers: SortedMap<Addr, Time>,
     /// The last answer of each seed for this ticket.
     states: SortedMap<Addr, LineState>,
     /// The seeds in whose lines this peer stands.
@@ -56,16 +66,16 @@ pub(super) struct OwnTicket {
 
 impl OwnTicket {
     /// Notes an answer of a seed that is ready.
-    pub fn heard_from(&mut self, now: Time, seed: Addr) {
-        self.heard.insert(seed, now);
+    pub fn note_answer(&mut self, now: Time, seed: Addr) {
+        self.last_answers.insert(seed, now);
     }
 
     /// Handles a seed's answer about its line.
     pub fn answered(&mut self, now: Time, seed: Addr, ticket: Ticket, state: LineState) {
         if state == LineState::Unready {
-            self.heard.remove(&seed);
+            self.last_answers.remove(&seed);
         } else {
-            self.heard_from(now, seed);
+            self.note_answer(now, seed);
         }
         if self.ticket == Some(ticket) {
             self.states.insert(seed, state);
@@ -78,13 +88,14 @@ impl OwnTicket {
         self.sent = None;
     }
 
+    /// The seeds that are ready, and have answered lately.
     fn reached(&self, cx: &Context) -> impl Iterator<Item = Addr> {
-        let is_reached = |seed: &Addr| {
-            self.heard.get(seed).is_some_and(|at| cx.now() < silent_at(cx, seed, *at))
-        };
-        cx.config.network.seeds().iter().copied().filter(is_reached)
+        cx.config.network.seeds().iter().copied().filter(|seed| {
+            self.last_answers.get(seed).is_some_and(|at| cx.now() < silent_at(cx, seed, *at))
+        })
     }
 
+    /// The last answer for this ticket of each seed that is reached.
     fn states(&self, cx: &Context) -> impl Iterator<Item = (Addr, LineState)> {
         self.reached(cx).filter_map(|seed| Some((seed, *self.states.get(&seed)?)))
     }
@@ -102,12 +113,21 @@ impl OwnTicket {
 
     /// Why the name cannot be granted now, whatever the remaining seeds answer.
     pub fn obstacle(&self, cx: &Context) -> Option<ClaimError> {
+        // A quorum can do without this number of seeds.
         let spare = cx.config.network.seeds().len() - cx.quorum();
-        let count =
-            |is: fn(LineState) -> bool| self.states(cx).filter(|(_, state)| is(*state)).count();
-        let is_refused = count(|state| matches!(state, LineState::Voted { .. })) > spare
-            || count(|state| state == LineState::Full) > spare;
-        Some(self.refusal(cx)).filter(|error| is_refused && *error != ClaimError::NoQuorum)
+        let is_taken =
+            self.states(cx).filter(|(_, state)| matches!(state, LineState::Voted { .. })).count()
+                > spare;
+        let is_full =
+            self.states(cx).filter(|(_, state)| *state == LineState::Full).count() > spare;
+        if !is_taken && !is_full {
+            return None;
+        }
+
+        match self.refusal(cx) {
+            ClaimError::NoQuorum => None,
+            reason => Some(reason),
+        }
     }
 
     /// Whether a quorum of seeds answers.
@@ -121,14 +141,13 @@ impl OwnTicket {
             && self.states(cx).any(|(_, state)| matches!(state, LineState::Candidate { .. }))
     }
 
-    /// The reason for a caller whose time is over.
+    /// The error for a caller whose time is over: the best reason in the answers of the seeds.
     pub fn refusal(&self, cx: &Context) -> ClaimError {
         let reasons = self.states(cx).filter_map(|(_, state)| match state {
-            // Of several votes, the one with the greatest token is the holder's.
-            LineState::Voted { by, token } => Some(((2, token.0), ClaimError::Held { by })),
-            LineState::Full => Some(((1, 0), ClaimError::Full)),
+            LineState::Voted { by, token } => Some((Weight::Vote(token), ClaimError::Held { by })),
+            LineState::Full => Some((Weight::Full, ClaimError::Full)),
             LineState::Behind { by } | LineState::Candidate { by, .. } if by != cx.me() => {
-                Some(((0, 0), ClaimError::Held { by }))
+                Some((Weight::Rival, ClaimError::Held { by }))
             }
             _ => None,
         });
@@ -139,8 +158,9 @@ impl OwnTicket {
         }
     }
 
-    /// Brings the seeds' lines up to date, and returns the time at which that is due again. `ticket` is
-    /// that of the claim that is served next.
+    /// Brings this peer's place in the seeds' lines up to date, and returns the time at which that
+    /// is due again. `ticket` is that of the claim that is served next, or None if no claim needs a
+    /// place.
     pub fn update(
         &mut self,
         cx: &mut Context,
@@ -149,45 +169,72 @@ impl OwnTicket {
         stance: Stance,
         flaw: ClaimFlaw,
     ) -> Option<Time> {
-        let wait = |ticket, stands| ToVoter::Wait { name: Arc::clone(name), ticket, stands };
-        let before = std::mem::replace(&mut self.ticket, ticket);
-        if before != ticket {
-            self.ask_anew();
-        }
-        if let Some(before) = before
-            && (ticket.is_none() || ticket != Some(before) && stance == Stance::Aside)
-        {
-            for seed in std::mem::take(&mut self.stands_at) {
-                send(cx, seed, wait(before, false));
-            }
-        }
+        self.replace_ticket(cx, name, ticket, stance);
         let ticket = ticket?;
-        let (now, interval) = (cx.now(), if stance == Stance::Hurried { HURRIED } else { REPEAT });
-        let is_free = |state| matches!(state, LineState::Turn { .. } | LineState::Behind { .. });
-        let free: Vec<Addr> =
-            self.states(cx).filter(|(_, state)| is_free(*state)).map(|(seed, _)| seed).collect();
-        let is_stuck = (1..cx.quorum()).contains(&free.len());
+        let now = cx.now();
+
+        // If the name is free at some seeds but not at a quorum, this peer cannot win. After a
+        // short time it steps aside at those seeds, so that it blocks no other waiter there.
+        let free = self.states(cx).filter(|(_, state)| {
+            matches!(state, LineState::Turn { .. } | LineState::Behind { .. })
+        });
+        let free_at: Vec<Addr> = free.map(|(seed, _)| seed).collect();
+        let is_stuck = (1..cx.quorum()).contains(&free_at.len());
         track_since(&mut self.stuck_since, is_stuck, now);
-        let steps_aside = self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
-        let is_aside = steps_aside.is_some_and(|at| at <= now);
+        let steps_aside_at =
+            self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
+        let has_stepped_aside = steps_aside_at.is_some_and(|at| at <= now);
+
+        // Nor can it win without a quorum, so it then stands in no line. A seed gets each change at
+        // once. The ticket is also repeated regularly, which shows that this waiter still runs.
         let may_stand = self.has_quorum(cx) && stance != Stance::Aside;
+        let interval = if stance == Stance::Hurried { HURRIED } else { REPEAT };
         let is_due = self.sent.is_none_or(|sent| sent + interval <= now);
         for seed in cx.config.network.seeds().to_vec() {
-            let stands = may_stand && !(is_aside && free.contains(&seed))
-                || flaw == ClaimFlaw::StandsWithoutQuorum;
-            let has_changed = match stands {
-                true => self.stands_at.insert(seed),
-                false => self.stands_at.remove(&seed),
-            };
+            let is_aside_here = has_stepped_aside && free_at.contains(&seed);
+            let stands = (may_stand && !is_aside_here) || flaw == ClaimFlaw::StandsWithoutQuorum;
+            let has_changed =
+                if stands { self.stands_at.insert(seed) } else { self.stands_at.remove(&seed) };
             if is_due || has_changed {
-                send(cx, seed, wait(ticket, stands));
+                send(cx, seed, ToVoter::Wait { name: Arc::clone(name), ticket, stands });
             }
         }
         if is_due {
             self.sent = Some(now);
         }
-        let sent = *self.sent.get_or_insert(now);
-        let silences = self.heard.iter().map(|(seed, at)| silent_at(cx, seed, *at));
-        silences.chain(steps_aside).chain([sent + interval]).filter(|at| now < *at).min()
+
+        // The next update is due when a seed falls silent, this peer steps aside, or it repeats.
+        let repeats_at = *self.sent.get_or_insert(now) + interval;
+        let silences = self.last_answers.iter().map(|(seed, at)| silent_at(cx, seed, *at));
+        silences.chain(steps_aside_at).chain([repeats_at]).filter(|at| now < *at).min()
+    }
+
+    /// Sets the ticket that is served next. The former one leaves the seeds' lines, unless a new
+    /// one is going to stand there instead.
+    fn replace_ticket(
+        &mut self,
+        cx: &mut Context,
+        name: &Arc<str>,
+        ticket: Option<Ticket>,
+        stance: Stance,
+    ) {
+        let former = std::mem::replace(&mut self.ticket, ticket);
+        if former == ticket {
+            return;
+        }
+        self.ask_anew();
+
+        let has_successor = ticket.is_some() && stance != Stance::Aside;
+        if let Some(former) = former
+            && !has_successor
+        {
+            for seed in std::mem::take(&mut self.stands_at) {
+                send(
+                    cx,
+                    seed,
+                    ToVoter::Wait { name: Arc::clone(name), ticket: former, stands: false },
+                );
+            }
+        }
     }
 }

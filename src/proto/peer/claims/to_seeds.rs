@@ -7,7 +7,8 @@ use crate::proto::message::claims::{ANSWER_TIMEOUT, ToVoter};
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
-/// The time in which a quorum has to answer. It allows for a ticket, a line, two votes and some lost packets.
+/// The time in which a quorum has to answer. It allows for a ticket, a line, two votes and some
+/// lost packets.
 pub(super) fn answer_time(cx: &Context) -> Duration {
     ANSWER_TIMEOUT + 3 * cx.quorum_allowance()
 }
