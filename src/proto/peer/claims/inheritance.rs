@@ -4,45 +4,56 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::LastHolder;
-use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites};
+use crate::proto::message::claims::FencingToken;
+use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 use crate::proto::peer::context::Context;
+
+/// A seed's vote for a candidate, which comes with that seed's record of the last holders.
+pub(super) struct VoteWithRecord {
+    pub token: FencingToken,
+    /// When this peer has sent the request.
+    pub sent: Time,
+    pub last: LastHolders,
+    pub gap: Option<Gap>,
+}
+
+/// What one seed knows of the last holders.
+#[derive(Debug)]
+struct Record {
+    last: LastHolders,
+    /// The time before which the seed may have missed a holder.
+    gap: Option<Time>,
+}
 
 /// The records that the seeds have sent with their votes for one token.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    /// Each record, with the time before which its seed may have missed a holder.
-    of_seeds: SortedMap<Addr, (LastHolders, Option<Time>)>,
+    of_seeds: SortedMap<Addr, Record>,
 }
 
 impl Records {
-    /// Adds the answer to a request that was `sent` at that time. This peer knows nothing from before `known_since`.
-    pub fn add(
-        &mut self,
-        seed: Addr,
-        last: LastHolders,
-        gap: Option<Gap>,
-        sent: Time,
-        known_since: Time,
-    ) {
-        let end = gap.and_then(|Gap { age, had_holders }| {
-            let end = sent.saturating_sub(age);
+    /// Adds the record of a seed. This peer knows nothing from before `known_since`.
+    pub fn add(&mut self, seed: Addr, vote: VoteWithRecord, known_since: Time) {
+        // A gap without earlier holders is the founding of the network. It matters only to a peer
+        // that is older than that.
+        let gap = vote.gap.and_then(|Gap { age, had_holders }| {
+            let end = vote.sent.saturating_sub(age);
             (had_holders || known_since < end).then_some(end)
         });
-        self.of_seeds.insert(seed, (last, end));
+        self.of_seeds.insert(seed, Record { last: vote.last, gap });
     }
 
-    /// Combines the records. `voters` is the number of all seeds that have voted, also without a record.
+    /// Combines the seeds' records, once a quorum has voted. The result shows how the last holder
+    /// has ended, and which writes the next one needs.
+    ///
+    /// `voters` is the number of all seeds that have voted, also without a record.
     pub fn combine(&self, cx: &Context, voters: usize) -> Inheritance {
-        let records = || self.of_seeds.values().map(|(last, _)| last);
-        let released = records().map(LastHolders::released_token).max().unwrap_or(0);
-        let (mut needed, mut last_holder) = (NeededWrites::default(), LastHolder::Unknown);
-        let releases =
-            || records().flat_map(|last| &last.release).filter(|last| last.token.0 == released);
-        // Some seed may have got the release again after its writes were confirmed.
-        if let Some(latest) = releases().max_by_key(|release| release.needed.confirmation()) {
-            needed.unconfirmed.clone_from(&latest.needed.unconfirmed);
-        }
-        for release in releases() {
+        let mut needed = NeededWrites::default();
+        let mut last_holder = LastHolder::Unknown;
+
+        // Only the latest release counts, because it passes on all that earlier holders have left.
+        let released = self.holders().map(LastHolders::released_token).max().unwrap_or(0);
+        for release in self.releases_of(released) {
             needed.past.merge(&release.needed.past);
             needed.given_up.merge(&release.needed.given_up);
             needed.all |= release.needed.all;
@@ -55,7 +66,17 @@ impl Records {
                 None => LastHolder::Unknown,
             };
         }
-        for last in records() {
+
+        // Some seed may have got the release again after its writes were confirmed.
+        let most_confirmed =
+            self.releases_of(released).max_by_key(|release| release.needed.confirmation());
+        if let Some(release) = most_confirmed {
+            needed.unconfirmed.clone_from(&release.needed.unconfirmed);
+        }
+
+        // Holders with greater tokens have left no release, so their writes have to be found at the
+        // members. If the seed cannot name such a holder, the writes of all members are needed.
+        for last in self.holders() {
             needed.all |= last.unknown > released;
             for (holder, _) in last.lost_holders.iter().filter(|(_, token)| *token > released) {
                 needed.add_lost_holder(*holder);
@@ -65,13 +86,31 @@ impl Records {
                 last_holder = LastHolder::Lost;
             }
         }
-        let gaps = || self.of_seeds.values().filter_map(|(_, gap)| *gap);
-        // Each quorum of the last holder has a seed among those that have missed nothing.
-        let is_informed =
-            voters.saturating_sub(gaps().count()) + cx.quorum() > cx.config.network.seeds().len();
-        let gap = if is_informed { None } else { gaps().max() };
-        let last_token = records().map(LastHolders::last_token).max().unwrap_or(0);
-        Inheritance { last_holder, last_token, needed, gap }
+
+        let last_token = self.holders().map(LastHolders::last_token).max().unwrap_or(0);
+        Inheritance { last_holder, last_token, needed, gap: self.gap(cx, voters) }
+    }
+
+    fn holders(&self) -> impl Iterator<Item = &LastHolders> {
+        self.of_seeds.values().map(|record| &record.last)
+    }
+
+    /// The seeds' copies of the release with this token.
+    fn releases_of(&self, token: u64) -> impl Iterator<Item = &Release> {
+        self.holders()
+            .flat_map(|last| &last.release)
+            .filter(move |release| release.token.0 == token)
+    }
+
+    /// The time before which all `voters` together may have missed a holder, if there is one.
+    fn gap(&self, cx: &Context, voters: usize) -> Option<Time> {
+        let gaps = self.of_seeds.values().filter_map(|record| record.gap);
+
+        // Gaps do not matter if each quorum of the last holder has a seed among the voters that
+        // have missed nothing.
+        let without_gap = voters.saturating_sub(gaps.clone().count());
+        let is_informed = without_gap + cx.quorum() > cx.config.network.seeds().len();
+        if is_informed { None } else { gaps.max() }
     }
 }
 

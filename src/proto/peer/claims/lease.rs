@@ -1,11 +1,11 @@
 //! The votes of the seeds for one token, and the time up to which they make it valid.
 //!
 //! The peer requests the name from all seeds, again and again. A request counts once a quorum has
-//! granted it, and a quorum has then granted a later one. A seed could otherwise lose its disk after
-//! its vote, and adopt the votes of the others before they have voted for the same holder.
+//! granted it, and a quorum has then granted a later one. A seed could otherwise lose its disk
+//! after its vote, and adopt the votes of the others before they have voted for the same holder.
 //!
-//! The lease counts from the moment at which the request was sent. So it is over here before any seed
-//! votes for another holder, as long as no clock runs 5 % faster than another one.
+//! The lease counts from the moment at which the request was sent. So it is over here before any
+//! seed votes for another holder, as long as no clock runs 5 % faster than another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +20,17 @@ use crate::proto::message::claims::{
 };
 use crate::proto::peer::context::Context;
 
-/// Share of the lease after which the holder gives a name up. The rest allows for clocks that do not
-/// run equally fast.
+/// Share of the lease after which the holder gives a name up. The rest allows for clocks that do
+/// not run equally fast.
 const USED_SHARE: f64 = 0.95;
-/// Number of renewals in one lease. The last renewal is unconfirmed, so an outage of the seeds may cost
-/// two intervals of the lease.
+/// Number of renewals in one lease. The last renewal is unconfirmed, so an outage of the seeds may
+/// cost two intervals of the lease.
 const RENEWALS: u32 = 8;
-/// Longest interval of renewals. A holder has to notice within a second that the seeds name another.
+/// Longest interval of renewals. A holder has to notice within a second that the seeds name
+/// another.
 const MAX_INTERVAL: Duration = Duration::from_millis(625);
-/// Delay of the first renewal, which shows the seeds that the candidate has won. A name that is held
-/// for less time saves it.
+/// Delay of the first renewal, which shows the seeds that the candidate has won. A name that is
+/// held for less time saves it.
 const FIRST_RENEWAL: Duration = Duration::from_millis(20);
 /// Least time that is added to a lease for the round trips before a grant.
 const MIN_ALLOWANCE: Duration = Duration::from_millis(100);
@@ -50,6 +51,24 @@ pub(super) struct Need {
     pub rest: Duration,
 }
 
+/// The latest request that one seed has granted.
+#[derive(Debug, Default)]
+struct SeedVote {
+    /// When that request was sent.
+    sent: Time,
+    /// The time up to which the seed's vote counts.
+    until: Time,
+}
+
+/// The votes of a quorum that no later request has confirmed yet.
+#[derive(Clone, Copy, Debug)]
+struct UnconfirmedVotes {
+    /// The time up to which they grant the name.
+    until: Time,
+    /// When the last of them has arrived. A request that is sent after that confirms them.
+    completed: Time,
+}
+
 /// The votes for one token.
 #[derive(Debug)]
 pub(super) struct Lease {
@@ -59,13 +78,10 @@ pub(super) struct Lease {
     /// The requests that a seed may still grant: when each was sent, and up to when it would count.
     requests: SortedMap<Time, Time>,
     last_sent: Time,
-    /// For each seed, the latest request that it has granted and the time up to which its vote counts.
-    granted: SortedMap<Addr, (Time, Time)>,
+    granted: SortedMap<Addr, SeedVote>,
     /// The seeds whose last answer was a refusal.
     refused: SortedSet<Addr>,
-    /// Time up to which a quorum has granted the name, and when the last of these votes arrived. A
-    /// request that is sent after that confirms it.
-    unconfirmed: Option<(Time, Time)>,
+    unconfirmed: Option<UnconfirmedVotes>,
     valid_until: Time,
     /// Whether a quorum has ever confirmed the votes.
     was_valid: bool,
@@ -75,9 +91,10 @@ pub(super) struct Lease {
     next: Time,
     /// The longest lease that was requested.
     pub longest: Duration,
-    /// Whether the votes are requested without a call from the line, and no quorum has granted them yet.
+    /// Whether the votes are requested without a call from the line, and no quorum has granted them
+    /// yet.
     pub is_try: bool,
-    /// Whether a program has the name. Until then the seeds tell no rival that it is held.
+    /// Whether a program has the name. Until then the seeds report to no rival that it is held.
     is_granted: bool,
 }
 
@@ -126,9 +143,14 @@ impl Lease {
         left > need.lease / 2 && left >= need.ttl.min(MAX_COVERED)
     }
 
-    /// Numbers of the seeds that have granted the name, and of those that have refused it.
-    pub fn counts(&self) -> (usize, usize) {
-        (self.granted.len(), self.refused.len())
+    /// Number of the seeds that have granted the name.
+    pub fn granted_count(&self) -> usize {
+        self.granted.len()
+    }
+
+    /// Number of the seeds that have refused the name.
+    pub fn refused_count(&self) -> usize {
+        self.refused.len()
     }
 
     /// Whether the votes belong to another seed list than the one in force.
@@ -143,11 +165,12 @@ impl Lease {
 
     /// Notes that the grant was reported.
     pub fn granted(&mut self, now: Time) {
-        (self.is_granted, self.next) = (true, now + FIRST_RENEWAL);
+        self.is_granted = true;
+        self.next = now + FIRST_RENEWAL;
     }
 
-    /// Sends the next request if it is due, and returns the time of the one after it. `is_awaited` is
-    /// whether a caller waits for the answer.
+    /// Requests or renews the votes of all seeds if that is due, and returns the time of the next
+    /// request. `is_awaited` is whether a caller waits for the answer, which shortens the interval.
     pub fn request(
         &mut self,
         cx: &mut Context,
@@ -157,39 +180,66 @@ impl Lease {
     ) -> Time {
         let now = cx.now();
         if self.is_outdated(cx) {
-            // Votes under one seed list never count with the quorum of another.
-            (self.requests, self.granted, self.refused, self.unconfirmed) = Default::default();
-            (self.list, self.next) = (cx.config.network.told_number(), now);
+            self.restart_under_new_list(cx);
         }
         if now < self.next {
             return self.next;
         }
+
         let lease = self.lease_for(cx, need);
         self.longest = self.longest.max(lease);
-        // No two requests have the same time, because the answer names no other property.
+
+        // No two requests have the same time, because an answer names its request only by that.
         let sent = now.max(self.last_sent + Duration::from_micros(1));
         self.last_sent = sent;
+
+        // The lease counts from now, and ends a little earlier here than at any seed.
         self.requests.retain(|_, until| now < *until);
         self.requests.insert(sent, now + lease.mul_f64(USED_SHARE));
-        self.next = now + (lease / RENEWALS).min(if is_awaited { REPEAT } else { MAX_INTERVAL });
-        let (name, token, holds) = (Arc::clone(name), self.token, self.is_granted);
-        let request = VoteRequest { name, token, lease, sent, holds, waits: false };
-        send_to_all(
-            cx,
-            &if self.is_try { ToVoter::Try(request) } else { ToVoter::Request(request) },
-        );
+
+        let request = VoteRequest {
+            name: Arc::clone(name),
+            token: self.token,
+            lease,
+            sent,
+            holds: self.is_granted,
+            waits: false,
+        };
+        let message = if self.is_try { ToVoter::Try(request) } else { ToVoter::Request(request) };
+        send_to_all(cx, &message);
+
+        let longest_interval = if is_awaited { REPEAT } else { MAX_INTERVAL };
+        self.next = now + (lease / RENEWALS).min(longest_interval);
         self.next
     }
 
-    /// The lease to request, in whole milliseconds. Two round trips pass before it counts.
+    /// Drops all votes and makes a request due. Votes under one seed list never count with the
+    /// quorum of another.
+    fn restart_under_new_list(&mut self, cx: &Context) {
+        self.requests = SortedMap::new();
+        self.granted = SortedMap::new();
+        self.refused = SortedSet::new();
+        self.unconfirmed = None;
+        self.list = cx.config.network.told_number();
+        self.next = cx.now();
+    }
+
+    /// The lease to request from the seeds, in whole milliseconds.
     fn lease_for(&self, cx: &Context, Need { lease, ttl, rest }: Need) -> Duration {
-        let round_trip = self.round_trip;
-        let allowance = (round_trip * 3).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE + distance(cx) * 3);
-        // Otherwise a renewal is confirmed within two of their intervals.
-        let is_slow = round_trip * RENEWALS > lease;
-        let lease = if is_slow { lease + allowance } else { lease };
-        let covered = rest.max(if ttl.is_zero() { ttl } else { ttl + allowance });
-        let lease = lease.max(covered.div_f64(USED_SHARE) + Duration::from_millis(1)).min(LEASES.1);
+        // Two round trips pass before a request counts, and they use up a part of its lease.
+        let allowance =
+            (self.round_trip * 3).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE + distance(cx) * 3);
+
+        // The program's lease needs that allowance only if the seeds are slow. Otherwise a renewal
+        // is confirmed within two intervals of renewals.
+        let is_slow = self.round_trip * RENEWALS > lease;
+        let for_program = if is_slow { lease + allowance } else { lease };
+
+        // A time to live has to fit into the share of the lease that the holder uses.
+        let new_ttl = if ttl.is_zero() { ttl } else { ttl + allowance };
+        let for_ttl = rest.max(new_ttl).div_f64(USED_SHARE) + Duration::from_millis(1);
+
+        let lease = for_program.max(for_ttl).min(LEASES.1);
         Duration::from_millis(crate::proto::message::claims::millis(lease))
     }
 
@@ -201,9 +251,14 @@ impl Lease {
 
     /// Counts the answer of a seed to the request that was sent at `sent`. Returns whether a quorum
     /// has granted a further request with it.
+    ///
+    /// The votes of a quorum make the lease valid only once a quorum has granted a later request
+    /// too. A seed could otherwise lose its disk after its vote, and then vote for a second holder.
     pub fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
         let now = cx.now();
         let Some(&until) = self.requests.get(&sent) else { return false };
+
+        // A lease that has lapsed stays so, because another peer may have held the name meanwhile.
         if self.is_outdated(cx) || self.has_lapsed(now) || vote == ClaimVote::Unready {
             return false;
         }
@@ -211,29 +266,38 @@ impl Lease {
             self.refuse(seed);
             return false;
         }
+
         self.refused.remove(&seed);
         let latest = self.granted.entry(seed).or_default();
-        *latest = (latest.0.max(sent), latest.1.max(until));
-        let of_quorum = |of: fn(&(Time, Time)) -> Time| {
-            let mut times: Vec<Time> = self.granted.values().map(of).collect();
-            sort(&mut times);
-            times.into_iter().nth_back(cx.quorum().saturating_sub(1))
-        };
-        let (Some(sent), Some(until)) =
-            (of_quorum(|(sent, _)| *sent), of_quorum(|(_, until)| *until))
-        else {
+        latest.sent = latest.sent.max(sent);
+        latest.until = latest.until.max(until);
+
+        let Some(quorum_sent) = self.reached_by_quorum(cx, |vote| vote.sent) else { return false };
+        let Some(quorum_until) = self.reached_by_quorum(cx, |vote| vote.until) else {
             return false;
         };
         self.is_try = false;
-        if let Some((confirmed, complete)) = self.unconfirmed {
-            if sent < complete {
+
+        // These votes confirm the earlier ones, if they were requested after those had all arrived.
+        if let Some(earlier) = self.unconfirmed {
+            if quorum_sent < earlier.completed {
                 return false;
             }
-            self.valid_until = self.valid_until.max(confirmed);
+            self.valid_until = self.valid_until.max(earlier.until);
             self.was_valid |= now < self.valid_until;
         }
-        self.requests.retain(|at, _| *at >= sent);
-        (self.unconfirmed, self.round_trip) = (Some((until, now)), now.since(sent));
+
+        // They now wait for their own confirmation.
+        self.requests.retain(|sent, _| *sent >= quorum_sent);
+        self.unconfirmed = Some(UnconfirmedVotes { until: quorum_until, completed: now });
+        self.round_trip = now.since(quorum_sent);
         true
+    }
+
+    /// The latest time that the votes of a quorum all reach. None if too few seeds have voted.
+    fn reached_by_quorum(&self, cx: &Context, time_of: fn(&SeedVote) -> Time) -> Option<Time> {
+        let mut times: Vec<Time> = self.granted.values().map(time_of).collect();
+        sort(&mut times);
+        times.into_iter().nth_back(cx.quorum().saturating_sub(1))
     }
 }

@@ -1,39 +1,43 @@
 //! The locks that this peer holds, waits for or looks up (docs/design/claims.md).
 //!
-//! A *claim* is a program's request for the lock with a certain name, and a *grant* is the answer that the
-//! program now holds it. A grant needs two things. The votes of a quorum of seeds exclude a second holder,
-//! because each seed votes for one holder at a time and any two quorums overlap. The writes of the last
-//! holders have to be in this peer's replica, because they travel between peers and may be slower than the
-//! votes.
+//! A *claim* is a program's request for the lock with a certain name, and a *grant* is the answer
+//! that the program now holds it. A grant needs two things. The votes of a quorum of seeds exclude
+//! a second holder, because each seed votes for one holder at a time and any two quorums overlap.
+//! The writes of the last holders have to be in this peer's replica, because they travel between
+//! peers and may be slower than the votes.
 //!
 //! # The way of a grant
 //!
-//! Suppose that a program at peer A holds `report` with the fencing token 7, and one at peer B claims it.
+//! Suppose that a program at peer A holds `report` with the fencing token 7, and one at peer B
+//! claims it.
 //!
-//! 1. B requests the votes at once, which is enough for a free lock. Here the seeds refuse. So B takes a
-//!    ticket above all those that a quorum knows, and stands in line at each seed (`ticket`).
-//! 2. A's program writes a key, which becomes write 42 of A's replica, and releases the lock. The release
-//!    names that write (`holder`), and A repeats it until the seeds have it (`releases`).
-//! 3. The seeds call the lowest ticket, which is B's. B requests their votes for a token above 7. Each seed
-//!    writes its vote to disk, and answers with the last release. B then requests the votes a second time,
-//!    in case a seed has lost its disk in between (`lease`).
+//! 1. B requests the votes at once, which is enough for a free lock. Here the seeds refuse. So B
+//!    takes a ticket above all those that a quorum knows, and stands in line at each seed
+//!    (`ticket`).
+//! 2. A's program writes a key, which becomes write 42 of A's replica, and releases the lock. The
+//!    release names that write (`holder`), and A repeats it until the seeds have it (`releases`).
+//! 3. The seeds call the lowest ticket, which is B's. B requests their votes for a token above 7.
+//!    Each seed writes its vote to disk, and answers with the last release. B then requests the
+//!    votes a second time, in case a seed has lost its disk in between (`lease`).
 //! 4. B combines the answers, and finds that it needs write 42 of A (`inheritance`). It reports
 //!    `PeerEvent::NameWon`, and the part `order` waits for the write. The outcome is passed to
 //!    `PeerClaims::wait_ended`.
-//! 5. B's program gets the grant. From then on B renews the votes at least eight times in each lease.
+//! 5. B's program gets the grant. From then on B renews the votes at least eight times in each
+//!    lease.
 //!
 //! # What can go wrong
 //!
-//! If the write is slow, B keeps the votes only for a short grace period. It then gives them back, so that
-//! other waiters can pass, and returns with its old ticket once it has the write (`fetch`). If the write
-//! stops making progress, the grant is made all the same and flagged as incomplete, unless the claim
-//! requires the data.
+//! If the write is slow, B keeps the votes only for a short grace period. It then gives them back,
+//! so that other waiters can pass, and returns with its old ticket once it has the write (`fetch`).
+//! If the write stops making progress, the grant is made all the same and flagged as incomplete,
+//! unless the claim requires the data.
 //!
-//! If A crashes in step 2, there is no release, and the seeds call B when A's lease has ended. No seed knows
-//! what A wrote. So B asks all members for A's writes, and its grant reports the last holder as lost.
+//! If A crashes in step 2, there is no release, and the seeds call B when A's lease has ended. No
+//! seed knows what A wrote. So B asks all members for A's writes, and its grant reports the last
+//! holder as lost.
 //!
-//! If B's own renewals fail, its program loses the lock after 95 % of the lease. The seeds count the whole
-//! lease, so the loss comes before they vote for another holder.
+//! If B's own renewals fail, its program loses the lock after 95 % of the lease. The seeds count
+//! the whole lease, so the loss comes before they vote for another holder.
 //!
 //! # Files
 //!
@@ -65,6 +69,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use self::holder::HolderData;
+use self::inheritance::VoteWithRecord;
 use self::lookups::Lookups;
 use self::name_claims::{Common, NameClaims};
 use self::to_program::reply;
@@ -78,12 +83,11 @@ use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::kv::replica::Replication;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName, Work,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
 };
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LEASES, MAX_NAME, Report, ToClaimant,
 };
-use crate::proto::message::last_holders::{Gap, LastHolders};
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
@@ -103,7 +107,7 @@ impl PeerClaims {
 
     /// The token with which this peer holds a name.
     pub fn token_of(&self, name: &str) -> Option<FencingToken> {
-        Some(self.names.get(name)?.held()?.0)
+        Some(self.names.get(name)?.held()?.token())
     }
 
     /// The token under which a claim of this name waits for the writes of the last holders.
@@ -115,26 +119,33 @@ impl PeerClaims {
     /// The names that this peer holds now, with their tokens.
     pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, FencingToken)> {
         self.names.iter().filter_map(move |(name, claims)| {
-            claims.held().filter(|(_, until)| now < *until).map(|(token, _)| (name, token))
+            let held = claims.held()?;
+            (now < held.valid_until()).then_some((name, held.token()))
         })
     }
 
     /// Number of claims that hold their name, and of those that wait.
     pub fn counts(&self) -> (usize, usize) {
         let held = self.names.values().filter_map(NameClaims::held).count();
-        (held, self.names.values().map(NameClaims::waiting).sum())
+        let waiting = self.names.values().map(NameClaims::waiting).sum();
+        (held, waiting)
     }
 
-    /// Begins a turn, in which a name may be won or released.
+    /// Begins a turn, in which a name may be won or released. A release has to name the writes on
+    /// which its holder may depend, so this copies them from the replica.
     pub fn follow_replica(&mut self, replica: &mut Replication, is_synced: bool) {
         if self.common.flaw == ClaimFlaw::NamesStrangers {
             replica.mark_all_shown();
         }
         self.common.is_synced = is_synced;
-        let (shown, local) = (replica.shown(), &mut self.common.local);
+
+        // Without a claim there is no release, so nothing is copied.
+        let shown = replica.shown();
         if self.names.is_empty() {
             return;
         }
+
+        let local = &mut self.common.local;
         if local.shown != *shown {
             local.shown.clone_from(shown);
         }
@@ -153,8 +164,8 @@ impl PeerClaims {
         local.unconfirmed.clone_from(replica.first_unconfirmed());
     }
 
-    /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have founded their network
-    /// later have replaced others, whose holders they do not know.
+    /// Notes a time at which this peer was a member, or its replica had writes. Seeds that have
+    /// founded their network later have replaced others, whose holders they do not know.
     pub fn note_known(&mut self, at: Time) {
         self.common.known_since = Some(self.common.known_since.map_or(at, |known| known.min(at)));
     }
@@ -170,9 +181,12 @@ impl PeerClaims {
 
     /// Whether a grant of this peer has lately ended against the will of its holder.
     pub fn has_lost(&self, now: Time, held: &HeldName) -> bool {
-        match self.names.get(&held.name).and_then(|claims| claims.votes_valid_until(held.token)) {
-            Some(_) => self.holder(now, held).is_none(),
-            None => self.common.lost.contains(&held.token),
+        let claims = self.names.get(&held.name);
+        let is_released = claims.and_then(|claims| claims.votes_valid_until(held.token)).is_none();
+        if is_released {
+            self.common.lost.contains(&held.token)
+        } else {
+            self.holder(now, held).is_none()
         }
     }
 
@@ -191,42 +205,20 @@ impl PeerClaims {
 
     // Commands.
 
+    /// Handles a program's command about a lock, and then takes all steps that are due.
     pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
         match command {
-            ClaimCommand::Claim { request, claim, term, data } => match objection(cx, &claim, term)
-            {
-                Some(error) => reply(cx, request, Err(error)),
-                None => {
-                    let name = Arc::clone(&claim.name);
-                    let new = || NameClaims::new(Arc::clone(&name));
-                    let claims = self.names.entry(Arc::clone(&name)).or_insert_with(new);
-                    claims.claim(cx, &self.common, request, claim, term, data);
-                    self.change(cx, &name, |_, _, _| ());
-                }
-            },
-            ClaimCommand::Renew { request, ttl, .. } if !is_lease(ttl) => {
-                reply(cx, request, Err(ClaimError::Lease));
+            ClaimCommand::Claim { request, claim, term, data } => {
+                self.claim(cx, request, claim, term, data)
             }
             ClaimCommand::Renew { request, name, token, ttl } => {
-                let claims = self.names.get_mut(&name);
-                if claims.is_some_and(|claims| claims.renew(cx, request, token, ttl)) {
-                    self.change(cx, &name, |_, _, _| ());
-                } else {
-                    reply(cx, request, Err(ClaimError::Over));
-                }
+                self.renew(cx, request, &name, token, ttl)
             }
             ClaimCommand::Release { name, token } => {
                 self.change(cx, &name, |claims, cx, common| claims.release(cx, common, token));
             }
             ClaimCommand::End { request, name, token, is_forced } => {
-                // A claim whose time is over is not held, also if its timer is late.
-                self.wake(cx);
-                let held = self.token_of(&name);
-                let was_held = held.is_some() && (token.is_none() || token == held);
-                self.change(cx, &name, |claims, cx, common| match token {
-                    Some(token) => claims.release(cx, common, token),
-                    None => claims.revoke(cx, common, is_forced),
-                });
+                let was_held = self.end(cx, &name, token, is_forced);
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
             ClaimCommand::Finish { held, work } => {
@@ -239,13 +231,79 @@ impl PeerClaims {
         self.wake(cx);
     }
 
+    /// Lets a claim wait for its name, unless it is refused at once.
+    fn claim(
+        &mut self,
+        cx: &mut Context,
+        request: RequestId,
+        claim: ClaimRequest,
+        term: ClaimTerm,
+        data: Option<DataWait>,
+    ) {
+        if let Some(error) = objection(cx, &claim, term) {
+            return reply(cx, request, Err(error));
+        }
+
+        let name = Arc::clone(&claim.name);
+        let claims = self
+            .names
+            .entry(Arc::clone(&name))
+            .or_insert_with(|| NameClaims::new(Arc::clone(&name)));
+        claims.claim(cx, &self.common, request, claim, term, data);
+        self.advance(cx, &name);
+    }
+
+    /// Gives a grant a new time to live. The reply follows once the votes cover that time.
+    fn renew(
+        &mut self,
+        cx: &mut Context,
+        request: RequestId,
+        name: &Arc<str>,
+        token: FencingToken,
+        ttl: Duration,
+    ) {
+        if !is_lease(ttl) {
+            return reply(cx, request, Err(ClaimError::Lease));
+        }
+
+        let claims = self.names.get_mut(name);
+        let is_renewing = claims.is_some_and(|claims| claims.renew(cx, request, token, ttl));
+        if is_renewing {
+            self.advance(cx, name);
+        } else {
+            reply(cx, request, Err(ClaimError::Over));
+        }
+    }
+
+    /// Ends the grant with this token, or without a token any grant of the name. Returns whether
+    /// this peer held it.
+    fn end(
+        &mut self,
+        cx: &mut Context,
+        name: &Arc<str>,
+        token: Option<FencingToken>,
+        is_forced: bool,
+    ) -> bool {
+        // A claim whose time is over is not held, also if its timer is late.
+        self.wake(cx);
+        let held = self.token_of(name);
+        let was_held = held.is_some() && (token.is_none() || token == held);
+
+        self.change(cx, name, |claims, cx, common| match token {
+            Some(token) => claims.release(cx, common, token),
+            None => claims.revoke(cx, common, is_forced),
+        });
+        was_held
+    }
+
     /// Ends the claim or the watch of this command.
     fn cancel(&mut self, cx: &mut Context, command: RequestId, work: Option<Work>) {
         self.lookups.cancel(command);
-        let cancel = |claims: &mut NameClaims, cx: &mut Context, common: &mut Common| {
-            claims.cancel(cx, common, command, work);
-        };
-        self.change_all(cx, |claims| claims.has_command(command), cancel);
+        self.change_all(
+            cx,
+            |claims| claims.has_command(command),
+            |claims, cx, common| claims.cancel(cx, common, command, work),
+        );
     }
 
     /// Ends all claims, because this peer leaves.
@@ -281,7 +339,8 @@ impl PeerClaims {
         self.common.releases.seed_connected(cx, seed);
     }
 
-    /// Handles a message of a seed.
+    /// Passes a seed's message to the lookup, the claims or the release that it concerns, and then
+    /// takes all steps that are due.
     pub fn received(&mut self, cx: &mut Context, seed: Addr, message: ToClaimant) {
         let now = cx.now();
         match message {
@@ -289,6 +348,7 @@ impl PeerClaims {
             _ if !cx.config.network.seeds().contains(&seed) => {}
             ToClaimant::Report(report) => self.reported(cx, seed, report),
             ToClaimant::NoRival { name, number } => {
+                // A seed without lines does not name the holder if that is this peer.
                 let own = self.token_of(&name).map(|token| (cx.me(), token.0));
                 self.reported(cx, seed, Report::of_holder(number, name, own));
             }
@@ -304,19 +364,15 @@ impl PeerClaims {
                 });
             }
             ToClaimant::VoteAfter { name, token, sent, last } => {
-                self.granted(cx, seed, &name, (token, sent), last.read());
+                let (last, gap) = last.read();
+                self.granted(cx, seed, &name, VoteWithRecord { token, sent, last, gap });
             }
             ToClaimant::VoteWith { name, token, sent, last, gap } => {
-                self.granted(cx, seed, &name, (token, sent), (*last, gap));
+                self.granted(cx, seed, &name, VoteWithRecord { token, sent, last: *last, gap });
             }
             ToClaimant::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed } => {
-                self.granted(
-                    cx,
-                    seed,
-                    &name,
-                    (token, sent),
-                    (last.with_unconfirmed(unconfirmed), gap),
-                );
+                let last = last.with_unconfirmed(unconfirmed);
+                self.granted(cx, seed, &name, VoteWithRecord { token, sent, last, gap });
             }
             ToClaimant::NotFree { name, token } => {
                 self.change(cx, &name, |claims, cx, _| claims.not_free(cx, seed, token));
@@ -332,22 +388,19 @@ impl PeerClaims {
     }
 
     /// Handles a vote that comes with the seed's record of the last holders.
-    fn granted(
-        &mut self,
-        cx: &mut Context,
-        seed: Addr,
-        name: &Arc<str>,
-        (token, sent): (FencingToken, Time),
-        record: (LastHolders, Option<Gap>),
-    ) {
-        if record.0.is_sane() {
-            self.change(cx, name, |claims, cx, common| {
-                claims.note_last_holders(common, seed, (token, sent), record);
-                claims.voted(cx, common, seed, token, sent, ClaimVote::Granted);
-            });
+    fn granted(&mut self, cx: &mut Context, seed: Addr, name: &Arc<str>, vote: VoteWithRecord) {
+        if !vote.last.is_sane() {
+            return;
         }
+
+        let VoteWithRecord { token, sent, .. } = vote;
+        self.change(cx, name, |claims, cx, common| {
+            claims.note_last_holders(common, seed, vote);
+            claims.voted(cx, common, seed, token, sent, ClaimVote::Granted);
+        });
     }
 
+    /// Handles a seed's report. It answers a lookup, or else a claim's request for the last ticket.
     fn reported(&mut self, cx: &mut Context, seed: Addr, report: Report) {
         let now = cx.now();
         if let Some(report) = self.lookups.reported(now, seed, report)
@@ -359,6 +412,11 @@ impl PeerClaims {
 
     // Progress.
 
+    /// Takes the steps that are due for the claims of a name.
+    fn advance(&mut self, cx: &mut Context, name: &Arc<str>) {
+        self.change(cx, name, |_, _, _| ());
+    }
+
     /// Changes the claims of a name, if there are any, and takes the steps that follow.
     fn change(
         &mut self,
@@ -368,6 +426,7 @@ impl PeerClaims {
     ) {
         let Some(claims) = self.names.get_mut(name) else { return };
         change(claims, cx, &mut self.common);
+
         match claims.advance(cx, &mut self.common) {
             Some(next) => self.timers.set(Arc::clone(name), next),
             None => {
@@ -397,7 +456,7 @@ impl PeerClaims {
     /// Sends the requests that are due, and ends the claims whose time is over.
     pub fn wake(&mut self, cx: &mut Context) {
         while let Some((_, name)) = self.timers.due(cx.now()) {
-            self.change(cx, &name, |_, _, _| ());
+            self.advance(cx, &name);
         }
         self.lookups.wake(cx, self.common.flaw);
         if self.common.flaw == ClaimFlaw::ReleasesOnce {

@@ -3,8 +3,8 @@
 //! A waiting claim takes a ticket that is greater than all those that a quorum of seeds knows. The
 //! first one stands in the seeds' lines. When a quorum has called it, it requests their votes.
 //!
-//! A free name needs neither ticket nor line. So a lone claim also tries for the votes at once, and a seed
-//! grants that if nobody waits there.
+//! A free name needs neither ticket nor line. So a lone claim also tries for the votes at once, and
+//! a seed grants that if nobody waits there.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rand::RngExt;
 
 use super::fetch::{self, Fetch};
 use super::holder::{Held, HolderData, LocalWrites, Renewal};
-use super::inheritance::{Inheritance, Records};
+use super::inheritance::{Inheritance, Records, VoteWithRecord};
 use super::lease::{Lease, Need};
 use super::releases::Releases;
 use super::ticket::{OwnTicket, Stance};
@@ -24,6 +24,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
+use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
@@ -32,7 +33,7 @@ use crate::proto::machine::claims::{
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
 };
-use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites};
+use crate::proto::message::last_holders::NeededWrites;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::membership::own_state::SeedQuorum;
@@ -42,22 +43,26 @@ use crate::proto::peer::order::grants::Inherited;
 /// failure, for slow links and disks.
 const ATTEMPT: Backoff =
     Backoff { first: Duration::from_millis(700), longest: Duration::from_secs(8) };
-/// Share of that time for which a candidate waits for the remaining seeds, once a quorum has answered
-/// and too few have granted the name. Those seeds may be down.
+/// Share of that time for which a candidate waits for the remaining seeds, once a quorum has
+/// answered and too few have granted the name. Those seeds may be down.
 const SPLIT_SHARE: u32 = 8;
 /// Share of that time up to which a failed candidate pauses. The pause is random, because seeds
 /// without lines call all waiters at once.
 const PAUSE_SHARE: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
-/// Longest time beyond its wait for which a claim stays behind candidates that have not given the name to a program. It
-/// covers a hundred waiters that each keep the votes for a first grace period.
+/// Longest time beyond its wait for which a claim stays behind candidates that have not given the
+/// name to a program. It covers a hundred waiters that each keep the votes for a first grace
+/// period.
 const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
-/// Time for which a try that no seed has refused does without the line. It covers a write to the seeds' disks.
+/// Time for which a try that no seed has refused does without the line. It covers a write to the
+/// seeds' disks.
 const TRY_ALONE: Duration = Duration::from_millis(20);
-/// Least bound on the wait for writes. The replica is checked for them after the step that begins the wait.
+/// Least bound on the wait for writes. The replica is checked for them after the step that begins
+/// the wait.
 const MIN_DATA_WAIT: Duration = Duration::from_millis(1);
-/// Maximum number of lost grants that are remembered. `lock` ends the command of each within its lease.
+/// Maximum number of lost grants that are remembered. `lock` ends the command of each within its
+/// lease.
 const MAX_LOST: usize = 4_096;
 
 /// The state that the claims of all names share.
@@ -71,7 +76,8 @@ pub(super) struct Common {
     pub local: LocalWrites,
     /// Whether this peer's replica has had the data of the network since its start.
     pub is_synced: bool,
-    /// The earliest time at which this peer was a member, or its replica had writes. None before both.
+    /// The earliest time at which this peer was a member, or its replica had writes. None before
+    /// both.
     pub known_since: Option<Time>,
     /// The last grants that have ended against the will of their holders.
     pub lost: VecDeque<FencingToken>,
@@ -92,9 +98,11 @@ struct Waiter {
     command: RequestId,
     lease: Duration,
     term: ClaimTerm,
-    /// None if it does without the order.
+    /// How it waits for the writes of the last holders. None for an unordered claim, which does
+    /// not.
     data: Option<DataWait>,
-    /// Time up to which the command waits for the writes that are missing now, if it has such a bound.
+    /// Time up to which the command waits for the writes that are missing now, if it has such a
+    /// bound.
     data_until: Option<Time>,
     /// Time up to which the command waits for another holder to release the name.
     wait_until: Time,
@@ -108,6 +116,12 @@ struct Waiter {
 }
 
 impl Waiter {
+    /// Whether the claim accepts no incomplete grant.
+    fn requires_data(&self) -> bool {
+        self.data.is_some_and(|data| data.is_required)
+    }
+
+    /// The time that the votes have to cover before this claim is granted.
     fn need(&self) -> Need {
         let ttl = if let ClaimTerm::Ttl(ttl) = self.term { ttl + DELIVERY } else { Duration::ZERO };
         Need { lease: self.lease, ttl, rest: Duration::ZERO }
@@ -138,25 +152,87 @@ struct Won {
     grace_ends: Option<Time>,
 }
 
+/// What the wait for the writes of the last holders lets a candidate do.
+#[derive(Clone, Copy, PartialEq)]
+enum Readiness {
+    /// The votes are not confirmed yet, or the grace period still runs.
+    Waits,
+    CanBegin,
+    /// It gives the votes back, so that other waiters can pass.
+    StandsAside,
+}
+
 impl Attempt {
+    /// Begins an attempt for `command`. `failures` is the number of earlier attempts.
+    fn new(
+        cx: &Context,
+        command: RequestId,
+        token: FencingToken,
+        is_try: bool,
+        failures: u32,
+    ) -> Self {
+        Self {
+            command,
+            lease: Lease::new(cx, token, is_try),
+            ends: cx.now() + attempt_time(cx, failures),
+            alone_until: cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO },
+            records: Records::default(),
+            won: None,
+        }
+    }
+
     /// Whether the name is won, and the wait for the writes of the last holders has not ended.
     fn awaits_writes(&self) -> bool {
         self.lease.was_valid() && self.won.as_ref().is_none_or(|won| won.inherited.is_none())
     }
 
-    /// The time up to which this attempt needs no place in the line, if that is still to come.
-    fn alone_until(&self, now: Time) -> Option<Time> {
-        let (_, refused) = self.lease.counts();
-        (refused == 0 && now < self.alone_until).then_some(self.alone_until)
+    /// A claim that `requires_data` stands aside instead of beginning with an incomplete grant.
+    fn readiness(&self, now: Time, requires_data: bool) -> Readiness {
+        let Some(won) = &self.won else { return Readiness::Waits };
+        match &won.inherited {
+            Some(inherited) if requires_data && inherited.missing().is_some() => {
+                Readiness::StandsAside
+            }
+            Some(_) => Readiness::CanBegin,
+            None if won.grace_ends.is_some_and(|end| end <= now) => Readiness::StandsAside,
+            None => Readiness::Waits,
+        }
     }
 
-    /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier attempts.
+    /// Whether the time of this attempt is over, or its votes count no longer.
+    fn has_failed(&self, cx: &Context) -> bool {
+        self.ends <= cx.now() || self.lease.is_outdated(cx) || self.lease.has_lapsed(cx.now())
+    }
+
+    /// The time up to which this attempt needs no place in the line, if that is still to come.
+    fn alone_until(&self, now: Time) -> Option<Time> {
+        (self.lease.refused_count() == 0 && now < self.alone_until).then_some(self.alone_until)
+    }
+
+    /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier
+    /// attempts.
     fn count_refusals(&mut self, cx: &Context, failures: u32) {
-        let ((granted, refused), quorum) = (self.lease.counts(), cx.quorum());
-        if refused + quorum > cx.config.network.seeds().len() {
+        let granted = self.lease.granted_count();
+        let refused = self.lease.refused_count();
+        let quorum = cx.quorum();
+
+        let is_hopeless = refused + quorum > cx.config.network.seeds().len();
+        let is_split = granted < quorum && granted + refused >= quorum;
+        if is_hopeless {
             self.ends = cx.now();
-        } else if granted < quorum && granted + refused >= quorum {
+        } else if is_split {
+            // The remaining seeds could still decide, but they may be down.
             self.ends = self.ends.min(cx.now() + attempt_time(cx, failures) / SPLIT_SHARE);
+        }
+    }
+
+    /// Requests the votes if that is due. Returns the time of this attempt's next step: another
+    /// request, the end of its grace period, or its own end.
+    fn request(&mut self, cx: &mut Context, name: &Arc<str>, need: Need) -> Time {
+        let next = self.lease.request(cx, name, need, true).min(self.ends);
+        match &self.won {
+            Some(Won { inherited: None, grace_ends: Some(end), .. }) => next.min(*end),
+            _ => next,
         }
     }
 }
@@ -180,13 +256,15 @@ pub(super) struct NameClaims {
     ticket: OwnTicket,
     attempt: Option<Attempt>,
     fetch: Fetch,
-    /// The token of the first attempt. Votes for this address with a smaller one are another process's.
+    /// The token of the first attempt. Votes for this address with a smaller one are another
+    /// process's.
     first_token: Option<FencingToken>,
     /// Number of failed attempts since the last grant.
     failures: u32,
     /// Time before which no attempt begins.
     paused_until: Time,
-    /// Whether the first step is still to be taken, in which the first claim may try without being called.
+    /// Whether the first step is still to be taken, in which the first claim may try without being
+    /// called.
     is_new: bool,
 }
 
@@ -208,10 +286,9 @@ impl NameClaims {
         }
     }
 
-    /// The token with which the name is held, and the time up to which it is valid.
-    pub fn held(&self) -> Option<(FencingToken, Time)> {
-        let held = self.held.as_ref().filter(|held| !held.is_lost)?;
-        Some((held.votes.token, held.valid_until()))
+    /// The grant of the name, unless its loss was reported. Its time may be over all the same.
+    pub fn held(&self) -> Option<&Held> {
+        self.held.as_ref().filter(|held| !held.is_lost)
     }
 
     /// The time up to which the votes for this grant are valid. None once it is released.
@@ -233,6 +310,8 @@ impl NameClaims {
 
     // Commands. `advance` has to follow each.
 
+    /// Adds a claim behind the others of this peer. It has no ticket yet, so a request for the
+    /// seeds' last tickets is due at once.
     pub fn claim(
         &mut self,
         cx: &Context,
@@ -266,7 +345,12 @@ impl NameClaims {
         ttl: Duration,
     ) -> bool {
         let now = cx.now();
-        let (true, Some(held)) = (self.is_valid(now, token), &mut self.held) else { return false };
+        if !self.is_valid(now, token) {
+            return false;
+        }
+        let Some(held) = &mut self.held else { return false };
+
+        // The command is answered once the votes cover the new time, so they are renewed at once.
         held.renewals.push(Renewal {
             command,
             ttl: ttl + DELIVERY,
@@ -278,24 +362,28 @@ impl NameClaims {
 
     /// Gives up the name if it was granted with this token.
     pub fn release(&mut self, cx: &mut Context, common: &mut Common, token: FencingToken) {
-        if self.held.as_ref().is_some_and(|held| held.votes.token == token) {
+        if self.held.as_ref().is_some_and(|held| held.token() == token) {
             self.end_held(cx, common, RELEASED);
         }
     }
 
-    /// Sets what the next holder is told about the claim with this token. The first decision holds.
+    /// Sets how the next holder sees the work of the claim with this token. The first decision
+    /// holds.
     pub fn finish(&mut self, token: FencingToken, work: Work) {
-        if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
+        if let Some(held) = &mut self.held
+            && held.token() == token
+        {
             held.work.get_or_insert(work);
         }
     }
 
     /// Whether the claim with this token holds the name now.
     fn is_valid(&self, now: Time, token: FencingToken) -> bool {
-        self.held().is_some_and(|(held, until)| held == token && now < until)
+        self.held().is_some_and(|held| held.token() == token && now < held.valid_until())
     }
 
-    /// The state of the last holders' writes for the claim with this token. None unless that claim holds the name now.
+    /// The state of the last holders' writes for the claim with this token. None unless that claim
+    /// holds the name now.
     pub fn data(&self, now: Time, token: FencingToken) -> Option<&HolderData> {
         self.is_valid(now, token).then_some(&self.held.as_ref()?.data)
     }
@@ -306,9 +394,14 @@ impl NameClaims {
 
     /// Handles the end of a wait for the writes of the last holders.
     pub fn wait_ended(&mut self, now: Time, token: FencingToken, inherited: Inherited) {
-        if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
+        // A holder may have asked the members again after its grant.
+        if let Some(held) = &mut self.held
+            && held.token() == token
+        {
             return held.data.answered(inherited);
         }
+
+        // The waiter may stand aside by now. If it still has the votes, it can go on.
         self.fetch.end(now, token, &inherited);
         if let Some(Attempt { lease, won: Some(won), .. }) = &mut self.attempt
             && lease.token == token
@@ -325,7 +418,8 @@ impl NameClaims {
             || self.waiting.iter().any(|waiter| waiter.command == command)
     }
 
-    /// Ends the claim of this command. `work` is what the next holder is told, unless that is a release.
+    /// Ends the claim of this command, granted or not. The next holder gets `work` as the state of
+    /// its work. Without one, that is a plain release.
     pub fn cancel(
         &mut self,
         cx: &mut Context,
@@ -333,7 +427,9 @@ impl NameClaims {
         command: RequestId,
         work: Option<Work>,
     ) {
-        if let Some(held) = self.held.as_mut().filter(|held| held.command == Some(command)) {
+        if let Some(held) = &mut self.held
+            && held.command == Some(command)
+        {
             held.work = held.work.or(work);
             self.end_held(cx, common, RELEASED);
         }
@@ -342,10 +438,11 @@ impl NameClaims {
         });
     }
 
-    /// Takes the name from its holder. A client that follows its claim is given time to stop. Unless `is_forced`, the
-    /// request may be the holder's own, and so counts as a release.
+    /// Takes the name from its holder. Unless `is_forced`, the request may be the holder's own, and
+    /// so counts as a release.
     pub fn revoke(&mut self, cx: &mut Context, common: &mut Common, is_forced: bool) {
         match &mut self.held {
+            // A client that follows its claim is given time to stop, so the name stays taken.
             Some(held) if held.is_remote && held.ends.is_none() => {
                 held.report_end(cx, &self.name, LOST)
             }
@@ -359,7 +456,8 @@ impl NameClaims {
         self.give_up(cx, common, RELEASED);
     }
 
-    /// Ends the claim against the will of its holder. The name stays taken if that is another process.
+    /// Ends the claim against the will of its holder. The name stays taken if that is another
+    /// process.
     fn give_up(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
         match &mut self.held {
             Some(held) if held.is_remote && common.flaw != ClaimFlaw::ReleasesAtLeave => {
@@ -373,25 +471,34 @@ impl NameClaims {
         }
     }
 
+    /// Ends the grant of the name, if there is one: reports that to the program, and releases the
+    /// votes at the seeds. `what` is the event for the log.
     fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
-        if let Some(mut held) = self.held.take() {
-            let is_released = what == RELEASED && !held.is_lost;
-            let work =
-                held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
-            if held.is_lost || !is_released && held.work.is_none() {
-                common.lost.push_front(held.votes.token);
-                common.lost.truncate(MAX_LOST);
-            }
-            held.report_end(cx, &self.name, what);
-            held.data.stop_asking(cx, held.votes.token);
-            let mut release = held.release(work, &common.local);
-            if common.flaw == ClaimFlaw::ForgetsPast {
-                release.needed = NeededWrites::default();
-            }
-            common.releases.release(cx, &self.name, &held.votes, Some(release));
-            // The seeds' answers so far name this claim.
-            self.ticket.ask_anew();
+        let Some(mut held) = self.held.take() else { return };
+
+        // Unless the holder has reported the state of its work, only its own release counts as
+        // finished.
+        let is_released = what == RELEASED && !held.is_lost;
+        let work = held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
+
+        // `PeerClaims::has_lost` still has to know of such an end when the grant is gone.
+        let is_against_will = held.is_lost || (!is_released && held.work.is_none());
+        if is_against_will {
+            common.lost.push_front(held.token());
+            common.lost.truncate(MAX_LOST);
         }
+
+        held.report_end(cx, &self.name, what);
+        held.data.stop_asking(cx, held.token());
+
+        let mut release = held.release(work, &common.local);
+        if common.flaw == ClaimFlaw::ForgetsPast {
+            release.needed = NeededWrites::default();
+        }
+        common.releases.release(cx, &self.name, &held.votes, Some(release));
+
+        // The seeds' answers so far name this claim as the holder, and are outdated now.
+        self.ticket.ask_anew();
     }
 
     /// Ends each waiting claim for which `reason` returns one.
@@ -402,11 +509,14 @@ impl NameClaims {
         reason: impl Fn(&Waiter) -> Option<ClaimError>,
     ) {
         self.remove_waiters(cx, common, |cx, waiter| {
-            reason(waiter).map(|error| reply(cx, waiter.command, Err(error))).is_some()
+            let Some(error) = reason(waiter) else { return false };
+            reply(cx, waiter.command, Err(error));
+            true
         });
     }
 
-    /// Removes each waiting claim that `answers` has answered.
+    /// Calls `answers` for each waiting claim, and removes the claim if that returns true. The
+    /// votes that a removed claim has requested are given back.
     fn remove_waiters(
         &mut self,
         cx: &mut Context,
@@ -414,18 +524,20 @@ impl NameClaims {
         mut answers: impl FnMut(&mut Context, &Waiter) -> bool,
     ) {
         self.waiting.retain(|waiter| {
-            let is_answered = answers(cx, waiter);
-            if let Some(attempt) =
-                self.attempt.take_if(|attempt| is_answered && attempt.command == waiter.command)
+            if !answers(cx, waiter) {
+                return true;
+            }
+            if let Some(attempt) = self.attempt.take_if(|attempt| attempt.command == waiter.command)
             {
                 common.releases.release(cx, &self.name, &attempt.lease, None);
             }
-            !is_answered
+            false
         });
     }
 
     // Messages of the seeds. `advance` has to follow each.
 
+    /// Handles a seed's answer to a request for its last ticket.
     pub fn reported(&mut self, now: Time, common: &mut Common, seed: Addr, report: &Report) {
         common.last_ticket = common.last_ticket.max(report.last_ticket);
         let answered = self.answered.entry(seed).or_default();
@@ -433,16 +545,17 @@ impl NameClaims {
         self.ticket.note_answer(now, seed);
     }
 
+    /// Handles a seed's answer about this peer's place in its line.
     pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
         // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
-        let is_own = matches!(state, LineState::Voted { by, token } | LineState::Candidate { by, token }
-            if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
-        self.ticket.answered(
-            cx.now(),
-            seed,
-            ticket,
-            if is_own { LineState::Opening } else { state },
-        );
+        let is_own = match state {
+            LineState::Voted { by, token } | LineState::Candidate { by, token } => {
+                by == cx.me() && self.first_token.is_some_and(|first| first <= token)
+            }
+            _ => false,
+        };
+        let state = if is_own { LineState::Opening } else { state };
+        self.ticket.answered(cx.now(), seed, ticket, state);
     }
 
     /// Repeats the requests at once, because the seeds may answer differently now.
@@ -451,6 +564,8 @@ impl NameClaims {
         self.next_request = now;
     }
 
+    /// Handles a seed's vote on the request that was `sent` at that time. The `token` shows whether
+    /// it is for the holder or for the candidate. Any other vote is outdated.
     pub fn voted(
         &mut self,
         cx: &mut Context,
@@ -460,56 +575,78 @@ impl NameClaims {
         sent: Time,
         vote: ClaimVote,
     ) {
+        // The seed accepts no token below `least`, so the next attempt takes at least that one.
         if let ClaimVote::Low(least) = vote {
             common.last_token = common.last_token.max(least.saturating_sub(1));
         }
-        if let Some(held) =
-            self.held.as_mut().filter(|held| held.votes.token == token && !held.is_lost)
+
+        if self.held().is_some_and(|held| held.token() == token) {
+            self.count_holder_vote(cx, common, seed, sent, vote);
+        } else if let Some(attempt) = &mut self.attempt
+            && attempt.lease.token == token
         {
-            let before = held.valid_until();
-            if held.votes.count(cx, seed, sent, vote) && !held.renewals.is_empty() {
-                held.votes.hurry(cx.now());
-            }
-            if held.valid_until() != before {
-                held.report_validity(cx, &self.name);
-            }
-            // Only seeds that have lost their votes can refuse a holder.
-            if held.votes.counts().1 >= cx.quorum() && common.flaw != ClaimFlaw::IgnoresRefusals {
-                // Another claim may hold the name already, so a client has no time left.
-                held.ends = Some(cx.now() + Duration::from_millis(1));
-                held.report_validity(cx, &self.name);
-                self.give_up(cx, common, LOST);
-            }
-        } else if let Some(attempt) =
-            self.attempt.as_mut().filter(|attempt| attempt.lease.token == token)
-        {
-            if attempt.lease.count(cx, seed, sent, vote) && !attempt.awaits_writes() {
+            // A quorum's votes count once a later request confirms them, so that follows at once. A
+            // candidate that waits for writes renews at the usual pace, or it would flood the
+            // seeds.
+            let has_new_quorum = attempt.lease.count(cx, seed, sent, vote);
+            if has_new_quorum && !attempt.awaits_writes() {
                 attempt.lease.hurry(cx.now());
             }
             attempt.count_refusals(cx, self.failures);
         }
     }
 
-    /// Notes what a seed has sent with its vote on the request that was `sent` at that time.
-    pub fn note_last_holders(
+    /// Counts a seed's vote on a renewal of the holder's lease. The vote may prolong the grant, or
+    /// end it.
+    fn count_holder_vote(
         &mut self,
-        common: &Common,
+        cx: &mut Context,
+        common: &mut Common,
         seed: Addr,
-        (token, sent): (FencingToken, Time),
-        (last, gap): (LastHolders, Option<Gap>),
+        sent: Time,
+        vote: ClaimVote,
     ) {
-        let is_open =
-            |attempt: &&mut Attempt| attempt.lease.token == token && !attempt.lease.was_valid();
-        if let Some(attempt) = self.attempt.as_mut().filter(is_open) {
-            attempt.records.add(seed, last, gap, sent, common.known_since.unwrap_or(sent));
+        let Some(held) = &mut self.held else { return };
+        let valid_before = held.valid_until();
+
+        // A quorum's votes count once a later request confirms them. That follows at once if a
+        // command waits for a new time to live.
+        let has_new_quorum = held.votes.count(cx, seed, sent, vote);
+        if has_new_quorum && !held.renewals.is_empty() {
+            held.votes.hurry(cx.now());
+        }
+        if held.valid_until() != valid_before {
+            held.report_validity(cx, &self.name);
+        }
+
+        // Only seeds that have lost their votes can refuse a holder. Another claim may hold the
+        // name already, so a client has no time left.
+        let is_refused = held.votes.refused_count() >= cx.quorum();
+        if is_refused && common.flaw != ClaimFlaw::IgnoresRefusals {
+            held.ends = Some(cx.now() + Duration::from_millis(1));
+            held.report_validity(cx, &self.name);
+            self.give_up(cx, common, LOST);
+        }
+    }
+
+    /// Keeps a seed's record of the last holders, until a quorum has confirmed the candidate's
+    /// votes.
+    pub fn note_last_holders(&mut self, common: &Common, seed: Addr, vote: VoteWithRecord) {
+        if let Some(attempt) = &mut self.attempt
+            && attempt.lease.token == vote.token
+            && !attempt.lease.was_valid()
+        {
+            let known_since = common.known_since.unwrap_or(vote.sent);
+            attempt.records.add(seed, vote, known_since);
         }
     }
 
     /// Handles a seed that has refused a try.
     pub fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
-        let is_its_try =
-            |attempt: &&mut Attempt| attempt.lease.token == token && attempt.lease.is_try;
-        if let Some(attempt) = self.attempt.as_mut().filter(is_its_try) {
+        if let Some(attempt) = &mut self.attempt
+            && attempt.lease.token == token
+            && attempt.lease.is_try
+        {
             attempt.lease.refuse(seed);
             attempt.count_refusals(cx, self.failures);
         }
@@ -517,39 +654,69 @@ impl NameClaims {
 
     // Progress.
 
-    /// Takes all steps that are due. Returns the time of the next one, or None if no claim is left.
+    /// Takes all steps that are due for the claims of this name. It runs after each command,
+    /// message and timer that concerns the name.
+    ///
+    /// Returns the time of the next step, or None if no claim is left.
     pub fn advance(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         let now = cx.now();
-        if let Some(held) = self.held.as_ref().filter(|held| held.valid_until() <= now) {
-            let what = if held.ends.is_some_and(|ends| ends <= now) { EXPIRED } else { LOST };
-            self.end_held(cx, common, what);
+
+        // A grant ends with its time to live, or with its votes if their renewals have failed.
+        if let Some(held) = &self.held
+            && held.valid_until() <= now
+        {
+            let is_expired = held.ends.is_some_and(|ends| ends <= now);
+            self.end_held(cx, common, if is_expired { EXPIRED } else { LOST });
         }
+
+        // The candidate gets the name or withdraws, and the claims that wait no longer are refused.
         self.await_writes(cx, common);
         self.end_attempt(cx, common);
         self.refuse_behind(cx, common);
         self.refuse_overdue(cx, common);
+
+        // The wait for the writes of the last holders ends with the last claim that needs them.
         if self.waiting.iter().all(|waiter| waiter.data.is_none()) {
             self.fetch.reset(cx);
         }
-        let tickets = self.take_tickets(cx, common);
-        let attempt = self.request_votes(cx, common);
-        let held = self.held.as_mut().map(|held| held.renew(cx, &self.name));
-        let (next, stance) = match self.next_waiter(now) {
-            Some(next) if next.wait_until <= now && self.attempt.is_none() => {
-                (Some(next), Stance::Hurried)
-            }
-            Some(next) => (Some(next), Stance::InLine),
-            None => (self.waiting.front(), Stance::Aside),
+
+        // Each of these sends its requests to the seeds, and returns when it is due again.
+        let tickets_due = self.take_tickets(cx, common);
+        let attempt_due = self.request_votes(cx, common);
+        let renewal_due = self.held.as_mut().map(|held| held.renew(cx, &self.name));
+        let line_due = self.stand_in_line(cx, common.flaw);
+
+        earliest([tickets_due, attempt_due, renewal_due, line_due, self.next_deadline(now)])
+    }
+
+    /// Keeps the ticket of the next waiter in the seeds' lines. Returns when that is due again.
+    fn stand_in_line(&mut self, cx: &mut Context, flaw: ClaimFlaw) -> Option<Time> {
+        let now = cx.now();
+        let next = self.next_waiter(now);
+        let stance = match next {
+            // Its wait is over, so its caller only waits for the seeds' answers.
+            Some(next) if next.wait_until <= now && self.attempt.is_none() => Stance::Hurried,
+            Some(_) => Stance::InLine,
+            None => Stance::Aside,
         };
+
+        // If all claims stand aside, the first one keeps its ticket. A try that no seed has refused
+        // needs no ticket in the line, which saves messages.
+        let waiter = next.or(self.waiting.front());
         let alone_until = self.attempt.as_ref().and_then(|attempt| attempt.alone_until(now));
-        let next_ticket =
-            if alone_until.is_some() { None } else { next.and_then(|next| next.ticket) };
-        let ticket = self.ticket.update(cx, &self.name, next_ticket, stance, common.flaw);
-        let deadlines = self.waiting.iter().flat_map(|waiter| {
+        let ticket =
+            if alone_until.is_some() { None } else { waiter.and_then(|waiter| waiter.ticket) };
+
+        let update_due = self.ticket.update(cx, &self.name, ticket, stance, flaw);
+        earliest([update_due, alone_until])
+    }
+
+    /// The next time at which a waiting claim reaches one of its limits, or may try again.
+    fn next_deadline(&self, now: Time) -> Option<Time> {
+        let limits = self.waiting.iter().flat_map(|waiter| {
             [waiter.wait_until, waiter.answer_by].into_iter().chain(waiter.data_until)
         });
-        let deadlines = deadlines.chain(self.fetch.retry_at()).filter(|at| now < *at);
-        [tickets, attempt, held, ticket, alone_until].into_iter().flatten().chain(deadlines).min()
+        limits.chain(self.fetch.retry_at()).filter(|at| now < *at).min()
     }
 
     /// The claim that has requested the votes, or else the first one that does not stand aside.
@@ -560,41 +727,61 @@ impl NameClaims {
         })
     }
 
-    /// Ends the claims that wait no longer for missing writes.
+    /// Refuses the claims that wait no longer for missing writes of the last holders. They get
+    /// `ClaimError::Behind`.
     fn refuse_behind(&mut self, cx: &mut Context, common: &mut Common) {
-        let (now, running, in_vain) =
-            (cx.now(), self.fetch.running(), self.fetch.missing().cloned());
-        for Waiter { data, data_until, .. } in &mut self.waiting {
+        let now = cx.now();
+        let running_wait = self.fetch.running();
+        let missing_after_wait = self.fetch.missing().cloned();
+
+        // A claim's own bound on the wait for writes counts from the moment at which it lacks some.
+        // It begins anew if the claim has lacked none in between.
+        for waiter in &mut self.waiting {
             let lacks_writes =
-                |data: &DataWait| running.is_some() || data.is_required && in_vain.is_some();
-            let limit = data.filter(lacks_writes).and_then(|data| data.limit);
-            *data_until = limit.map(|limit| data_until.unwrap_or(now + limit.max(MIN_DATA_WAIT)));
-        }
-        self.remove_waiters(
-            cx,
-            common,
-            |cx, Waiter { command, data, data_until, wait_until, .. }| {
-                let is_over = data_until.is_some_and(|until| until <= now);
-                let is_required = data.is_some_and(|data| data.is_required);
-                match (&in_vain, running) {
-                    (Some(missing), _) if is_required && (is_over || *wait_until <= now) => {
-                        reply(cx, *command, Err(ClaimError::Behind(missing.clone())));
-                    }
-                    (_, Some(token)) if is_over => {
-                        cx.report(PeerEvent::ClaimBehind { request: *command, token })
-                    }
-                    _ => return false,
+                running_wait.is_some() || (waiter.requires_data() && missing_after_wait.is_some());
+            waiter.data_until = match waiter.data.and_then(|data| data.limit) {
+                Some(limit) if lacks_writes => {
+                    Some(waiter.data_until.unwrap_or(now + limit.max(MIN_DATA_WAIT)))
                 }
-                true
-            },
-        );
+                _ => None,
+            };
+        }
+
+        self.remove_waiters(cx, common, |cx, waiter| {
+            let has_reached_bound = waiter.data_until.is_some_and(|until| until <= now);
+
+            // After a wait in vain, a claim that requires the writes tries again until its time is
+            // over.
+            let is_out_of_time = has_reached_bound || waiter.wait_until <= now;
+            if let Some(missing) = &missing_after_wait
+                && waiter.requires_data()
+                && is_out_of_time
+            {
+                reply(cx, waiter.command, Err(ClaimError::Behind(missing.clone())));
+                return true;
+            }
+
+            // While a wait runs, only the part `order` knows what is missing. So the reply is made
+            // from an event.
+            if let Some(token) = running_wait
+                && has_reached_bound
+            {
+                cx.report(PeerEvent::ClaimBehind { request: waiter.command, token });
+                return true;
+            }
+            false
+        });
     }
 
+    /// Refuses the claims whose time is over, because another claim holds the name or the seeds do
+    /// not answer.
     fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
-        // No program has the name yet in these cases, so the claims go on beyond their wait.
+
+        // No program has the name while this peer fetches writes, or while another peer is only a
+        // candidate. So the claims go on beyond their wait, in the second case for a limited time.
         let is_fetching = self.attempt.as_ref().is_some_and(Attempt::awaits_writes)
-            || self.fetch.running().is_some() && self.ticket.has_quorum(cx);
+            || (self.fetch.running().is_some() && self.ticket.has_quorum(cx));
         if is_fetching || self.ticket.is_behind_candidate(cx) {
             for Waiter { answer_by, wait_until, .. } in &mut self.waiting {
                 if is_fetching || now < *wait_until + MAX_BEHIND_CANDIDATES {
@@ -602,12 +789,17 @@ impl NameClaims {
                 }
             }
         }
+
+        // An obstacle is a certain reason why the name cannot be granted now.
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
             // The attempt may still succeed.
             None if self.attempt.is_some() => None,
             None => self.ticket.obstacle(cx),
         };
+
+        // Seeds without room end a claim at once, and a holder ends it after its wait. Without an
+        // obstacle, a claim goes on until the seeds should have answered.
         let refusal = self.ticket.refusal(cx);
         self.refuse(cx, common, |waiter| match &obstacle {
             Some(ClaimError::Full) => obstacle.clone(),
@@ -616,27 +808,41 @@ impl NameClaims {
         });
     }
 
-    /// Gives each claim its ticket once a quorum has answered a request that was sent after its start.
+    /// Gives each new claim a ticket, which is its place in the seeds' lines. The ticket has to be
+    /// greater than those of all earlier waiters, so a quorum of seeds first reports its last ones.
+    ///
+    /// Returns when that request is repeated, or None if all claims have tickets.
     fn take_tickets(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
-        let waiting = self.waiting.iter_mut().enumerate();
-        for (ahead, waiter) in waiting.filter(|(_, waiter)| waiter.ticket.is_none()) {
-            let has_answered = |seed: &&Addr| self.answered.get(seed) >= Some(&waiter.request);
-            if cx.config.network.seeds().iter().filter(has_answered).count() < cx.quorum() {
+        for (claims_ahead, waiter) in self.waiting.iter_mut().enumerate() {
+            if waiter.ticket.is_some() {
+                continue;
+            }
+
+            // Only the answers to a request that was sent after the claim's start count.
+            let seeds = cx.config.network.seeds().iter();
+            let answers =
+                seeds.filter(|seed| self.answered.get(seed) >= Some(&waiter.request)).count();
+            if answers < cx.quorum() {
                 if self.next_request <= cx.now() {
                     self.next_request = cx.now() + REPEAT;
-                    let (name, number) = (Arc::clone(&self.name), common.next_request());
+                    let name = Arc::clone(&self.name);
+                    let number = common.next_request();
                     send_to_all(cx, &ToVoter::Read { name, number, watches: false });
                 }
                 return Some(self.next_request);
             }
+
+            // The wall clock orders the claims that have begun while no seed was reached.
             common.last_ticket = common.last_ticket.saturating_add(1).max(waiter.began.micros());
             let mut ticket = common.last_ticket.min(MAX_TICKET);
             if common.flaw == ClaimFlaw::JumpsTheLine {
                 ticket = 1;
             }
             waiter.ticket = Some(ticket);
-            if ahead > 0 {
-                // It is not in line yet, but later waiters at other peers need greater tickets.
+
+            // Only this peer's first claim stands in line. The seeds get the other tickets too,
+            // because later waiters at other peers need greater ones.
+            if claims_ahead > 0 {
                 let name = Arc::clone(&self.name);
                 send_to_all(cx, &ToVoter::Wait { name, ticket, stands: false });
             }
@@ -645,62 +851,80 @@ impl NameClaims {
     }
 
     /// Requests the writes of the last holders once the name is won, and keeps the votes meanwhile.
+    /// The outcome is passed to `wait_ended`.
     fn await_writes(&mut self, cx: &mut Context, common: &Common) {
         let data = self.next_waiter(cx.now()).and_then(|waiter| waiter.data);
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.awaits_writes()) else {
             return;
         };
+
+        // The attempt must not time out during this wait. The grace period bounds it instead.
         attempt.ends = cx.now() + attempt_time(cx, self.failures);
         if attempt.won.is_some() {
             return;
         }
-        let inheritance = attempt.records.combine(cx, attempt.lease.counts().0);
+
+        // The name was won just now, and the seeds' records show which writes are needed.
+        let inheritance = attempt.records.combine(cx, attempt.lease.granted_count());
         let held = HeldName { name: Arc::clone(&self.name), token: attempt.lease.token };
-        let (mut inherited, mut grace_ends) = (None, None);
-        match (data, self.fetch.completed(&inheritance)) {
-            _ if inheritance.needs_nothing() => inherited = Some(Inherited::default()),
-            (_, Some(completed)) => inherited = Some(completed.clone()),
-            (Some(data), _) if data.is_required || !cx.config.delivery_wait.is_zero() => {
-                let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
-                grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
-            }
-            _ => fetch::request(cx, held, &inheritance, Patience::None),
+        let mut inherited = None;
+        let mut grace_ends = None;
+        if inheritance.needs_nothing() {
+            inherited = Some(Inherited::default());
+        } else if let Some(completed) = self.fetch.completed(&inheritance) {
+            // The waiter has fetched these writes while it stood aside.
+            inherited = Some(completed.clone());
+        } else if let Some(data) = data
+            && (data.is_required || !cx.config.delivery_wait.is_zero())
+        {
+            let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
+            grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
+        } else {
+            // A claim that does not wait still has to know what it lacks, and what it passes on.
+            fetch::request(cx, held, &inheritance, Patience::None);
         }
         attempt.won = Some(Won { inheritance, inherited, grace_ends });
     }
 
-    /// Grants a waiter the name, or withdraws its attempt, if it is time for either.
+    /// Grants a waiter the name, or withdraws its request for the votes, if it is time for either.
     fn end_attempt(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
-        let (Some(attempt), Some(waiter)) = (&self.attempt, self.next_waiter(now)) else { return };
-        let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
-        let is_required = waiter.data.is_some_and(|data| data.is_required);
-        let (can_begin, stands_aside) = match &attempt.won {
-            Some(Won { inherited: Some(inherited), .. }) => {
-                let is_refused = is_required && inherited.missing().is_some();
-                (!is_refused, is_refused)
-            }
-            Some(Won { grace_ends, .. }) => (false, grace_ends.is_some_and(|end| end <= now)),
-            None => (false, false),
-        };
-        if can_begin && (attempt.lease.covers(now, waiter.need()) || is_hasty) {
+        let Some(attempt) = &self.attempt else { return };
+        let Some(waiter) = self.next_waiter(now) else { return };
+
+        // A grant needs the end of the wait for writes, and votes that leave the holder enough
+        // time.
+        let readiness = attempt.readiness(now, waiter.requires_data());
+        let has_enough_time = attempt.lease.covers(now, waiter.need())
+            || (common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until());
+        if readiness == Readiness::CanBegin && has_enough_time {
             return self.grant(cx, common);
         }
-        let has_failed = attempt.ends <= now
-            || attempt.lease.is_outdated(cx)
-            || attempt.lease.has_lapsed(now)
-            // Seeds of earlier releases do not answer a try.
-            || attempt.lease.is_try && waiter.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some());
-        let Some(Attempt { lease, .. }) = self.attempt.take_if(|_| stands_aside || has_failed)
-        else {
+
+        // A try is a request without a call from the line. Seeds of earlier releases do not answer
+        // it, so it gives way once a quorum has called the waiter's ticket.
+        let is_needless_try = attempt.lease.is_try
+            && waiter.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some());
+        let stands_aside = readiness == Readiness::StandsAside;
+        let withdraws = stands_aside || attempt.has_failed(cx) || is_needless_try;
+        if !withdraws {
             return;
-        };
-        // The seeds' records stay as they are, so the next holder inherits what this one would have.
+        }
+
+        // The seeds' records stay as they are, so the next holder inherits what this one would
+        // have.
+        let Some(Attempt { lease, .. }) = self.attempt.take() else { return };
         common.releases.release(cx, &self.name, &lease, None);
+
+        // After a try, the waiter just goes on in line. After any other attempt it needs a new
+        // call.
         if lease.is_try {
             return;
         }
         self.ticket.ask_anew();
+
+        // The pause after a failure is random, because seeds without lines call all waiters at
+        // once.
         if !stands_aside {
             let pause = ATTEMPT.after(self.failures) / PAUSE_SHARE;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
@@ -708,7 +932,8 @@ impl NameClaims {
         }
     }
 
-    /// Gives the name to the waiter that has won it.
+    /// Gives the name to the waiter that has the votes, and whose wait for the writes of the last
+    /// holders has ended. The waiter becomes the holder, and its program gets the fencing token.
     fn grant(&mut self, cx: &mut Context, common: &Common) {
         let Some(Attempt { command, lease: mut votes, won, .. }) = self.attempt.take() else {
             return;
@@ -721,19 +946,28 @@ impl NameClaims {
             return debug_assert!(false, "a name is granted before it is won");
         };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");
-        let (token, ttl, is_ordered) = (votes.token, waiter.need().ttl, waiter.data.is_some());
+
+        // An unconfirmed write that was dropped may still take effect. So the program is warned.
         if inherited.has_left_write_behind {
             inheritance.last_holder = LastHolder::Lost;
         }
-        let (last_holder, is_incomplete) = (inheritance.last_holder, inherited.missing().is_some());
+        let last_holder = inheritance.last_holder;
+
+        // Only an ordered claim has waited for writes, so only its grant has a past, and is counted
+        // and logged if it is incomplete.
+        let is_ordered = waiter.data.is_some();
+        let is_incomplete = inherited.missing().is_some();
+        let past = if is_ordered { inherited.had.clone() } else { VersionVector::new() };
         if is_ordered {
             self.fetch.reset(cx);
             if is_incomplete {
                 cx.report(PeerEvent::GrantIncomplete { lacks_writes: !inherited.lacks.is_empty() });
             }
         }
+
         votes.granted(cx.now());
-        let past = if is_ordered { inherited.had.clone() } else { VersionVector::new() };
+        let token = votes.token;
+        let ttl = waiter.need().ttl;
         let mut held = Held {
             command: Some(command),
             votes,
@@ -746,49 +980,54 @@ impl NameClaims {
             accepted_before: common.local.accepted.clone(),
             data: HolderData::new(inheritance, inherited, is_ordered),
         };
+
+        // A holder that has not waited asks the members for their writes now. Otherwise holders
+        // that never wait would pass the same question on for ever.
         let name = HeldName { name: Arc::clone(&self.name), token };
         if !is_ordered || cx.config.delivery_wait.is_zero() {
-            // Otherwise holders that never wait would pass the same question on for ever.
             held.data.ask_unasked(cx, &name);
         }
+
+        // The program gets the validity and the last holder just before the grant itself.
         held.report_validity(cx, &self.name);
         cx.turn().reply(ClaimReply::Inherited { held: name, last_holder, is_incomplete, past });
-        (self.held, self.failures) = (Some(held), 0);
+        self.held = Some(held);
+        self.failures = 0;
         log(cx, GRANTED, &self.name, token);
         reply(cx, command, Ok(token));
     }
 
-    /// Begins an attempt if the seeds have called this peer, and sends the requests of the attempt.
+    /// Begins an attempt to get the seeds' votes if they have called this peer, and sends the
+    /// requests of that attempt. Returns the time of its next step, if there is one.
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         if self.held.is_some() {
             return None;
         }
-        let is_try =
-            std::mem::take(&mut self.is_new) && cx.own.seed_quorum() != SeedQuorum::Missing;
+
+        // A free name needs no line. So the first claim tries for the votes once without a call.
+        let is_first_step = std::mem::take(&mut self.is_new);
+        let is_try = is_first_step && cx.own.seed_quorum() != SeedQuorum::Missing;
+
         let next = self.next_waiter(cx.now())?;
-        let (command, ticket, need) = (next.command, next.ticket, next.need());
+        let command = next.command;
+        let need = next.need();
         if self.attempt.is_none() {
-            let least = if is_try { 0 } else { self.ticket.turn(cx, ticket?)? };
+            // Any other attempt waits until a quorum has called its ticket. The call names the
+            // least token that those seeds accept.
+            let least = if is_try { 0 } else { self.ticket.turn(cx, next.ticket?)? };
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
+
+            // Fencing tokens have to rise. The wall clock keeps them rising even if the seeds have
+            // lost their votes.
             common.last_token =
                 common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
             let token = FencingToken(common.last_token);
             self.first_token.get_or_insert(token);
-            let (lease, ends) =
-                (Lease::new(cx, token, is_try), cx.now() + attempt_time(cx, self.failures));
-            let alone_until = cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO };
-            let records = Records::default();
-            self.attempt = Some(Attempt { command, lease, ends, alone_until, records, won: None });
+            self.attempt = Some(Attempt::new(cx, command, token, is_try, self.failures));
         }
-        let Attempt { lease, ends, won, .. } = self.attempt.as_mut()?;
-        let grace_ends =
-            won.as_ref().filter(|won| won.inherited.is_none()).and_then(|won| won.grace_ends);
-        Some(
-            grace_ends
-                .into_iter()
-                .fold(lease.request(cx, &self.name, need, true).min(*ends), Time::min),
-        )
+
+        Some(self.attempt.as_mut()?.request(cx, &self.name, need))
     }
 }
