@@ -1,8 +1,8 @@
 //! The network that a process belongs to: its name and its history of seed lists.
 //!
-//! The number of a list never changes. Each list has at most one seed more or less than the list before
-//! it, so that quorums of the two always overlap (docs/design/seed-list.md). CONFIG is only the
-//! starting point. Until seeds report the list in force, the process treats its CONFIG as list
+//! The number of a list never changes. Each list has at most one seed more or less than the list
+//! before it, so that quorums of the two always overlap (docs/design/seed-list.md). CONFIG is only
+//! the starting point. Until seeds report the list in force, the process treats its CONFIG as list
 //! number 1.
 
 pub(crate) mod chain;
@@ -16,6 +16,7 @@ mod pins;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::course::Course;
+use self::course::LastConfig;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
@@ -37,11 +38,9 @@ pub const MAX_NAMED: usize = 32;
 pub struct Network {
     /// Its name. Networks with different names refuse each other.
     pub name: String,
-    /// The lists by number, each with its digest. The last one is in force, unless this process
-    /// lacks a later one.
-    lists: SortedMap<u64, (SeedList, [u8; 32])>,
-    /// The list in force and its digest.
-    in_force: (SeedList, [u8; 32]),
+    /// The lists by number. The last one is in force, unless this process lacks a later one.
+    lists: SortedMap<u64, DigestedList>,
+    in_force: DigestedList,
     /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
     assumed: bool,
     /// The lists that a peer has set aside while it tries the seeds of its CONFIG.
@@ -50,10 +49,31 @@ pub struct Network {
     config: Config,
     /// The identities of each seed, the present one first.
     identities: SortedMap<Addr, Vec<Identity>>,
-    /// The address and the identity of this process, if it is a seed with a key.
-    own: Option<(Addr, Identity)>,
+    /// This process, if it is a seed with a key.
+    own: Option<OwnPin>,
+    /// Where each seed with a host name was last seen.
     hints: SortedMap<Addr, Hint>,
     revision: IgnoredInEq<u64>,
+}
+
+/// A seed list, with the digest by which a hello names it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct DigestedList {
+    list: SeedList,
+    digest: [u8; 32],
+}
+
+impl DigestedList {
+    fn of(list: SeedList) -> Self {
+        Self { digest: list.digest(), list }
+    }
+}
+
+/// The address and the identity of a seed in its own process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct OwnPin {
+    addr: Addr,
+    identity: Identity,
 }
 
 /// The content of CONFIG.
@@ -71,7 +91,7 @@ struct Config {
 struct Hint {
     /// The address at which this process has last reached the seed.
     reached: Option<Addr>,
-    /// The address at which another seed has.
+    /// The address at which another seed has reached it.
     reported: Option<Addr>,
 }
 
@@ -81,14 +101,12 @@ pub const DEFAULT_NETWORK: &str = "rumormill";
 impl Network {
     /// A network with this name and these seeds, in any order.
     pub fn new(name: impl Into<String>, seeds: impl IntoIterator<Item = Addr>) -> Self {
-        let first = SeedList::first(seeds);
-        let digest = first.digest();
-        let lists = SortedMap::from([(first.number, (first.clone(), digest))]);
+        let first = DigestedList::of(SeedList::first(seeds));
         Self {
             name: name.into(),
-            lists,
-            config: Config { seeds: first.seeds.clone(), ..Config::default() },
-            in_force: (first, digest),
+            lists: SortedMap::from([(first.list.number, first.clone())]),
+            config: Config { seeds: first.list.seeds.clone(), ..Config::default() },
+            in_force: first,
             assumed: true,
             aside: Vec::new(),
             identities: SortedMap::new(),
@@ -136,19 +154,19 @@ impl Network {
     /// SHA-256 over the sorted seed list.
     #[doc(hidden)]
     pub fn digest(&self) -> [u8; 32] {
-        self.in_force.1
+        self.in_force.digest
     }
 
     /// The latest list that this process has.
     #[doc(hidden)]
     pub fn list(&self) -> &SeedList {
-        &self.in_force.0
+        &self.in_force.list
     }
 
     /// The list with this number, if it is remembered.
     #[doc(hidden)]
     pub fn list_of(&self, number: u64) -> Option<&SeedList> {
-        self.lists.get(&number).map(|(list, _)| list)
+        self.lists.get(&number).map(|kept| &kept.list)
     }
 
     /// Whether no seed has reported the list in force yet.
@@ -167,13 +185,13 @@ impl Network {
     /// Whether a list with these seeds is or was in force, according to the lists of this process.
     #[doc(hidden)]
     pub fn has_had(&self, seeds: &[Addr]) -> bool {
-        self.lists.values().any(|(list, _)| list.seeds == seeds)
+        self.lists.values().any(|kept| kept.list.seeds == seeds)
     }
 
-    /// The lists that are or were in force, oldest first.
+    /// The lists that are or were in force, oldest first. A list that is only assumed is left out.
     fn known_lists(&self) -> impl DoubleEndedIterator<Item = &SeedList> {
-        let lists = (!self.assumed).then(|| self.lists.values());
-        lists.into_iter().flatten().map(|(list, _)| list)
+        let lists = if self.assumed { None } else { Some(self.lists.values()) };
+        lists.into_iter().flatten().map(|kept| &kept.list)
     }
 
     /// The time of the list that has brought the seeds in force. A new identity does not count.
@@ -192,23 +210,25 @@ impl Network {
         self.list().contains(seed) || self.config.seeds.contains(seed)
     }
 
-    /// The request of CONFIG. `seed` is this process, if it wants to be a seed.
+    /// How CONFIG relates to the list in force, and so whether it requests a change. `seed` is this
+    /// process, if it wants to be a seed.
     pub(crate) fn course(&self, seed: Option<Addr>) -> Course {
         let Config { seeds, read_at, .. } = &self.config;
-        course::decide(self.known_lists(), Some((seeds, *read_at)), seeds, seed).0
+        let last = LastConfig { seeds, read_at: *read_at };
+        course::decide(self.known_lists(), Some(last), seeds, seed).course
     }
 
     /// The lists after this number, for a process that lacks them.
     #[doc(hidden)]
     pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
-        self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
+        self.lists.range(number + 1..).map(|(_, kept)| kept.list.clone()).collect()
     }
 
-    /// The lists for a seed that has those up to this number. The earlier ones show it whether its own are
-    /// of a second founding.
+    /// The lists to send to a seed that has those up to this number. It also gets the latest ones
+    /// of those, which show whether its own are of a second founding.
     pub(crate) fn lists_for_seed(&self, number: u64) -> Vec<SeedList> {
-        let first = self.latest_lists().first().map_or(u64::MAX, |list| list.number - 1);
-        self.lists_after(number.min(first))
+        let before_latest = self.latest_lists().first().map_or(u64::MAX, |list| list.number - 1);
+        self.lists_after(number.min(before_latest))
     }
 
     /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
@@ -217,19 +237,22 @@ impl Network {
     #[doc(hidden)]
     pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
         let first = lists.first().map_or(u64::MAX, |list| list.number);
-        first <= self.told_number() + 1
-            || first.is_multiple_of(FORCED_STEP)
-            || lists.len() >= MAX_LISTS
+        let leaves_no_gap = first <= self.told_number() + 1;
+        let is_forced = first.is_multiple_of(FORCED_STEP);
+        let replaces_all = lists.len() >= MAX_LISTS;
+        leaves_no_gap || is_forced || replaces_all
     }
 
-    /// Adopts lists that are in force, or were. Returns whether the list in force has changed for
-    /// this process.
+    /// Adopts seed lists that are in force, or were. The one with the greatest number is in force
+    /// afterwards. Returns whether the list in force has changed for this process.
     #[doc(hidden)]
     pub fn follow(&mut self, lists: Vec<SeedList>) -> bool {
         if lists.is_empty() {
             return false;
         }
         let before = self.told_number();
+
+        // A list that was only assumed from CONFIG is no part of the history.
         if self.assumed {
             self.lists.clear();
         }
@@ -239,17 +262,20 @@ impl Network {
                 // no process can reach that seed anyway.
                 let _ = Addr::named(name, seed.port());
             }
-            let digest = list.digest();
-            self.lists.insert(list.number, (list, digest));
+            self.lists.insert(list.number, DigestedList::of(list));
         }
         while self.lists.len() > MAX_LISTS {
             self.lists.pop_first();
         }
+
         if let Some((_, last)) = self.lists.last_key_value() {
             self.in_force = last.clone();
             self.assumed = false;
         }
+
+        // A CONFIG that was edited before any list was known counts as read under this one.
         self.config.read_at = self.config.read_at.min(self.told_number());
+
         *self.revision += 1;
         before != self.told_number()
     }
@@ -257,8 +283,10 @@ impl Network {
     /// Starts again with the seeds in CONFIG.
     #[doc(hidden)]
     pub fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
-        Self { lists: self.lists, in_force: self.in_force, assumed: self.assumed, .. } =
-            Self::new("", seeds);
+        let fresh = Self::new("", seeds);
+        self.lists = fresh.lists;
+        self.in_force = fresh.in_force;
+        self.assumed = fresh.assumed;
         *self.revision += 1;
     }
 
@@ -280,7 +308,10 @@ impl Network {
     }
 
     pub(crate) fn forget_lists_aside(&mut self) {
-        *self.revision += u64::from(!std::mem::take(&mut self.aside).is_empty());
+        if self.has_lists_aside() {
+            self.aside = Vec::new();
+            *self.revision += 1;
+        }
     }
 
     /// The hello with which a process of this network opens a connection.
@@ -292,12 +323,14 @@ impl Network {
         incarnation: Incarnation,
         purpose: Purpose,
     ) -> Hello {
-        let is_named = self.assumed && self.seeds().len() <= MAX_NAMED;
+        // A process that has only its CONFIG names those seeds. Receivers can then tell an upcoming
+        // seed list from another network's.
+        let names_seeds = self.assumed && self.seeds().len() <= MAX_NAMED;
         Hello {
             network: self.name.clone(),
             list: self.told_number(),
             seeds: self.digest(),
-            config: if is_named { self.seeds().to_vec() } else { Vec::new() },
+            config: if names_seeds { self.seeds().to_vec() } else { Vec::new() },
             role,
             from,
             incarnation,
@@ -308,24 +341,40 @@ impl Network {
     }
 
     /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
-    /// list of this network is accepted. So is a CONFIG that holds the next list, or equals this one's.
+    /// list of this network is accepted. So is a CONFIG that holds the next list, or equals this
+    /// one's.
     #[doc(hidden)]
     pub fn objection(&self, hello: &Hello) -> Option<Refused> {
-        let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
-        let belongs = if !self.has_seeds() || is_known {
-            is_known
-        } else if hello.list == 0 {
-            // While founding a network, all seeds must start from the same list.
-            let founds = self.assumed && hello.role == Role::Seed;
+        if self.is_of_this_network(hello) { None } else { Some(Refused::SeedList) }
+    }
+
+    /// Whether the seed list in a caller's hello can be one of this network.
+    fn is_of_this_network(&self, hello: &Hello) -> bool {
+        // The digest of any list of this process is enough. Without seeds, nothing else is.
+        if self.lists.values().any(|kept| kept.digest == hello.seeds) {
+            return true;
+        }
+        if !self.has_seeds() {
+            return false;
+        }
+
+        // The caller has only its CONFIG, which may be older or newer than the list in force. But
+        // while founding a network, all seeds must start from the same list.
+        if hello.list == 0 {
+            let is_founding = self.assumed && hello.role == Role::Seed;
             let is_near = !hello.config.is_empty() && self.list().admits(&hello.config);
-            !founds && (is_near || hello.config == self.config.seeds)
-        } else {
-            let is_listed = hello.role == Role::Seed && self.list().contains(&hello.from);
-            self.assumed
-                || !self.lists.contains_key(&hello.list)
-                || is_listed && self.is_broken_after(hello.list)
-        };
-        (!belongs).then_some(Refused::SeedList)
+            return !is_founding && (is_near || hello.config == self.config.seeds);
+        }
+
+        // The caller has a list that is unknown here. It is foreign only if this process has
+        // another one with the same number.
+        if self.assumed || !self.lists.contains_key(&hello.list) {
+            return true;
+        }
+
+        // Even then a listed seed is accepted if this process's own list is of a second founding.
+        let is_listed_seed = hello.role == Role::Seed && self.list().contains(&hello.from);
+        is_listed_seed && self.is_broken_after(hello.list)
     }
 }
 

@@ -1,13 +1,14 @@
 //! Checks the seed lists that another node has sent. Seeds and peers use this one rule.
 //!
-//! A list counts if a quorum backs it: of the list in force, or of the last list that counted. A seed
-//! backs a list by signing it, or by sending it over a connection that this process has opened. So as long
-//! as the lying seeds are fewer than a quorum, an honest seed has accepted the list.
+//! A list counts if a quorum backs it: of the list in force, or of the last list that counted. A
+//! seed backs a list by signing it, or by sending it over a connection that this process has
+//! opened. So as long as the lying seeds are fewer than a quorum, an honest seed has accepted the
+//! list.
 
 use super::Network;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
-use crate::proto::base::signature::Signer;
+use crate::proto::base::signature::{Signer, Statement};
 use crate::proto::membership::seed_list::SeedList;
 
 /// The evidence for a list.
@@ -16,7 +17,7 @@ pub(crate) struct Backing<'a> {
     pub signer: Option<&'a dyn Signer>,
     /// Whether a seed has sent this list.
     pub has_sent: &'a dyn Fn(&Addr, &SeedList) -> bool,
-    /// Whether this list counts without a quorum, because the operator's CONFIG speaks for it.
+    /// Whether this list counts without a quorum, because the operator's CONFIG supports it.
     pub is_trusted: &'a dyn Fn(&SeedList) -> bool,
 }
 
@@ -31,42 +32,67 @@ pub(crate) struct Checked {
 }
 
 impl Network {
-    /// Selects the lists that count. They are sent in ascending order.
+    /// Selects those of the received seed `lists` that this process may adopt. They are sent in
+    /// ascending order.
+    ///
+    /// A list counts if a quorum of seeds backs it, if it is trusted, or if a later list that
+    /// counts has its hash.
     pub(crate) fn check(&self, lists: &[SeedList], backing: &Backing<'_>) -> Checked {
         let mut checked = Checked::default();
-        let (mut last, mut passed) = (self.list(), Vec::<&SeedList>::new());
-        let (mut number, mut has_renewal) = (self.told_number(), false);
+        let mut last_counted = self.list();
+        let mut last_number = self.told_number();
+        let mut has_renewal = false;
+        // The lists since `last_counted`, which a later one may still prove.
+        let mut unproven: Vec<&SeedList> = Vec::new();
+
         for list in lists {
-            if list.number <= number || !list.is_well_formed() {
+            if list.number <= last_number || !list.is_well_formed() {
                 continue;
             }
-            number = list.number;
-            // A list has the hash of the one before it. So it also proves that one.
-            if passed.last().is_some_and(|previous| previous.statement(&self.name).0 != list.before)
-            {
-                passed.clear();
+            last_number = list.number;
+
+            // A list has the hash of the one before it. So it also proves that one, if the hash
+            // fits.
+            let breaks_chain = unproven.last().is_some_and(|previous| !self.proves(list, previous));
+            if breaks_chain {
+                unproven.clear();
             }
-            let is_backed = |by| self.is_backed(list, by, &checked.identities, backing);
-            if is_backed(last) || last != self.list() && is_backed(self.list()) {
-                has_renewal |= list.renews(last);
-                checked.identities.extend(list.decided_identities(last));
+
+            // The quorum is one of the last list that has counted, or else of the list in force.
+            // Only such a quorum decides the identities of seeds.
+            let is_backed = self.is_backed(list, last_counted, &checked.identities, backing)
+                || (last_counted != self.list()
+                    && self.is_backed(list, self.list(), &checked.identities, backing));
+            if is_backed {
+                has_renewal |= list.renews(last_counted);
+                checked.identities.extend(list.decided_identities(last_counted));
             } else if (backing.is_trusted)(list) {
                 checked.has_trusted = true;
             } else {
-                passed.push(list);
+                unproven.push(list);
                 continue;
             }
-            checked.lists.extend(passed.drain(..).chain([list]).cloned());
-            last = list;
+
+            checked.lists.extend(unproven.drain(..).chain([list]).cloned());
+            last_counted = list;
         }
+
+        // Up to version 0.1.1 a seed got a new identity without a list. So the identities may be
+        // outdated, unless a list has renewed some. A process that has only its CONFIG then takes
+        // none.
         if self.assumed && !has_renewal {
-            // Up to version 0.1.1 a seed got a new identity without a list. So these may be outdated.
             checked.identities.clear();
         }
         checked
     }
 
-    /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has signed.
+    /// Whether `list` has the hash of `previous` as that of the list before it.
+    fn proves(&self, list: &SeedList, previous: &SeedList) -> bool {
+        list.before == previous.statement(&self.name).0
+    }
+
+    /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has
+    /// signed.
     #[doc(hidden)]
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let backing =
@@ -75,6 +101,8 @@ impl Network {
         lists.iter().position(|list| Some(list) == last.as_ref()).map_or(0, |index| index + 1)
     }
 
+    /// Whether a quorum of the seeds in `by` has sent or signed `list`. `decided` are the
+    /// identities that earlier lists of the same check have decided, oldest first.
     fn is_backed(
         &self,
         list: &SeedList,
@@ -83,49 +111,78 @@ impl Network {
         backing: &Backing<'_>,
     ) -> bool {
         let statement = list.statement(&self.name);
-        let has_signed = |seed: &Addr| {
-            let decided =
-                decided.iter().rev().find(|(of, _)| of == seed).map(|(_, identity)| identity);
-            let mut identities = decided.into_iter().chain(self.identities_of(seed));
-            backing.signer.zip(list.accepts.get(seed)).is_some_and(|(signer, signature)| {
-                identities.any(|who| signer.has_signed(who, &statement, signature))
-            })
-        };
-        let backers =
-            by.seeds.iter().filter(|seed| (backing.has_sent)(seed, list) || has_signed(seed));
+        let backers = by.seeds.iter().filter(|seed| {
+            if (backing.has_sent)(seed, list) {
+                return true;
+            }
+            let Some(signer) = backing.signer else { return false };
+            self.has_signed(signer, seed, list, &statement, decided)
+        });
+
+        // The count stops at a quorum, so no further signature is checked.
         backers.take(by.quorum()).count() == by.quorum()
     }
 
-    /// Whether a later list has not the hash of this process's list before it. That happens to empty seeds
-    /// that found a network, and then learn the lists of an earlier one.
+    /// Whether `list` has a seed's signature of its `statement`. The signature may be of the
+    /// identity that was `decided` last for that seed, or of any one that this process has pinned
+    /// for it.
+    fn has_signed(
+        &self,
+        signer: &dyn Signer,
+        seed: &Addr,
+        list: &SeedList,
+        statement: &Statement,
+        decided: &[(Addr, Identity)],
+    ) -> bool {
+        let Some(signature) = list.accepts.get(seed) else { return false };
+        let latest =
+            decided.iter().rev().find(|(addr, _)| addr == seed).map(|(_, identity)| identity);
+        let mut identities = latest.into_iter().chain(self.identities_of(seed));
+        identities.any(|identity| signer.has_signed(identity, statement, signature))
+    }
+
+    /// Whether the chain of hashes in this process's lists has a break after the list `number`.
+    /// That happens to empty seeds that found a network, and then learn the lists of an earlier
+    /// one.
     pub(crate) fn is_broken_after(&self, number: u64) -> bool {
-        self.lists.range(number..).any(|(number, (list, _))| {
-            self.list_of(number + 1).is_some_and(|next| next.before != list.statement(&self.name).0)
+        self.lists.range(number..).any(|(number, kept)| {
+            self.list_of(number + 1).is_some_and(|next| !self.proves(next, &kept.list))
         })
     }
 
-    /// Whether one of the `sent` lists has other seeds than this process's, and the next list has its hash.
-    /// `newer` are the lists that are about to be adopted.
+    /// Whether the `sent` lists show that this process's own are of a second founding. That is so
+    /// if one of them has other seeds than the own list with its number, and the next list has its
+    /// hash.
+    ///
+    /// `newer` are the lists that are about to be adopted. The first of them may be that next list.
     pub(crate) fn is_disproved_by(&self, sent: &[SeedList], newer: &[SeedList]) -> bool {
-        let differs = |theirs: &&SeedList| {
-            self.list_of(theirs.number).is_some_and(|own| !own.is_same(theirs))
-        };
-        sent.iter().filter(|list| !self.assumed && differs(list)).any(|list| {
-            let next = newer.first().filter(|next| next.number == list.number + 1);
-            let next = self.list_of(list.number + 1).or(next);
-            next.is_some_and(|next| next.before == list.statement(&self.name).0)
+        if self.assumed {
+            return false;
+        }
+
+        sent.iter().any(|theirs| {
+            let differs = self.list_of(theirs.number).is_some_and(|own| !own.is_same(theirs));
+            if !differs {
+                return false;
+            }
+            let adopted_next = newer.first().filter(|next| next.number == theirs.number + 1);
+            let next = self.list_of(theirs.number + 1).or(adopted_next);
+            next.is_some_and(|next| self.proves(next, theirs))
         })
     }
 
-    /// Adds a seed's own signatures to the lists of this process. The more of them a list has, the more
-    /// seeds can check it after a loss of their data.
+    /// Adds a seed's own signatures to the lists of this process. The more of them a list has, the
+    /// more seeds can check it after a loss of their data.
     pub(crate) fn add_signatures(&mut self, seed: Addr, sent: &[SeedList]) {
         for theirs in sent {
-            if let Some((ours, _)) = self.lists.get_mut(&theirs.number)
-                && let Some(signature) = theirs.accepts.get(&seed)
-                && ours.statement(&self.name) == theirs.statement(&self.name)
-                && ours.accepts.insert(seed, *signature) != Some(*signature)
-            {
+            let Some(ours) = self.lists.get_mut(&theirs.number) else { continue };
+            let Some(signature) = theirs.accepts.get(&seed) else { continue };
+            if ours.list.statement(&self.name) != theirs.statement(&self.name) {
+                continue;
+            }
+
+            let former = ours.list.accepts.insert(seed, *signature);
+            if former != Some(*signature) {
                 *self.revision += 1;
             }
         }
@@ -141,7 +198,8 @@ mod tests {
         ([127, 0, 0, 1], u16::from(port)).into()
     }
 
-    /// The list after `before`. Each seed has the identity of its port, or the second one of its pair.
+    /// The list after `before`. Each seed has the identity of its port, or the second one of its
+    /// pair.
     fn next(before: &SeedList, seeds: &[(u8, u8)], signers: &[(u8, u8)]) -> SeedList {
         let mut list = SeedList {
             number: before.number + 1,

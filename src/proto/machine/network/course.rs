@@ -1,7 +1,7 @@
 //! The request of CONFIG, which follows from its content alone (docs/design/seed-list.md).
 //!
-//! An edit of CONFIG is a request. It stays open, also across restarts, until a list with its seeds has
-//! been in force. From then on CONFIG is merely behind if the list changes again.
+//! An edit of CONFIG is a request. It stays open, also across restarts, until a list with its seeds
+//! has been in force. From then on CONFIG is merely behind if the list changes again.
 
 use crate::proto::base::address::Addr;
 use crate::proto::membership::seed_list::SeedList;
@@ -26,38 +26,64 @@ impl Course {
     }
 }
 
-/// Decides from the `lists` of this process, the `last` CONFIG and the `present` one. `last` comes with
-/// the number of the list that was in force when it was first read, and that number for `present` is
-/// returned too. `seed` is this process, if it wants to be a seed.
+/// The CONFIG that was read before the present one.
+pub(super) struct LastConfig<'a> {
+    pub seeds: &'a [Addr],
+    /// The number of the list that was in force when these seeds were first read.
+    pub read_at: u64,
+}
+
+pub(super) struct Decision {
+    pub course: Course,
+    /// As [`LastConfig::read_at`], for the present CONFIG.
+    pub read_at: u64,
+}
+
+/// Decides whether the `present` seeds in CONFIG request a change of the seed list, or are merely
+/// behind it.
+///
+/// `lists` are those of this process, oldest first. `seed` is this process, if it wants to be a
+/// seed.
 pub(super) fn decide<'a>(
     lists: impl DoubleEndedIterator<Item = &'a SeedList>,
-    last: Option<(&[Addr], u64)>,
+    last: Option<LastConfig<'_>>,
     present: &[Addr],
     seed: Option<Addr>,
-) -> (Course, u64) {
+) -> Decision {
     let read_at = match last {
         // A first CONFIG may be of any age.
         None => 0,
-        Some((last, read_at)) if last == present => read_at,
+        Some(last) if last.seeds == present => last.read_at,
+        // An edit counts from the list in force, or from the first list that becomes known.
         Some(_) => u64::MAX,
     };
     let mut lists = lists.rev().peekable();
-    let Some(&in_force) = lists.peek() else { return (Course::InForce, read_at) };
+    let Some(&in_force) = lists.peek() else {
+        return Decision { course: Course::InForce, read_at };
+    };
     let read_at = read_at.min(in_force.number);
+
+    // A request ends once a list with its seeds has been in force since it was read.
     let was_reached =
         lists.take_while(|list| list.number >= read_at).any(|list| list.seeds == present);
+
+    // An old file may still start a further seed, but it replaces none.
     let removed = in_force.difference(present).removed.len();
-    // An old file may start a further seed, but it replaces none.
-    let only_adds_itself =
-        removed == 0 && seed.is_some_and(|me| !in_force.contains(&me) && present.contains(&me));
-    let course = match () {
-        () if in_force.seeds == present => Course::InForce,
-        () if was_reached && !only_adds_itself => Course::Behind,
-        () if in_force.is_near(present) => Course::Near,
-        () if removed < in_force.seeds.len() => Course::Far,
-        () => Course::Foreign,
+    let adds_itself = seed.is_some_and(|me| !in_force.contains(&me) && present.contains(&me));
+    let only_adds_itself = removed == 0 && adds_itself;
+
+    let course = if in_force.seeds == present {
+        Course::InForce
+    } else if was_reached && !only_adds_itself {
+        Course::Behind
+    } else if in_force.is_near(present) {
+        Course::Near
+    } else if removed < in_force.seeds.len() {
+        Course::Far
+    } else {
+        Course::Foreign
     };
-    (course, read_at)
+    Decision { course, read_at }
 }
 
 #[cfg(test)]
@@ -97,9 +123,10 @@ mod tests {
             let list = |(number, digits)| SeedList { number, ..SeedList::first(seeds(digits)) };
             let lists: Vec<SeedList> = (1..).zip(lists.split_whitespace()).map(list).collect();
             let last = last.map(|(digits, read_at)| (seeds(digits), read_at));
-            let last = last.as_ref().map(|(seeds, read_at)| (&seeds[..], *read_at));
+            let last =
+                last.as_ref().map(|(seeds, read_at)| LastConfig { seeds, read_at: *read_at });
             let decided = decide(lists.iter(), last, &seeds(present), seeds(me).pop());
-            assert_eq!(decided, expected, "{what}");
+            assert_eq!((decided.course, decided.read_at), expected, "{what}");
         }
     }
 }

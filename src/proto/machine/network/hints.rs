@@ -1,5 +1,6 @@
-//! Where the seeds with host names were last seen. A host tries these addresses after those from DNS, so
-//! a missing or late answer cuts nobody off. The handshake shows whether the seed is still there.
+//! Where the seeds with host names were last seen. A host tries these addresses after those from
+//! DNS, so a missing or late answer cuts nobody off. The handshake shows whether the seed is still
+//! there.
 
 use std::net::SocketAddr;
 
@@ -29,8 +30,8 @@ impl Network {
         self.reached_at(&seed) != before
     }
 
-    /// Notes where a seed has reached others. Over encrypted links only pinned seeds count, or the sender
-    /// could choose the process that is pinned. Returns the seeds that have a new address.
+    /// Notes where a seed has reached other seeds. `addresses` has each of those, with its address
+    /// there. Returns the seeds that have a new address.
     pub(crate) fn add_reported(
         &mut self,
         addresses: &[(Addr, Addr)],
@@ -38,10 +39,14 @@ impl Network {
     ) -> Vec<Addr> {
         let mut moved = Vec::new();
         for &(seed, at) in addresses {
+            // Over encrypted links only pinned seeds count. Otherwise the sender could choose the
+            // process that is pinned.
             let is_known = self.is_named(&seed) && (!is_signing || self.pin_of(&seed).is_some());
             if !is_known || !at.is_for_peers() {
                 continue;
             }
+
+            // An address at which this process has reached the seed itself needs no second hint.
             let reported = (self.reached_at(&seed) != Some(at)).then_some(at);
             let has_changed = self.change_hint(seed, |hint| hint.reported = reported);
             if has_changed && reported.is_some() {
@@ -51,19 +56,25 @@ impl Network {
         moved
     }
 
-    /// Returns whether the hint has changed.
+    /// Changes the hint of a seed with a host name. Returns whether the hint has changed.
     fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
         if !seed.is_of_name() {
             return false;
         }
+
+        // A full table keeps only the seeds of the list in force and of CONFIG.
         if self.hints.len() >= MAX_HINTS {
             let hints = std::mem::take(&mut self.hints).into_iter();
             self.hints = hints.filter(|(seed, _)| self.is_named(seed)).collect();
         }
+
         let hint = self.hints.entry(seed).or_default();
         let before = *hint;
         change(hint);
-        *self.revision += u64::from(*hint != before);
-        *hint != before
+        let has_changed = *hint != before;
+        if has_changed {
+            *self.revision += 1;
+        }
+        has_changed
     }
 }

@@ -7,29 +7,34 @@ use crate::proto::base::identity::Identity;
 /// A seed, with its identity if that is given.
 pub(crate) type Listed = (Addr, Option<Identity>);
 
-/// Parses one line: a seed's address, optionally followed by its identity.
+/// Parses one line: a seed's address, optionally followed by its identity. An error is the rest of
+/// a sentence that begins with that line.
 pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
     let mut words = entry
         .split(|c: char| c.is_whitespace() || c == ',')
         .filter(|word| !word.is_empty())
         .peekable();
+
+    // The port may follow after a space or a comma. An IPv6 address then needs its brackets.
     let host = words.next().unwrap_or_default();
-    // The port may follow after a space or a comma.
     let address = match words.next_if(|word| word.len() <= 5 && word.parse::<u32>().is_ok()) {
         Some(port) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
         Some(port) => format!("{host}:{port}"),
         None => host.to_owned(),
     };
     let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
+
+    // An identity has neither a colon nor a dot, and no port follows it. Such a word is a second
+    // seed.
     let second = words.next();
-    // An identity has neither a colon nor a dot, and no port follows it.
     let has_port = words.peek().is_some_and(|word| word.parse::<u16>().is_ok());
     if second.is_some_and(|word| word.contains([':', '.']) || has_port) {
         return Err("names more than one seed; write one seed a line");
     }
     let identity = second.map(str::parse).transpose().map_err(|_| {
-        "names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
-    })?;
+"names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
+})?;
+
     match words.next() {
         None => Ok((address, identity)),
         Some(_) => Err("has more than a seed's address and identity; write one seed a line"),
@@ -41,15 +46,19 @@ pub(crate) fn parse_seed_list(texts: &[String]) -> Result<Vec<Listed>, String> {
     if texts.is_empty() {
         return Err("the list of seeds is empty; name them, or leave seeds() out".to_owned());
     }
-    let parse = |text: &String| parse_seed(text).map_err(|why| format!("the seed {text:?} {why}"));
-    texts.iter().map(parse).collect()
+    texts
+        .iter()
+        .map(|text| parse_seed(text).map_err(|why| format!("the seed {text:?} {why}")))
+        .collect()
 }
 
 impl Network {
-    /// Whether `at` could be a listed seed: either it is listed, or a listed host name has the same port.
+    /// Whether `at` could be a listed seed: either it is listed, or a listed host name has the same
+    /// port.
     pub(crate) fn may_list(&self, at: Addr) -> bool {
-        let is_it = |seed: &Addr| *seed == at || (seed.is_of_name() && seed.port() == at.port());
-        self.seeds().iter().any(is_it)
+        self.seeds()
+            .iter()
+            .any(|seed| *seed == at || (seed.is_of_name() && seed.port() == at.port()))
     }
 }
 

@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::course::LastConfig;
 use super::{Config, Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::membership::seed_list::SeedList;
 
-/// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of three
-/// seeds. It bounds the signatures that one message makes a seed check.
+/// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of
+/// three seeds. It bounds the signatures that one message makes a seed check.
 const MAX_TAUGHT: usize = 256;
 
 /// Whether these lists are within [`MAX_TAUGHT`]. An empty list counts as one seed.
@@ -45,10 +46,11 @@ impl Network {
         *self.revision
     }
 
+    /// What the host has to keep on disk, so that `Network::recall` can continue after a restart.
     #[doc(hidden)]
     pub fn notes(&self) -> SeedNotes {
         let others =
-            self.identities.keys().filter(|seed| self.own.is_none_or(|(me, _)| me != **seed));
+            self.identities.keys().filter(|seed| self.own.is_none_or(|own| own.addr != **seed));
         SeedNotes {
             network: self.name.clone(),
             config: self.config.clone(),
@@ -65,38 +67,49 @@ impl Network {
         } else {
             self.aside.clone()
         };
-        let mut seeds: usize = lists.iter().map(|list| list.seeds.len()).sum();
+
+        // The oldest lists are dropped until the rest are within `MAX_TAUGHT`.
+        let mut seeds_from_here: usize = lists.iter().map(|list| list.seeds.len()).sum();
         lists.retain(|list| {
-            let fits = seeds <= MAX_TAUGHT;
-            seeds -= list.seeds.len();
+            let fits = seeds_from_here <= MAX_TAUGHT;
+            seeds_from_here -= list.seeds.len();
             fits
         });
         lists
     }
 
-    /// Continues from before a restart. `pins` are the identities of seeds, oldest first. Returns the lists
-    /// of the notes, unless CONFIG was changed to seeds that none of them has.
+    /// Continues from the `notes` of before a restart. `pins` are the identities of seeds, oldest
+    /// first. Returns the seed lists of the notes that still apply.
     pub(crate) fn recall(
         &mut self,
         notes: Option<SeedNotes>,
         pins: impl IntoIterator<Item = (Addr, Identity)>,
     ) -> Vec<SeedList> {
         let present = std::mem::take(&mut self.config);
-        pins.into_iter().for_each(|(seed, identity)| self.meet(seed, identity));
+        for (seed, identity) in pins {
+            self.meet(seed, identity);
+        }
+
+        // The notes of another network do not apply. Nor do their lists, if CONFIG was changed to
+        // seeds that none of them has.
         let mut notes = notes.filter(|notes| notes.network == self.name).unwrap_or_default();
-        let is_known = |seeds: &[Addr]| seeds == present.seeds;
-        if !is_known(&notes.config.seeds) && !notes.lists.iter().any(|list| is_known(&list.seeds)) {
+        let is_config_changed = notes.config.seeds != present.seeds;
+        if is_config_changed && !notes.lists.iter().any(|list| list.seeds == present.seeds) {
             notes.lists.clear();
         }
+
+        // The present CONFIG is read as the successor of the last run's. So an edit between the two
+        // runs counts like any other.
         self.config = notes.config;
         self.hints.extend(notes.hints);
         self.configure(present.seeds, Some(present.identities));
+
         notes.lists.retain(SeedList::is_well_formed);
         notes.lists
     }
 
-    /// Takes a CONFIG that was read. An identity that is new in it replaces the pin. Without `identities`,
-    /// those of the last CONFIG stay.
+    /// Takes a CONFIG that was read. An identity that is new in it replaces the pin. Without
+    /// `identities`, those of the last CONFIG stay.
     pub(crate) fn configure(
         &mut self,
         seeds: Vec<Addr>,
@@ -107,9 +120,15 @@ impl Network {
         for (seed, identity) in identities.iter().filter(|pin| !last.identities.contains(pin)) {
             self.meet(*seed, *identity);
         }
-        let before = (!last.seeds.is_empty()).then_some((&last.seeds[..], last.read_at));
-        let (_, read_at) = course::decide(self.known_lists(), before, &seeds, None);
+
+        // An edit is a request from the list in force on. Unchanged seeds keep their number.
+        let had_seeds = !last.seeds.is_empty();
+        let before = had_seeds.then_some(LastConfig { seeds: &last.seeds, read_at: last.read_at });
+        let read_at = course::decide(self.known_lists(), before, &seeds, None).read_at;
+
         self.config = Config { seeds, identities, read_at };
-        *self.revision += u64::from(self.config != last);
+        if self.config != last {
+            *self.revision += 1;
+        }
     }
 }
