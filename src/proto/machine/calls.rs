@@ -13,7 +13,8 @@ use crate::proto::message::call::{Call, CallKind, Undelivered};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CallCommand {
     /// Send a request, and wait for its reply until `limit` has passed. Answered with
-    /// [`CallReply::Ended`]. Unless `is_ordered`, neither the request nor its reply waits for writes.
+    /// [`CallReply::Ended`]. Unless `is_ordered`, neither the request nor its reply waits for
+    /// writes.
     Call {
         request: RequestId,
         to: Addr,

@@ -1,5 +1,5 @@
-//! The commands about claims, their errors, and the votes that a seed persists. A claim is a name that
-//! has at most one holder at any time (docs/design/claims.md).
+//! The commands about claims, their errors, and the votes that a seed persists. A claim is a name
+//! that has at most one holder at any time (docs/design/claims.md).
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClai
 
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
+
 /// A program's request for a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClaimRequest {
@@ -38,7 +39,8 @@ pub enum LastHolder {
     Lost,
 }
 
-/// How a claim waits for the writes of the name's last holders ([`Peer::claim_with_data`](crate::Peer::claim_with_data)).
+/// How a claim waits for the writes of the name's last holders
+/// ([`Peer::claim_with_data`](crate::Peer::claim_with_data)).
 ///
 /// By default it waits while those writes keep arriving. If they stop, it gets the name, and
 /// [is incomplete](crate::Claim::is_incomplete).
@@ -49,7 +51,8 @@ pub struct DataWait {
 }
 
 impl DataWait {
-    /// The claim is never incomplete. It keeps trying for its whole wait, and then fails with [`ClaimError::Behind`].
+    /// The claim is never incomplete. It keeps trying for its whole wait, and then fails with
+    /// [`ClaimError::Behind`].
     #[must_use]
     pub fn required(self) -> Self {
         Self { is_required: true, ..self }
@@ -66,49 +69,59 @@ impl DataWait {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct MissingWrites {
-    /// Number of writes that are known to be missing. Writes that these depend on may be missing too.
+    /// Number of writes that are known to be missing. Writes that these depend on may be missing
+    /// too.
     pub count: u64,
     /// The addresses at which those writes were made.
     pub writers: Vec<Addr>,
     /// The members that may have further writes, and have not answered.
     pub silent: Vec<Addr>,
-    /// Whether all members have answered, and none has one of those writes. Waiting then helps only if a peer returns
-    /// with its data. [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) goes on without them.
+    /// Whether all members have answered, and none has one of those writes. Waiting then helps only
+    /// if a peer returns with its data.
+    /// [`Claim::give_up_lost_writes`](crate::Claim::give_up_lost_writes) goes on without them.
     pub are_lost: bool,
-    /// Whether they are lost although a member runs at each writer's address. Starting a writer does not help then.
+    /// Whether they are lost although a member runs at each writer's address. Starting a writer
+    /// does not help then.
     pub(crate) are_writers_back: bool,
 }
 
 impl MissingWrites {
-    /// The last words of the text if the writers are back. `lock` and the client for Python read them.
+    /// The last words of the text if the writers are back. `lock` and the client for Python read
+    /// them.
     pub(crate) const WRITERS_BACK: &str = ", although the writer runs again";
 }
 
+/// The facts that apply, separated by semicolons. For example: "2 writes of 10.0.0.1:6000 have not
+/// arrived; no member has them all".
 impl fmt::Display for MissingWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = Addr::name_some;
+        let mut parts = Vec::new();
+
         let of = if self.writers.is_empty() {
             String::new()
         } else {
-            format!(" of {}", list(&self.writers))
+            format!(" of {}", Addr::name_some(&self.writers))
         };
-        let missing = match self.count {
-            0 => None,
-            1 => Some(format!("1 write{of} has not arrived")),
-            count => Some(format!("{count} writes{of} have not arrived")),
-        };
-        let silent =
-            (!self.silent.is_empty()).then(|| format!("no answer from {}", list(&self.silent)));
-        let back = if self.are_writers_back { Self::WRITERS_BACK } else { "" };
-        let lost = self.are_lost.then(|| {
-            format!("no member has {}{back}", if self.count == 1 { "it" } else { "them all" })
-        });
-        let parts: Vec<String> = missing.into_iter().chain(silent).chain(lost).collect();
-        f.write_str(&if parts.is_empty() {
-            "the members are not known yet".to_owned()
-        } else {
-            parts.join("; ")
-        })
+        match self.count {
+            0 => {}
+            1 => parts.push(format!("1 write{of} has not arrived")),
+            count => parts.push(format!("{count} writes{of} have not arrived")),
+        }
+
+        if !self.silent.is_empty() {
+            parts.push(format!("no answer from {}", Addr::name_some(&self.silent)));
+        }
+
+        if self.are_lost {
+            let writes = if self.count == 1 { "it" } else { "them all" };
+            let back = if self.are_writers_back { Self::WRITERS_BACK } else { "" };
+            parts.push(format!("no member has {writes}{back}"));
+        }
+
+        if parts.is_empty() {
+            return f.write_str("the members are not known yet");
+        }
+        f.write_str(&parts.join("; "))
     }
 }
 
@@ -117,9 +130,9 @@ impl fmt::Display for MissingWrites {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     Finished,
-    /// The next holder is told that the name was lost.
+    /// The next holder's grant reports the last holder as lost.
     Unfinished,
-    /// The next holder is told all that this one was.
+    /// The next holder inherits all that this one has inherited.
     NotBegun,
 }
 
@@ -138,8 +151,8 @@ pub struct HeldName {
 pub enum ClaimTerm {
     /// It ends at once when the peer leaves.
     Program,
-    /// A client in another process is told each time that is left. The name stays taken for that time,
-    /// unless the claim is cancelled.
+    /// A client in another process receives each time that is left. The name stays taken for that
+    /// time, unless the claim is cancelled.
     Client,
     /// It ends after this time, unless it is renewed. The name stays taken for that time.
     Ttl(Duration),
@@ -149,20 +162,23 @@ pub enum ClaimTerm {
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClaimCommand {
-    /// Claim a name. Without `data` the claim does without the order. Answered with [`ClaimReply::Claimed`].
+    /// Claim a name. Without `data` the claim does without the order. Answered with
+    /// [`ClaimReply::Claimed`].
     Claim { request: RequestId, claim: ClaimRequest, term: ClaimTerm, data: Option<DataWait> },
-    /// Let the claim with this token end after `ttl` from now. Answered with [`ClaimReply::Claimed`].
+    /// Let the claim with this token end after `ttl` from now. Answered with
+    /// [`ClaimReply::Claimed`].
     Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Give up the name if it was granted with this token.
     Release { name: Arc<str>, token: FencingToken },
-    /// As `Release`. Without a token, end any claim that holds the name at this peer. With `is_forced`, that claim
-    /// counts as lost. Answered with [`ClaimReply::Ended`].
+    /// As `Release`. Without a token, end any claim that holds the name at this peer. With
+    /// `is_forced`, that claim counts as lost. Answered with [`ClaimReply::Ended`].
     End { request: RequestId, name: Arc<str>, token: Option<FencingToken>, is_forced: bool },
-    /// Set what the next holder is told, however this claim ends.
+    /// Set the state of the work that the next holder sees, however this claim ends.
     Finish { held: HeldName, work: Work },
     /// End the claim or the watch of this request, whether it is still pending or was granted.
     Cancel { request: RequestId },
-    /// As `Cancel`, for a caller that has not got its answer. So a grant counts as [`Work::NotBegun`].
+    /// As `Cancel`, for a caller that has not got its answer. So a grant counts as
+    /// [`Work::NotBegun`].
     Abandon { request: RequestId },
     /// Look up the holder of a name, or of all names. Answered with [`ClaimReply::Found`], and with
     /// `watches` again after each change.
@@ -177,8 +193,9 @@ pub enum ClaimReply {
     Claimed { request: RequestId, result: Result<FencingToken, ClaimError> },
     /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
     Valid { name: Arc<str>, token: FencingToken, until: Time },
-    /// The last holder of a name. The peer reports it just before the grant. With `is_incomplete`, this replica may lack writes of
-    /// the last holders. `past` stands for those that it has, and is empty for an unordered claim.
+    /// The last holder of a name. The peer reports it just before the grant. With `is_incomplete`,
+    /// this replica may lack writes of the last holders. `past` stands for those that it has, and
+    /// is empty for an unordered claim.
     Inherited { held: HeldName, last_holder: LastHolder, is_incomplete: bool, past: VersionVector },
     /// This peer no longer holds the claim with this token.
     Lost { name: Arc<str>, token: FencingToken },
@@ -221,7 +238,8 @@ pub enum ClaimError {
         "this peer holds no grant of the name with that token; stop the work, and claim it again"
     )]
     Over,
-    /// The writes of the last holders have not arrived, and the claim's [`DataWait`] waits no longer.
+    /// The writes of the last holders have not arrived, and the claim's [`DataWait`] waits no
+    /// longer.
     #[error("this peer may lack writes of the last holders: {0}")]
     Behind(MissingWrites),
 }
@@ -235,12 +253,12 @@ pub struct StoredClaim {
     pub token: u64,
     /// The peer that has this seed's vote.
     pub holder: Option<Addr>,
-    /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which all
-    /// claims are over. In the entry without a name it is the number of the seed list under which the
-    /// seed has adopted the votes of a quorum.
+    /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which
+    /// all claims are over. In the entry without a name it is the number of the seed list under
+    /// which the seed has adopted the votes of a quorum.
     pub lease: u64,
-    /// The adopted votes of other seeds: holder, token and milliseconds. Those seeds may be removed before
-    /// the lease ends.
+    /// The adopted votes of other seeds: holder, token and milliseconds. Those seeds may be removed
+    /// before the lease ends.
     #[serde(default)]
     pub others: Vec<(Addr, u64, u64)>,
 }

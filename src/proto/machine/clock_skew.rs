@@ -4,8 +4,8 @@
 //! fix a clock before its timestamps mislead people. Handshakes and pings carry the sender's clock.
 //! For gossip, the origin's clock is the message's publication time plus its age.
 //!
-//! A late message looks like one of a slow clock. But delays vary, and skew does not. So a small difference that
-//! a delay could explain counts only once a second measurement agrees.
+//! A late message looks like one of a slow clock. But delays vary, and skew does not. So a small
+//! difference that a delay could explain counts only once a second measurement agrees.
 //!
 //! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
 //! a wrong time.
@@ -26,8 +26,8 @@ const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
 /// How long measuring pauses after this process was suspended. Messages that queued up meanwhile
 /// would make their senders' clocks look slow.
 const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
-/// Time by which a ping may be older than the last right time of its sender. That time may have come
-/// over another connection, while the ping waited for a slow or cut link.
+/// Time by which a ping may be older than the last right time of its sender. That time may have
+/// come over another connection, while the ping waited for a slow or cut link.
 const OVERTAKEN: Duration = Duration::from_secs(120);
 /// Differences between two clocks that a delayed message could also explain.
 const DOUBTFUL: Range<Duration> = TOLERANCE..OVERTAKEN;
@@ -41,6 +41,7 @@ const MIN_CLOCK_PING: u64 = 1_000_000_000_000_000;
 /// one, provided that entry is older than [`REPEAT_AFTER`].
 const MAX_ORIGINS: usize = 1_024;
 
+/// The skew of one process's clock.
 #[derive(Clone, Copy, Debug)]
 struct Offset {
     /// Milliseconds by which the clock is ahead. 0 if it is right again.
@@ -62,34 +63,47 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Measures a peer's skew. `clock` is its time in Unix milliseconds, or 0 if it sent none.
+    /// Measures a peer's skew, and logs it if it is large. `clock` is the peer's time in Unix
+    /// milliseconds, or 0 if it sent none.
     pub(crate) fn observe<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, clock: u64) {
-        if clock > 0 {
-            let (theirs, ours) = (i128::from(clock), i128::from(turn.wall().millis()));
-            let ahead = i64::try_from(theirs - ours).unwrap_or(i64::MAX);
-            let difference = Duration::from_millis(ahead.unsigned_abs());
-            if ahead < 0 && DOUBTFUL.contains(&difference) && !self.confirms(&peer, ahead) {
-                if self.suspected.len() >= MAX_ORIGINS {
-                    self.suspected.pop_first();
-                }
-                self.suspected.insert(peer, ahead);
-                return;
+        if clock == 0 {
+            return;
+        }
+        let ahead = i128::from(clock) - i128::from(turn.wall().millis());
+        let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
+        let difference = Duration::from_millis(ahead.unsigned_abs());
+
+        // A late message looks like one of a slow clock. But delays vary, and skew does not. So
+        // such a measurement counts only once a second one agrees.
+        let may_be_late = ahead < 0 && DOUBTFUL.contains(&difference);
+        if may_be_late && !self.confirms(&peer, ahead) {
+            if self.suspected.len() >= MAX_ORIGINS {
+                self.suspected.pop_first();
             }
-            if difference >= TOLERANCE {
-                self.agreed.remove(&peer);
-            } else {
-                self.suspected.remove(&peer);
-                if self.agreed.len() >= MAX_ORIGINS {
-                    self.agreed.retain(|_, at| turn.now.since(*at) < REPEAT_AFTER);
-                }
-                if self.agreed.len() < MAX_ORIGINS {
-                    self.agreed.insert(peer, turn.now);
-                }
-            }
-            self.record(turn, peer, ahead);
+            self.suspected.insert(peer, ahead);
+            return;
+        }
+
+        if difference >= TOLERANCE {
+            self.agreed.remove(&peer);
+        } else {
+            self.note_agreement(turn.now, peer);
+        }
+        self.record(turn, peer, ahead);
+    }
+
+    /// Notes that a peer's clock is right. A full table first drops its old entries.
+    fn note_agreement(&mut self, now: Time, peer: Addr) {
+        self.suspected.remove(&peer);
+        if self.agreed.len() >= MAX_ORIGINS {
+            self.agreed.retain(|_, at| now.since(*at) < REPEAT_AFTER);
+        }
+        if self.agreed.len() < MAX_ORIGINS {
+            self.agreed.insert(peer, now);
         }
     }
 
+    /// Whether a measurement agrees with the last doubtful one of the same peer.
     fn confirms(&self, peer: &Addr, ahead: i64) -> bool {
         self.suspected.get(peer).is_some_and(|before| before.abs_diff(ahead) <= AGREEMENT)
     }
@@ -102,61 +116,74 @@ impl Clocks {
         peer: Addr,
         number: u64,
     ) {
-        // Pings in a long queue may all be late by the same time, so they only confirm a handshake.
+        if number < MIN_CLOCK_PING {
+            return;
+        }
+
+        // A ping that seems old may only have waited on its link. It may be up to `OVERTAKEN` older
+        // than the last measurement that found its sender's clock right.
         let behind = turn.wall().since(Time::from_micros(number));
         let unchecked = self.agreed.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
         let may_be_late = (TOLERANCE..unchecked + OVERTAKEN).contains(&behind);
+
+        // Pings in a long queue may all be late by the same time, so they only confirm a handshake.
         let ahead = i64::try_from(behind.as_millis()).map_or(i64::MIN, |behind| -behind);
-        if number >= MIN_CLOCK_PING && (!may_be_late || self.confirms(&peer, ahead)) {
+        if !may_be_late || self.confirms(&peer, ahead) {
             self.observe(turn, peer, number / 1_000);
         }
     }
 
     /// Records the skew that a gossip message suggests, in milliseconds. Ignored if a recent
     /// handshake or ping showed no skew. Message times derive from the origin's clock at startup,
-    /// and that clock may have been corrected since. A small skew is ignored too, because the age of a message that
-    /// was delayed on several links is only an estimate.
+    /// and that clock may have been corrected since. A small skew is ignored too, because the age
+    /// of a message that was delayed on several links is only an estimate.
     pub(crate) fn observe_message<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,
         origin: Addr,
         ahead: i64,
     ) {
-        let agreed = self.agreed.get(&origin);
+        let has_agreed_lately =
+            self.agreed.get(&origin).is_some_and(|at| turn.now.since(*at) < REPEAT_AFTER);
         let is_doubtful = DOUBTFUL.contains(&Duration::from_millis(ahead.unsigned_abs()));
-        if !is_doubtful && agreed.is_none_or(|at| turn.now.since(*at) >= REPEAT_AFTER) {
+        if !is_doubtful && !has_agreed_lately {
             self.record(turn, origin, ahead);
         }
     }
 
-    /// Records that a peer's clock is `ahead` milliseconds ahead (negative means behind).
+    /// Records that a peer's clock is `ahead` milliseconds ahead (negative means behind). A skew is
+    /// logged at most once an hour for each peer.
     fn record<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, ahead: i64) {
+        // After a sleep of this process, queued messages make their senders' clocks look slow.
         if turn.now < self.unsure_until {
             return;
         }
+
+        // An entry is kept even if the skew is gone. Otherwise a flapping clock would bypass the
+        // limit of one line an hour.
         let is_right = Duration::from_millis(ahead.unsigned_abs()) < TOLERANCE;
         if let Some(offset) = self.offsets.get_mut(&peer)
             && (is_right || turn.now.since(offset.logged) < REPEAT_AFTER)
         {
-            // Keep the entry even if the skew is gone. Otherwise a flapping clock would bypass the
-            // limit of one line an hour.
-            (offset.ahead, offset.measured) = (if is_right { 0 } else { ahead }, turn.now);
+            offset.ahead = if is_right { 0 } else { ahead };
+            offset.measured = turn.now;
             return;
         }
         if is_right {
             return;
         }
+
+        // In a full table, the entry that was logged longest ago gives way.
         if self.offsets.len() >= MAX_ORIGINS && !self.offsets.contains_key(&peer) {
             let oldest = self.offsets.iter().min_by_key(|(_, offset)| offset.logged);
-            let Some((oldest, told)) = oldest.map(|(peer, offset)| (*peer, offset.logged)) else {
-                return;
-            };
-            if turn.now.since(told) < REPEAT_AFTER {
+            let Some((&oldest, offset)) = oldest else { return };
+            if turn.now.since(offset.logged) < REPEAT_AFTER {
                 // Many clocks were wrong within an hour, and more lines would not help.
                 return;
             }
             self.offsets.remove(&oldest);
         }
+
         self.offsets.insert(peer, Offset { ahead, measured: turn.now, logged: turn.now });
         turn.log(Event::ClockSkew { peer, ahead });
     }
@@ -170,12 +197,10 @@ impl Clocks {
     /// backwards).
     pub(crate) fn own_clock_set(&mut self, by: i64) {
         self.suspected.clear();
-        for Offset { ahead: offset, .. } in
-            self.offsets.values_mut().filter(|offset| offset.ahead != 0)
-        {
-            *offset = offset.saturating_sub(by);
-            if Duration::from_millis(offset.unsigned_abs()) < TOLERANCE {
-                *offset = 0;
+        for offset in self.offsets.values_mut().filter(|offset| offset.ahead != 0) {
+            offset.ahead = offset.ahead.saturating_sub(by);
+            if Duration::from_millis(offset.ahead.unsigned_abs()) < TOLERANCE {
+                offset.ahead = 0;
             }
         }
     }
@@ -186,8 +211,9 @@ impl Clocks {
         offsets.max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
     }
 
-    /// The largest skew that still exists. The skew of a process ends with its membership. Without a connection, over
-    /// which a corrected clock would be reported, it also ends a while after its last measurement.
+    /// The largest skew that still exists. The skew of a process ends with its membership. Without
+    /// a connection, over which a corrected clock would be reported, it also ends a while after its
+    /// last measurement.
     pub(crate) fn present(
         &self,
         now: Time,
@@ -197,9 +223,8 @@ impl Clocks {
         let present = self.offsets.iter().filter(|(process, offset)| {
             is_member(process) && (is_connected(process) || now.since(offset.measured) < CURRENT)
         });
-        Duration::from_millis(
-            present.map(|(_, offset)| offset.ahead.unsigned_abs()).max().unwrap_or(0),
-        )
+        let largest = present.map(|(_, offset)| offset.ahead.unsigned_abs()).max();
+        Duration::from_millis(largest.unwrap_or(0))
     }
 }
 

@@ -39,11 +39,13 @@ pub enum ToPeerMachine {
     Base(PeerCommand),
     Claim(ClaimCommand),
     Call(CallCommand),
-    /// As [`PeerCommand::Leave`]. This many messages that the program has posted are still to be published.
+    /// As [`PeerCommand::Leave`]. This many messages that the program has posted are still to be
+    /// published.
     Leave {
         posted: u64,
     },
-    /// This process will start a peer with the same store, so the next leave needs to hand over no writes.
+    /// This process will start a peer with the same store, so the next leave needs to hand over no
+    /// writes.
     KeepStore,
     /// Ends the hand-over of a stop, with a warning about what is left.
     LeaveNow,
@@ -54,27 +56,28 @@ pub enum ToPeerMachine {
         copies: usize,
         within: Duration,
     },
-    /// Writes values of a backup. With `adds` they become siblings of the present ones. Answered with
-    /// [`ToHost::Stored`].
+    /// Writes values of a backup. With `adds` they become siblings of the present ones. Answered
+    /// with [`ToHost::Stored`].
     Restore {
         token: u64,
         values: Vec<KeyValue>,
         adds: bool,
     },
-    /// As [`PeerCommand::Store`], but only while all these names are held, and the writes of their last holders are here.
+    /// As [`PeerCommand::Store`], but only while all these names are held, and the writes of their
+    /// last holders are here.
     StoreAsHolder {
         held: Vec<HeldName>,
         token: u64,
         request: Request,
         seen: Option<Seen>,
     },
-    /// Lets the holder of this name go on without the writes of its last holders that no member has. Answered with
-    /// [`ToHost::Stored`].
+    /// Lets the holder of this name go on without the writes of its last holders that no member
+    /// has. Answered with [`ToHost::Stored`].
     GiveUpLostWrites {
         held: HeldName,
         token: u64,
     },
-    /// The same for all names and their holders so far.
+    /// As `GiveUpLostWrites`, for all names and their holders so far.
     GiveUpAllLostWrites {
         token: u64,
     },
@@ -83,7 +86,8 @@ pub enum ToPeerMachine {
         token: u64,
         payload: Bytes,
     },
-    /// Publish these payloads in their order, up to the first that has no room. Answered with [`ToHost::Accepted`].
+    /// Publish these payloads in their order, up to the first that has no room. Answered with
+    /// [`ToHost::Accepted`].
     PublishAll {
         request: RequestId,
         payloads: Vec<Bytes>,
@@ -93,8 +97,8 @@ pub enum ToPeerMachine {
     TagUnordered(TagMap),
     /// The subscribers that want only new messages have all begun at this time or later.
     NewSince(Time),
-    /// As [`PeerCommand::Follow`], but a client is shown only the changes of keys with this prefix, or none. A client
-    /// that `resumes` also gets earlier ones.
+    /// As [`PeerCommand::Follow`], but a client is shown only the changes of keys with this prefix,
+    /// or none. A client that `resumes` also gets earlier ones.
     Watch {
         prefix: Option<Arc<str>>,
         resumes: bool,
@@ -140,8 +144,8 @@ impl AboutSeeds {
     }
 }
 
-/// A peer's reply to a command, or a notification for its program. Each fact is one value. `compat` makes the released
-/// [`PeerReply`] from it.
+/// A peer's reply to a command, or a notification for its program. Each fact is one value. `compat`
+/// makes the released [`PeerReply`] from it.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ToHost {
@@ -155,7 +159,8 @@ pub enum ToHost {
         token: u64,
         reply: Reply,
     },
-    /// Keys have changed in this order, and are on disk. `missed` earlier changes were left out, because there were too many.
+    /// Keys have changed in this order, and are on disk. `missed` earlier changes were left out,
+    /// because there were too many.
     Changed {
         changes: Vec<KeyChange>,
         missed: u64,
@@ -185,7 +190,8 @@ pub enum ToHost {
         request: RequestId,
         copies: usize,
     },
-    /// The first payloads of the request have become these messages. `rest` says why the others have not.
+    /// The first payloads of the request have become these messages. `rest` is the reason why the
+    /// others have not.
     Accepted {
         request: RequestId,
         ids: Vec<MessageId>,
@@ -374,9 +380,9 @@ pub enum PublishError {
     /// The peer is leaving.
     #[error("the peer is leaving the network")]
     Leaving,
-    /// The network has not passed on enough of this peer's earlier messages, or this peer is over the
-    /// rate limit that other peers enforce. The limit is 50,000 messages a second, or 4,500 if each needs its
-    /// own check of a signature.
+    /// The network has not passed on enough of this peer's earlier messages, or this peer is over
+    /// the rate limit that other peers enforce. The limit is 50,000 messages a second, or 4,500 if
+    /// each needs its own check of a signature.
     #[error("the peer is busy; try again")]
     Busy,
 }

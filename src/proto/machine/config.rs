@@ -138,21 +138,20 @@ fn check_times(times: &[(&'static str, Duration)]) -> Result<(), InvalidConfig> 
 
 /// Refuses tags that other members would not accept.
 pub(crate) fn check_tags(tags: &TagMap) -> Result<(), InvalidConfig> {
-    match size_of(tags) {
-        size if size > MAX_TAGS => Err(InvalidConfig::Tags(size)),
-        _ => Ok(()),
-    }
+    let size = size_of(tags);
+    if size > MAX_TAGS { Err(InvalidConfig::Tags(size)) } else { Ok(()) }
 }
 
 /// Refuses an address that others cannot dial.
 fn check_address(me: Addr) -> Result<(), InvalidConfig> {
-    match me.port() != 0 && !me.ip().is_unspecified() {
-        true => Ok(()),
-        false => Err(InvalidConfig::Address(me)),
+    if me.port() == 0 || me.ip().is_unspecified() {
+        return Err(InvalidConfig::Address(me));
     }
+    Ok(())
 }
 
-/// Default timeout of a probe on a local network. `time_limits` adds the round trips of a longer link.
+/// Default timeout of a probe on a local network. `time_limits` adds the round trips of a longer
+/// link.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Default silence after which a neighbour is suspected. It covers three pings, so one lost ping
@@ -221,23 +220,22 @@ impl SeedConfig {
         if self.network.seeds().len() > MAX_SEEDS {
             return Err(InvalidConfig::TooManySeeds(self.network.seeds().len()));
         }
-        for (what, most) in [
-            ("max_members", self.max_members),
-            ("max_members_per_source", self.max_members_per_source),
-        ] {
-            if most == 0 {
-                return Err(InvalidConfig::Zero(what));
-            }
+
+        if self.max_members == 0 {
+            return Err(InvalidConfig::Zero("max_members"));
+        }
+        if self.max_members_per_source == 0 {
+            return Err(InvalidConfig::Zero("max_members_per_source"));
         }
         check_times(&[
             ("probe_timeout", self.probe_timeout),
             ("suspect_timeout", self.suspect_timeout),
         ])?;
-        self.network
-            .seeds()
-            .contains(&self.me)
-            .then_some(())
-            .ok_or(InvalidConfig::NotASeed(self.me))
+
+        if !self.network.seeds().contains(&self.me) {
+            return Err(InvalidConfig::NotASeed(self.me));
+        }
+        Ok(())
     }
 
     /// The defect that a test has planted in this seed.
@@ -267,7 +265,8 @@ pub struct DetectionConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BroadcastConfig {
-    /// Time between two generated messages. By default 5 s, as in the [classic protocol](crate::classic).
+    /// Time between two generated messages. By default 5 s, as in the [classic
+    /// protocol](crate::classic).
     pub gossip_interval: Duration,
     /// Number of generated messages, or 0 for none. By default 10, as in the
     /// [classic protocol](crate::classic).
@@ -277,7 +276,8 @@ pub struct BroadcastConfig {
     pub gather: Duration,
     /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
     /// default they do. Otherwise any member could publish in the name of another. Verification
-    /// costs each peer 25 to 70 µs per message. A peer that checks nothing still signs while another one checks.
+    /// costs each peer 25 to 70 µs per message. A peer that checks nothing still signs while
+    /// another one checks.
     pub signed: bool,
 }
 
@@ -330,8 +330,8 @@ pub struct StoreConfig {
     /// refused write is better than a process that is killed for lack of memory. Writes from other
     /// replicas are always accepted, because all replicas have to hold the same data.
     pub max_bytes: usize,
-    /// Maximum characters of a key that a client may write. By default 50, which clients of the store in
-    /// the [classic protocol](crate::classic#the-store) expect.
+    /// Maximum characters of a key that a client may write. By default 50, which clients of the
+    /// store in the [classic protocol](crate::classic#the-store) expect.
     pub max_key: usize,
 }
 
@@ -382,13 +382,15 @@ pub struct PeerConfig {
     /// Key-value labels that describe this peer to all members, such as `role=web`.
     pub tags: TagMap,
     /// Longest time for which a peer that stops passes its writes and messages to other members; by
-    /// default 25 s. With the leave that follows, that fits the 30 s that Kubernetes allows by default.
+    /// default 25 s. With the leave that follows, that fits the 30 s that Kubernetes allows by
+    /// default.
     pub drain_timeout: Duration,
-    /// Time without progress after which a message, request, tag or grant is delivered although the writes or messages
-    /// before it are missing. By default 5 s, which allows for a repair. With zero nothing waits.
+    /// Time without progress after which a message, request, tag or grant is delivered although the
+    /// writes or messages before it are missing. By default 5 s, which allows for a repair. With
+    /// zero nothing waits.
     pub delivery_wait: Duration,
-    /// Time for which this peer keeps messages, and for which it fetches earlier ones when it starts or was cut off. The
-    /// default of an hour is also the most.
+    /// Time for which this peer keeps messages, and for which it fetches earlier ones when it
+    /// starts or was cut off. The default of an hour is also the most.
     pub history: Duration,
     #[cfg(feature = "planted")]
     flaw: Flaw,
@@ -462,11 +464,13 @@ impl PeerConfig {
         store.max_key: usize,
     }
 
-    /// Sets `detection.suspect_timeout`. If the default interval of pings is too long for it, that becomes a third of it.
+    /// Sets `detection.suspect_timeout`. If the default interval of pings is too long for that
+    /// timeout, the interval becomes a third of the timeout.
     #[must_use]
     pub fn suspect_timeout(mut self, suspect_timeout: Duration) -> Self {
         let ping = &mut self.detection.ping_interval;
-        if *ping == SUSPECT_TIMEOUT / 3 && *ping >= suspect_timeout {
+        let is_default = *ping == SUSPECT_TIMEOUT / 3;
+        if is_default && *ping >= suspect_timeout {
             *ping = suspect_timeout / 3;
         }
         self.detection.suspect_timeout = suspect_timeout;
@@ -522,26 +526,44 @@ impl PeerConfig {
     /// The first setting that is wrong.
     pub fn check(&self) -> Result<(), InvalidConfig> {
         check_address(self.me)?;
+        self.check_membership()?;
+        check_tags(&self.tags)?;
+        self.check_numbers()?;
+        self.check_durations()
+    }
+
+    /// Checks that this peer's address, the seeds and the kind of membership fit together.
+    fn check_membership(&self) -> Result<(), InvalidConfig> {
+        // Members are known by IP address, because other processes do not look up their names.
         let fixed =
             if let Membership::Fixed(members) = &self.membership { &members[..] } else { &[] };
         if let Some(name) = fixed.iter().chain([&self.me]).find(|peer| peer.is_of_name()) {
             return Err(InvalidConfig::Name(*name));
         }
+
+        // Only seeds can vote, and a network that has seeds lets them decide.
         let seeds = self.network.seeds();
-        match (&self.membership, seeds.is_empty()) {
-            (Membership::Voted, true) => return Err(InvalidConfig::NoSeeds),
-            (Membership::Voted, false) | (_, true) => {}
-            (_, false) => return Err(InvalidConfig::SeedsUnasked),
+        let is_voted = self.membership == Membership::Voted;
+        if is_voted && seeds.is_empty() {
+            return Err(InvalidConfig::NoSeeds);
         }
+        if !is_voted && !seeds.is_empty() {
+            return Err(InvalidConfig::SeedsUnasked);
+        }
+
         if seeds.len() > MAX_SEEDS {
             return Err(InvalidConfig::TooManySeeds(seeds.len()));
         }
         if seeds.contains(&self.me) {
             return Err(InvalidConfig::IsSeed(self.me));
         }
-        check_tags(&self.tags)?;
-        self.check_numbers()?;
-        let (ping, suspect) = (self.detection.ping_interval, self.detection.suspect_timeout);
+        Ok(())
+    }
+
+    /// Checks the intervals and timeouts, each alone and then against their bounds.
+    fn check_durations(&self) -> Result<(), InvalidConfig> {
+        let ping = self.detection.ping_interval;
+        let suspect = self.detection.suspect_timeout;
         check_times(&[
             ("probe_timeout", self.detection.probe_timeout),
             ("ping_interval", ping),
@@ -549,21 +571,25 @@ impl PeerConfig {
             ("gossip_interval", self.broadcast.gossip_interval),
             ("sync_interval", self.sync.sync_interval),
             ("history", self.history),
-            // These may be zero.
+            // These may be zero, so only their upper bound is checked.
             ("drain_timeout", self.drain_timeout.max(Duration::from_nanos(1))),
             ("delivery_wait", self.delivery_wait.max(Duration::from_nanos(1))),
             ("gather", self.broadcast.gather.max(Duration::from_nanos(1))),
             ("causal_wait", self.store.causal_wait.max(Duration::from_nanos(1))),
         ])?;
+
+        // Otherwise a neighbour would be suspected between two pings.
         if ping >= suspect {
             return Err(InvalidConfig::Ping { ping, suspect });
         }
+        // Other peers keep messages no longer than this.
         if self.history > MAX_AGE {
             return Err(InvalidConfig::History(self.history));
         }
         Ok(())
     }
 
+    /// Checks the counts and sizes of the overlay, of anti-entropy and of the store.
     fn check_numbers(&self) -> Result<(), InvalidConfig> {
         let TopologyConfig { links, max_links, exponent, .. } = self.topology;
         if links == 0 || links > max_links {
@@ -573,6 +599,7 @@ impl PeerConfig {
         if !(exponent > 2.0 && exponent <= 3.0) {
             return Err(InvalidConfig::Exponent(exponent));
         }
+
         let StoreConfig { seal_from, max_bytes, max_key, .. } = self.store;
         let at_least_one = [
             ("fanout", self.sync.fanout),
@@ -583,6 +610,8 @@ impl PeerConfig {
         if let Some((name, _)) = at_least_one.iter().find(|(_, number)| *number == 0) {
             return Err(InvalidConfig::Zero(name));
         }
+
+        // Clients could otherwise write keys that other replicas refuse.
         if max_key > MAX_KEY {
             return Err(InvalidConfig::Key(max_key));
         }

@@ -12,7 +12,8 @@ pub struct Delivery {
     pub id: MessageId,
     /// The payload, and its publisher in [`Gossip::origin`].
     pub gossip: Gossip,
-    /// The neighbour that passed it on, which need not be its publisher. None for this peer's own message.
+    /// The neighbour that passed it on, which need not be its publisher. None for this peer's own
+    /// message.
     pub from: Option<Addr>,
 }
 
@@ -20,9 +21,11 @@ pub struct Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Incomplete {
-    /// Earlier writes of its publisher have not arrived, so a read may give an older value. It may be out of turn too.
+    /// Earlier writes of its publisher have not arrived, so a read may give an older value. It may
+    /// be out of turn too.
     Writes,
-    /// Those writes are here. But an earlier message of its publisher is missing, or a later one was delivered.
+    /// Those writes are here. But an earlier message of its publisher is missing, or a later one
+    /// was delivered.
     OutOfTurn,
     /// As `OutOfTurn`, for a message that was published before this peer's start.
     Old,
@@ -30,8 +33,8 @@ pub enum Incomplete {
 
 /// The subscribers that get a delivery, by the time from which they want messages.
 ///
-/// A new message may wait behind its publisher's history. It is then delivered twice: first to the subscribers that do
-/// not want that history, and in its turn to the others.
+/// A new message may wait behind its publisher's history. It is then delivered twice: first to the
+/// subscribers that do not want that history, and in its turn to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Audience {
     #[default]
@@ -65,7 +68,8 @@ pub struct Delivered {
 }
 
 impl Delivered {
-    /// The message, if this is its delivery to the subscribers that want all. Each message has one such delivery.
+    /// The message, if this is its delivery to the subscribers that want all. Each message has one
+    /// such delivery.
     pub fn in_turn(&self) -> Option<&Delivery> {
         self.audience.has(Audience::WITH_HISTORY).then_some(&self.message)
     }

@@ -139,18 +139,20 @@ impl Event {
         self.clone().into_kept()
     }
 
+    /// As [`Event::to_keep`], without a copy. An event with a long payload or list becomes a note
+    /// with the same words and shortened values.
     pub(crate) fn into_kept(self) -> Self {
-        let many = |frames: &[Records]| frames.iter().map(|frame| frame.len()).sum::<usize>();
         let what = match &self {
             Event::GossipSent { message } if message.len() > SHOWN_PAYLOAD => "gossip sent",
             Event::GossipReceived { message, .. } if message.len() > SHOWN_PAYLOAD => {
                 "gossip received"
             }
-            Event::PeerListReceived { frames, .. } if many(frames) > KEPT_MEMBERS => {
+            Event::PeerListReceived { frames, .. } if count_records(frames) > KEPT_MEMBERS => {
                 "peer list received"
             }
             _ => return self,
         };
+
         let keys = self.fields().into_iter().map(|(key, value)| (key, value.shortened()));
         Event::Note { severity: self.severity(), what, keys: keys.collect() }
     }
@@ -180,7 +182,7 @@ impl Event {
         match self {
             Event::Note { severity, .. } => *severity,
             Event::Aside(_) => Severity::Debug,
-            // These messages only take another way.
+            // These limits lose no message. It only takes another way.
             Event::OverLimit { limit: Limit::Forwarded | Limit::Own, .. } => Severity::Info,
             Event::RegistrationRejected { .. }
             | Event::DeadNodeRejected { .. }
@@ -225,6 +227,10 @@ fn shown(payload: &[u8]) -> String {
         0 => text.into_owned(),
         more => format!("{text}...(+{more} more)"),
     }
+}
+
+fn count_records(frames: &[Records]) -> usize {
+    frames.iter().map(|frame| frame.len()).sum()
 }
 
 fn count(number: usize) -> Field<'static> {
@@ -297,24 +303,30 @@ fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
     }
 }
 
+/// Whether a character makes a value need quotes in a log line.
+fn needs_quotes(c: char) -> bool {
+    c.is_whitespace() || c.is_control() || c == '"' || c == '\\'
+}
+
+/// Writes a text, with quotes and escapes if it is empty or has a character that needs them.
 fn quoted(text: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let plain = |c: char| !(c.is_whitespace() || c.is_control() || c == '"' || c == '\\');
-    // Most texts are ASCII, which is much faster to check.
-    let is_plain_ascii = text
-        .bytes()
-        .fold(true, |is, byte| is & byte.is_ascii_graphic() & (byte != b'"') & (byte != b'\\'));
-    if !text.is_empty() && (is_plain_ascii || text.chars().all(plain)) {
-        f.write_str(text)
-    } else {
-        write!(f, "{text:?}")
-    }
+    // Most texts are ASCII, which is much faster to check. `&` checks each byte without a branch.
+    let is_plain_ascii = text.bytes().fold(true, |is_plain, byte| {
+        is_plain & byte.is_ascii_graphic() & (byte != b'"') & (byte != b'\\')
+    });
+    let is_plain = is_plain_ascii || !text.chars().any(needs_quotes);
+
+    if is_plain && !text.is_empty() { f.write_str(text) } else { write!(f, "{text:?}") }
 }
 
 /// One line of the log, without its time, its level and the name of the process.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.words())?;
-        self.fields().iter().try_for_each(|(key, value)| write!(f, " {key}={value}"))
+        for (key, value) in &self.fields() {
+            write!(f, " {key}={value}")?;
+        }
+        Ok(())
     }
 }
 
@@ -355,7 +367,8 @@ impl Event {
         }
     }
 
-    /// The fields, in the order of docs/reference/log.md.
+    /// The keys and values that follow the words of this event in its log line, in the order of
+    /// docs/reference/log.md.
     pub fn fields(&self) -> Vec<Named<'_>> {
         use Field::{Number, Plain, Votes};
         match self {
@@ -373,8 +386,11 @@ impl Event {
             }
             Event::DeadNodeCommitted { peer, votes, of, incarnation }
             | Event::LeaveCommitted { peer, votes, of, incarnation } => {
-                let (incarnation, votes) = (Number(*incarnation), Votes(*votes, *of));
-                vec![("peer", Plain(peer)), ("votes", votes), ("incarnation", incarnation)]
+                vec![
+                    ("peer", Plain(peer)),
+                    ("votes", Votes(*votes, *of)),
+                    ("incarnation", Number(*incarnation)),
+                ]
             }
             Event::PeerList { size } => vec![("size", count(*size))],
             Event::NeighbourUp { peer, degree } | Event::NeighbourDown { peer, degree } => {
@@ -401,8 +417,11 @@ impl Event {
                 ("incarnation", Number(*incarnation)),
             ],
             Event::RegistrationCommitted { peer, incarnation, votes, of } => {
-                let (incarnation, votes) = (Number(*incarnation), Votes(*votes, *of));
-                vec![("peer", Plain(peer)), ("incarnation", incarnation), ("votes", votes)]
+                vec![
+                    ("peer", Plain(peer)),
+                    ("incarnation", Number(*incarnation)),
+                    ("votes", Votes(*votes, *of)),
+                ]
             }
             Event::PeerLevelConsensus { peer, witnesses } => {
                 vec![("peer", Plain(peer)), ("witnesses", addrs(witnesses))]
@@ -413,11 +432,10 @@ impl Event {
                 fields
             }
             Event::DeadNodeProposed { peer, reporters, incarnation } => {
-                let incarnation = Number(*incarnation);
                 vec![
                     ("peer", Plain(peer)),
                     ("reporters", addrs(reporters)),
-                    ("incarnation", incarnation),
+                    ("incarnation", Number(*incarnation)),
                 ]
             }
             Event::Registered { seed, count, quorum } => {
@@ -440,6 +458,7 @@ impl Event {
     }
 }
 
+/// The fields of a member list from a seed. Records of former members are left out.
 fn list_fields<'a>(seed: &'a Addr, frames: &[Records]) -> Vec<Named<'a>> {
     let records = frames.iter().flat_map(|frame| frame.iter());
     let alive = records.filter(|(_, record)| record.status == Status::Alive);

@@ -1,10 +1,11 @@
 //! The interface between a machine, which decides, and its host, which acts.
 //!
-//! A machine takes one [`Input`] and the time, and returns [`Effect`]s. Nothing else changes it. It has
-//! no sockets, files, clocks, threads or global randomness. So the same code runs on tokio, in the
-//! simulator and in a model checker (docs/architecture.md).
+//! A machine takes one [`Input`] and the time, and returns [`Effect`]s. Nothing else changes it. It
+//! has no sockets, files, clocks, threads or global randomness. So the same code runs on tokio, in
+//! the simulator and in a model checker (docs/architecture.md).
 //!
-//! These types may grow. The released ones, `Machine` with its `Input` and `Effect`, are in `compat`.
+//! These types may grow. The released ones, `Machine` with its `Input` and `Effect`, are in
+//! `compat`.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ pub enum Input<C> {
     OpenFailed { conn: Conn, error: OpenFailure },
     /// A message has arrived over an open connection.
     Received { conn: Conn, message: Envelope },
-    /// So many bytes of a message have arrived over a connection, but not the whole message. It is repeated
-    /// every 100 ms or so for as long as that is true.
+    /// So many bytes of a message have arrived over a connection, but not the whole message. It is
+    /// repeated every 100 ms or so for as long as that is true.
     Arriving { conn: Conn, bytes: usize },
     /// An open connection has ended without this machine requesting it.
     Closed { conn: Conn },
@@ -95,13 +96,14 @@ impl From<OpenError> for OpenFailure {
     }
 }
 
-/// An effect that a machine requests. `R` is the type of its replies ([`StateMachine::Reply`]), and `K`
-/// that of its durable changes ([`StateMachine::Change`]).
+/// An effect that a machine requests. `R` is the type of its replies ([`StateMachine::Reply`]), and
+/// `K` that of its durable changes ([`StateMachine::Change`]).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<R, K> {
     /// Open a connection and send a hello. `within` is the timeout for connecting and the answer
-    /// together. If the other machine has accepted the connection by then, a process runs there, and the answer
-    /// may be late by `patience`. Answered with [`Input::Opened`] or [`Input::OpenFailed`].
+    /// together. If the other machine has accepted the connection by then, a process runs there,
+    /// and the answer may be late by `patience`. Answered with [`Input::Opened`] or
+    /// [`Input::OpenFailed`].
     Open { conn: Conn, to: Addr, hello: Greeting, within: Duration, patience: Duration },
     /// Answer an incoming connection. If the answer is a refusal, the host then closes the
     /// connection.

@@ -18,34 +18,52 @@ const SWEEP: Duration = Duration::from_secs(1);
 /// Maximum number of lines that are remembered. Any others are always written.
 const MAX_REMEMBERED: usize = 8_192;
 
+/// An event, and the peer that it is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Subject {
+    what: &'static str,
+    peer: Addr,
+}
+
+#[derive(Clone, Debug)]
+struct LoggedLine {
+    words: String,
+    at: Time,
+}
+
 /// The last text about each peer for each event, and when it was logged.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogDedup {
-    told: SortedMap<(&'static str, Addr), (String, Time)>,
+    logged: SortedMap<Subject, LoggedLine>,
     /// When expired entries were last swept. Sweeping on every line is too slow with many peers.
     swept: Time,
 }
 
 impl LogDedup {
-    /// Whether this text about a peer is new. If so, it counts as logged from now on.
+    /// Whether this text about a peer should be logged: it is new, or was last logged a minute ago.
+    /// If so, it counts as logged from now on.
     pub fn should_log(&mut self, now: Time, what: &'static str, peer: Addr, words: &str) -> bool {
-        let key = (what, peer);
-        if let Some((told, at)) = self.told.get(&key)
-            && told == words
-            && now.since(*at) < REPEAT_AFTER
+        let subject = Subject { what, peer };
+        if let Some(last) = self.logged.get(&subject)
+            && last.words == words
+            && now.since(last.at) < REPEAT_AFTER
         {
             return false;
         }
-        if self.told.len() >= MAX_REMEMBERED && !self.told.contains_key(&key) {
+
+        // A full table drops its old lines, but not at each call, which would be too slow. A line
+        // that finds no room is logged without being remembered.
+        if self.logged.len() >= MAX_REMEMBERED && !self.logged.contains_key(&subject) {
             if now.since(self.swept) >= SWEEP {
                 self.swept = now;
-                self.told.retain(|_, (_, at)| now.since(*at) < REPEAT_AFTER);
+                self.logged.retain(|_, line| now.since(line.at) < REPEAT_AFTER);
             }
-            if self.told.len() >= MAX_REMEMBERED {
+            if self.logged.len() >= MAX_REMEMBERED {
                 return true;
             }
         }
-        self.told.insert(key, (words.to_owned(), now));
+
+        self.logged.insert(subject, LoggedLine { words: words.to_owned(), at: now });
         true
     }
 }
@@ -97,6 +115,6 @@ mod tests {
         for port in 0..20_000 {
             assert!(repeats.should_log(start, "denied", peer(port), "many"));
         }
-        assert!(repeats.told.len() <= MAX_REMEMBERED);
+        assert!(repeats.logged.len() <= MAX_REMEMBERED);
     }
 }

@@ -1,5 +1,5 @@
-//! What a peer shows of a member, and the changes of that. All events about members that a host gives
-//! to programs are derived from these changes.
+//! What a peer shows of a member, and the changes of that. All events about members that a host
+//! gives to programs are derived from these changes.
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::membership::registry::{Record, Status};
@@ -29,32 +29,47 @@ pub struct MemberDiff {
     pub address: Addr,
     pub before: MemberState,
     pub after: MemberState,
-    /// Whether this is the peer's own start, or a rise of its own incarnation. Neither is a join for
-    /// its program.
+    /// Whether this is the peer's own start, or a rise of its own incarnation. Neither is a join
+    /// for its program.
     pub is_own_start: bool,
 }
 
 impl MemberDiff {
-    /// The events of the library for this change.
+    /// The events of the library for this change: at most one about membership, and then at most
+    /// one about suspicion.
     pub fn events(&self) -> impl Iterator<Item = MemberEvent> {
-        let MemberDiff { address, before, after, is_own_start } = self;
-        let membership = match (before.alive(), &after.record) {
-            _ if *is_own_start => None,
+        self.membership_event().into_iter().chain(self.suspicion_event())
+    }
+
+    fn membership_event(&self) -> Option<MemberEvent> {
+        // A peer's own start is no join for its program.
+        if self.is_own_start {
+            return None;
+        }
+
+        let address = self.address;
+        match (self.before.alive(), &self.after.record) {
             (Some(old), Some(new)) if old.same_transition(new) => None,
             (_, Some(new)) if new.status == Status::Alive => {
-                Some(MemberEvent::Joined(*address, new.incarnation))
+                Some(MemberEvent::Joined(address, new.incarnation))
             }
+            // Only an address that was a member can leave, die or be forgotten.
             (None, _) => None,
-            (_, Some(new)) if new.status == Status::Left => Some(MemberEvent::Left(*address)),
-            (_, Some(_)) => Some(MemberEvent::Dead(*address)),
-            (_, None) => Some(MemberEvent::Forgotten(*address)),
-        };
-        let suspicion = match (before.is_suspected, after.is_suspected) {
-            (false, true) => Some(MemberEvent::Suspected(*address)),
-            (true, false) => after.alive().map(|_| MemberEvent::Refuted(*address)),
+            (_, Some(new)) if new.status == Status::Left => Some(MemberEvent::Left(address)),
+            (_, Some(_)) => Some(MemberEvent::Dead(address)),
+            (_, None) => Some(MemberEvent::Forgotten(address)),
+        }
+    }
+
+    /// A suspicion that ends with the membership is not refuted, and has no event.
+    fn suspicion_event(&self) -> Option<MemberEvent> {
+        match (self.before.is_suspected, self.after.is_suspected) {
+            (false, true) => Some(MemberEvent::Suspected(self.address)),
+            (true, false) if self.after.alive().is_some() => {
+                Some(MemberEvent::Refuted(self.address))
+            }
             _ => None,
-        };
-        membership.into_iter().chain(suspicion)
+        }
     }
 }
 

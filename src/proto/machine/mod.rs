@@ -1,8 +1,8 @@
-//! The words that a machine and its host share. `interface` has the inputs and effects. The other files
-//! have the settings, commands and log events of both machines.
+//! The words that a machine and its host share. `interface` has the inputs and effects. The other
+//! files have the settings, commands and log events of both machines.
 //!
-//! Connections are numbers. The machine uses even numbers for the connections that it opens, and the
-//! host uses odd ones for incoming connections. No number is used twice.
+//! Connections are numbers. The machine uses even numbers for the connections that it opens, and
+//! the host uses odd ones for incoming connections. No number is used twice.
 
 #[doc(hidden)]
 pub mod calls;
@@ -107,8 +107,8 @@ impl OpenError {
     }
 
     /// Whether the failure proves nothing about the process at that address. Either no process was
-    /// dialled, or the one that answered has another version. Counting that as a death would remove the
-    /// first members to be upgraded.
+    /// dialled, or the one that answered has another version. Counting that as a death would remove
+    /// the first members to be upgraded.
     pub fn proves_nothing(&self) -> bool {
         match self {
             OpenError::Local | OpenError::Unresolved => true,

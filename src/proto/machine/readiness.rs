@@ -1,5 +1,5 @@
-//! Whether a node is ready. Each machine has one function that lists its conditions, and `/ready`, systemd, the
-//! metrics and the library all report its result.
+//! Whether a node is ready. Each machine has one function that lists its conditions, and `/ready`,
+//! systemd, the metrics and the library all report its result.
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;

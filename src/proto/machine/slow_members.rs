@@ -1,4 +1,5 @@
-//! The members that have lately reported that they limp. Seeds and peers show them to operators.
+//! The members that have lately reported that they *limp*: they run, but are slow. Seeds and peers
+//! show them to operators.
 
 use std::time::Duration;
 
@@ -9,32 +10,48 @@ use crate::proto::message::slowness::{SlowReport, Slowness};
 
 /// Interval at which a slow member repeats its report.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which a report counts. The next ones may be late, because they cross the slow member's link.
+/// Time for which a report counts. The next ones may be late, because they cross the slow member's
+/// link.
 const LIFETIME: Duration = Duration::from_secs(20);
-/// Maximum number of members whose reports are kept and passed on. So a network in which all lag gets little more work.
+/// Maximum number of members whose reports are kept and passed on. So a network in which all lag
+/// gets little more work.
 const MAX_SLOW_MEMBERS: usize = 16;
 
-/// The last report of each member, and when it ends.
+#[derive(Clone, Debug)]
+struct KeptReport {
+    report: SlowReport,
+    /// The time up to which the report counts.
+    until: Time,
+}
+
+/// The last report of each member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SlowMembers(SortedMap<Addr, (SlowReport, Time)>);
+pub(crate) struct SlowMembers {
+    reports: SortedMap<Addr, KeptReport>,
+}
 
 impl SlowMembers {
-    /// Returns whether the report is news, and is kept.
+    /// Takes a member's report. Returns whether it is news, and is kept.
     pub fn add(&mut self, now: Time, report: SlowReport) -> bool {
-        self.0.retain(|_, (_, until)| now < *until);
-        let is_kept = match self.0.get(&report.peer) {
-            Some((last, _)) => last.serial < report.serial,
-            None => self.0.len() < MAX_SLOW_MEMBERS && report.slowness.is_slow(),
+        self.reports.retain(|_, kept| now < kept.until);
+
+        // A later report replaces the last one. A further member needs room, and has to be slow.
+        let is_kept = match self.reports.get(&report.peer) {
+            Some(last) => last.report.serial < report.serial,
+            None => self.reports.len() < MAX_SLOW_MEMBERS && report.slowness.is_slow(),
         };
         if is_kept {
-            self.0.insert(report.peer, (report, now + LIFETIME));
+            self.reports.insert(report.peer, KeptReport { report, until: now + LIFETIME });
         }
         is_kept
     }
 
+    /// How slow a member is. Without a recent report it is not slow at all.
     pub fn of(&self, now: Time, peer: &Addr) -> Slowness {
-        let last = self.0.get(peer).filter(|(_, until)| now < *until);
-        last.map_or_else(Slowness::default, |(report, _)| report.slowness)
+        match self.reports.get(peer) {
+            Some(kept) if now < kept.until => kept.report.slowness,
+            _ => Slowness::default(),
+        }
     }
 
     /// Whether most of this many members lag, as far as the kept reports show.
@@ -43,8 +60,9 @@ impl SlowMembers {
         2 * lagging.count() > members.min(MAX_SLOW_MEMBERS)
     }
 
+    /// The members that are slow now.
     pub fn all(&self, now: Time) -> impl Iterator<Item = (Addr, Slowness)> {
-        self.0
+        self.reports
             .keys()
             .map(move |peer| (*peer, self.of(now, peer)))
             .filter(|(_, slowness)| slowness.is_slow())

@@ -40,19 +40,16 @@ impl<R, K> Turn<'_, R, K> {
     }
 
     /// Sends one message over several connections. Does nothing if there are none.
-    pub fn send_many(&mut self, mut conns: Vec<Conn>, message: impl Into<Envelope>) {
-        match conns.len() {
-            0 => {}
-            1 => {
-                if let Some(conn) = conns.pop() {
-                    self.send(conn, message);
-                }
-            }
+    pub fn send_many(&mut self, conns: Vec<Conn>, message: impl Into<Envelope>) {
+        match conns[..] {
+            [] => {}
+            [conn] => self.send(conn, message),
             _ => self.effects.push(Effect::SendMany { conns, message: message.into() }),
         }
     }
 
-    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the two limits.
+    /// Opens a connection, and adds the time to the hello. [`Effect::Open`] explains the two
+    /// limits.
     pub fn open(
         &mut self,
         conn: Conn,
@@ -118,7 +115,8 @@ impl<R, K> Turn<'_, R, K> {
         }
     }
 
-    /// Logs that the wait for an answer has reached its time limit. That never happens without a fault.
+    /// Logs that the wait for an answer has reached its time limit. That never happens without a
+    /// fault.
     pub fn timed_out(&mut self, awaited: &str) {
         self.note(Severity::Debug, "timed out", vec![("awaited", awaited.to_owned())]);
     }
