@@ -46,6 +46,7 @@
 //! | this one | passes commands, messages and timers to the parts below |
 //! | `name_claims` | the claims of one name, from the ticket to the release |
 //! | `ticket` | its ticket in the seeds' lines |
+//! | `attempt` | one request for the votes, from its start to the grant or the withdrawal |
 //! | `lease` | the votes for one token, and how long they are valid |
 //! | `inheritance` | what the seeds know about the last holders |
 //! | `fetch` | the wait for the writes of those holders, during which others may pass |
@@ -54,6 +55,7 @@
 //! | `lookups` | finds out which member holds a name |
 //! | `to_seeds`, `to_program` | send a message; answer a claim |
 
+mod attempt;
 mod fetch;
 mod holder;
 mod inheritance;

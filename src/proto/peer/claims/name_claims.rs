@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::attempt::{ATTEMPT, Attempt, Readiness, Won, attempt_time};
 use super::fetch::{self, Fetch};
 use super::holder::{Held, HolderData, LocalWrites, Renewal};
-use super::inheritance::{Inheritance, Records, VoteWithRecord};
-use super::lease::{Lease, Need};
+use super::inheritance::VoteWithRecord;
+use super::lease::Need;
 use super::releases::Releases;
 use super::ticket::{OwnTicket, Stance};
 use super::to_program::{EXPIRED, GRANTED, LOST, LogLine, RELEASED, log, reply};
@@ -23,7 +24,7 @@ use super::to_seeds::{answer_time, send_to_all};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Backoff, Time};
+use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::RequestId;
@@ -39,15 +40,8 @@ use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::membership::own_state::SeedQuorum;
 use crate::proto::peer::order::grants::Inherited;
 
-/// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
-/// failure, for slow links and disks.
-const ATTEMPT: Backoff =
-    Backoff { first: Duration::from_millis(700), longest: Duration::from_secs(8) };
-/// Share of that time for which a candidate waits for the remaining seeds, once a quorum has
-/// answered and too few have granted the name. Those seeds may be down.
-const SPLIT_SHARE: u32 = 8;
-/// Share of that time up to which a failed candidate pauses. The pause is random, because seeds
-/// without lines call all waiters at once.
+/// Share of an attempt's time up to which a failed candidate pauses. The pause is random, because
+/// seeds without lines call all waiters at once.
 const PAUSE_SHARE: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
@@ -55,9 +49,6 @@ const DELIVERY: Duration = Duration::from_millis(25);
 /// name to a program. It covers a hundred waiters that each keep the votes for a first grace
 /// period.
 const MAX_BEHIND_CANDIDATES: Duration = Duration::from_secs(30);
-/// Time for which a try that no seed has refused does without the line. It covers a write to the
-/// seeds' disks.
-const TRY_ALONE: Duration = Duration::from_millis(20);
 /// Least bound on the wait for writes. The replica is checked for them after the step that begins
 /// the wait.
 const MIN_DATA_WAIT: Duration = Duration::from_millis(1);
@@ -126,120 +117,6 @@ impl Waiter {
         let ttl = if let ClaimTerm::Ttl(ttl) = self.term { ttl + DELIVERY } else { Duration::ZERO };
         Need { lease: self.lease, ttl, rest: Duration::ZERO }
     }
-}
-
-/// The votes that one waiter has requested.
-#[derive(Debug)]
-struct Attempt {
-    command: RequestId,
-    lease: Lease,
-    /// Time at which the candidate withdraws.
-    ends: Time,
-    /// Time up to which it needs no place in the line, unless a seed refuses it.
-    alone_until: Time,
-    records: Records,
-    /// Set once a quorum has confirmed the votes.
-    won: Option<Won>,
-}
-
-/// The state of a waiter that has the votes.
-#[derive(Debug)]
-struct Won {
-    inheritance: Inheritance,
-    /// None while the wait for the writes of the last holders goes on.
-    inherited: Option<Inherited>,
-    /// Time at which the waiter stands aside, if that wait still goes on.
-    grace_ends: Option<Time>,
-}
-
-/// What the wait for the writes of the last holders lets a candidate do.
-#[derive(Clone, Copy, PartialEq)]
-enum Readiness {
-    /// The votes are not confirmed yet, or the grace period still runs.
-    Waits,
-    CanBegin,
-    /// It gives the votes back, so that other waiters can pass.
-    StandsAside,
-}
-
-impl Attempt {
-    /// Begins an attempt for `command`. `failures` is the number of earlier attempts.
-    fn new(
-        cx: &Context,
-        command: RequestId,
-        token: FencingToken,
-        is_try: bool,
-        failures: u32,
-    ) -> Self {
-        Self {
-            command,
-            lease: Lease::new(cx, token, is_try),
-            ends: cx.now() + attempt_time(cx, failures),
-            alone_until: cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO },
-            records: Records::default(),
-            won: None,
-        }
-    }
-
-    /// Whether the name is won, and the wait for the writes of the last holders has not ended.
-    fn awaits_writes(&self) -> bool {
-        self.lease.was_valid() && self.won.as_ref().is_none_or(|won| won.inherited.is_none())
-    }
-
-    /// A claim that `requires_data` stands aside instead of beginning with an incomplete grant.
-    fn readiness(&self, now: Time, requires_data: bool) -> Readiness {
-        let Some(won) = &self.won else { return Readiness::Waits };
-        match &won.inherited {
-            Some(inherited) if requires_data && inherited.missing().is_some() => {
-                Readiness::StandsAside
-            }
-            Some(_) => Readiness::CanBegin,
-            None if won.grace_ends.is_some_and(|end| end <= now) => Readiness::StandsAside,
-            None => Readiness::Waits,
-        }
-    }
-
-    /// Whether the time of this attempt is over, or its votes count no longer.
-    fn has_failed(&self, cx: &Context) -> bool {
-        self.ends <= cx.now() || self.lease.is_outdated(cx) || self.lease.has_lapsed(cx.now())
-    }
-
-    /// The time up to which this attempt needs no place in the line, if that is still to come.
-    fn alone_until(&self, now: Time) -> Option<Time> {
-        (self.lease.refused_count() == 0 && now < self.alone_until).then_some(self.alone_until)
-    }
-
-    /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier
-    /// attempts.
-    fn count_refusals(&mut self, cx: &Context, failures: u32) {
-        let granted = self.lease.granted_count();
-        let refused = self.lease.refused_count();
-        let quorum = cx.quorum();
-
-        let is_hopeless = refused + quorum > cx.config.network.seeds().len();
-        let is_split = granted < quorum && granted + refused >= quorum;
-        if is_hopeless {
-            self.ends = cx.now();
-        } else if is_split {
-            // The remaining seeds could still decide, but they may be down.
-            self.ends = self.ends.min(cx.now() + attempt_time(cx, failures) / SPLIT_SHARE);
-        }
-    }
-
-    /// Requests the votes if that is due. Returns the time of this attempt's next step: another
-    /// request, the end of its grace period, or its own end.
-    fn request(&mut self, cx: &mut Context, name: &Arc<str>, need: Need) -> Time {
-        let next = self.lease.request(cx, name, need, true).min(self.ends);
-        match &self.won {
-            Some(Won { inherited: None, grace_ends: Some(end), .. }) => next.min(*end),
-            _ => next,
-        }
-    }
-}
-
-/// The time for which a candidate keeps its votes without a grant.
-fn attempt_time(cx: &Context, failures: u32) -> Duration {
-    ATTEMPT.after(failures) + 2 * cx.quorum_allowance()
 }
 
 /// This peer's claims of one name.
