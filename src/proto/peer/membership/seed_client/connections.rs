@@ -14,45 +14,73 @@ use crate::proto::peer::context::Context;
 
 /// Silence after an urgent message at which a seed is pinged.
 const PING_AFTER: Duration = Duration::from_millis(500);
-/// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+/// Silence after that ping at which the connection is replaced. After a cut, TCP would repeat the
+/// lost bytes only seconds later.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of messages that wait for one dial, which may take minutes. Further ones are lost, as all are if the dial
-/// fails, and their senders repeat them.
+/// Maximum number of messages that wait for one dial, which may take minutes. Further ones are
+/// lost, as all are if the dial fails, and their senders repeat them.
 const MAX_QUEUED: usize = 16_384;
-/// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
+/// Time without a quorum of seeds after which a peer warns, and requests the lists of other
+/// members. A seed restarts in less.
 pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
-/// First and greatest pause before a further dial to a seed whose machine has accepted the first one, and stays silent.
+/// First and greatest pause before a further dial to a seed whose machine has accepted the first
+/// one, and stays silent.
 const SPARE_DIALS: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(20) };
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
 struct KnownSeed {
+    /// The dial that is under way.
     dialling: Option<Conn>,
-    /// A further dial beside that one, the number of such dials, and the time of the last dial of either kind.
+    /// A further dial beside `dialling`, because that one is overdue.
     spare: Option<Conn>,
+    /// Number of spare dials since `dialling` began.
     spares: u32,
+    /// Time of the last dial of either kind.
     dialled: Time,
     /// The last dial that has replaced another one.
     replacement: Option<Conn>,
     conn: Option<Conn>,
     /// Messages that wait for the connection.
     queue: Vec<Envelope>,
-    /// When its last message about members arrived.
+    /// When the seed's last message about members arrived.
     heard: Time,
-    /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
-    unanswered: Option<(Time, bool)>,
-    /// Its reason for refusing this peer.
+    /// The message to which the seed owes an answer. Any message of the seed counts as one.
+    unanswered: Option<Unanswered>,
+    /// The seed's reason for refusing this peer.
     refusal: Option<String>,
+}
+
+/// A message after which a seed has sent nothing, with the time at which it was sent.
+#[derive(Clone, Copy, Debug)]
+enum Unanswered {
+    /// The first urgent message since the seed's last message.
+    Urgent(Time),
+    /// The ping that has followed it.
+    Ping(Time),
 }
 
 impl KnownSeed {
     fn dial(&mut self, cx: &mut Context, seed: Addr) {
         self.dialling = Some(cx.dial(seed, Purpose::Membership, Dial::Seed(seed)));
-        (self.spares, self.dialled) = (0, cx.now());
+        self.spares = 0;
+        self.dialled = cx.now();
+    }
+
+    /// Begins a spare dial beside the one that is under way, and abandons the previous spare dial.
+    fn dial_spare(&mut self, cx: &mut Context, seed: Addr) {
+        self.spares += 1;
+        self.dialled = cx.now();
+
+        let spare = cx.dial(seed, Purpose::Membership, Dial::Seed(seed));
+        if let Some(earlier) = self.spare.replace(spare) {
+            abandon_dial(cx, earlier);
+        }
     }
 }
 
+/// The connections and dials to the seeds, and the messages that wait for them.
 #[derive(Debug, Default)]
 pub struct SeedConnections {
     seeds: SortedMap<Addr, KnownSeed>,
@@ -94,10 +122,14 @@ impl SeedConnections {
         self.seeds.get(seed)?.refusal.clone()
     }
 
-    /// The connection with a seed, and whether the last dial has found another identity there.
-    pub(super) fn state_of(&self, seed: &Addr) -> (Option<Conn>, bool) {
-        let is_another = self.refusal_of(seed).as_deref() == Some(Refused::WrongIdentity.words());
-        (self.seeds.get(seed).and_then(|known| known.conn), is_another)
+    /// The open connection with a seed.
+    pub(super) fn conn_of(&self, seed: &Addr) -> Option<Conn> {
+        self.seeds.get(seed)?.conn
+    }
+
+    /// Whether the last dial has found another identity at the address of a seed.
+    pub(super) fn has_wrong_identity(&self, seed: &Addr) -> bool {
+        self.refusal_of(seed).as_deref() == Some(Refused::WrongIdentity.words())
     }
 
     pub(super) fn set_refusal(&mut self, seed: &Addr, refusal: Option<String>) {
@@ -131,6 +163,7 @@ impl SeedConnections {
             cx.turn().send(conn, message);
             return;
         }
+
         if known.queue.len() < MAX_QUEUED {
             known.queue.push(message.into());
         }
@@ -139,8 +172,9 @@ impl SeedConnections {
         }
     }
 
-    /// Replaces a dial that is under way, because the seed has a new address. The old one may stay silent up to the
-    /// time limit. The replacement runs to its end, or a seed could prevent each connection by reporting ever new addresses.
+    /// Replaces a dial that is under way, because the seed has a new address. The old dial may stay
+    /// silent up to the time limit. The replacement runs to its end, or a seed could prevent each
+    /// connection by reporting ever new addresses.
     pub(super) fn dial_anew(&mut self, cx: &mut Context, seed: Addr) {
         let Some(known) = self.seeds.get_mut(&seed) else { return };
         if let Some(conn) = known.dialling
@@ -152,57 +186,71 @@ impl SeedConnections {
         }
     }
 
-    /// Dials the seeds once more whose dials are long overdue. The first dial keeps its place in the queue of a busy seed,
-    /// but another program may have accepted it before the seed started. If several seeds are all silent they are busy,
-    /// and further dials of a whole fleet would only add to their work.
+    /// Dials the seeds once more whose dials are long overdue. The first dial keeps its place in
+    /// the queue of a busy seed, but another program may have accepted it before the seed started.
     pub fn dial_overdue(&mut self, cx: &mut Context) {
-        if self.seeds.len() > 1 && self.seeds.values().all(|known| known.dialling.is_some()) {
+        // If several seeds are all silent they are busy, and further dials of a whole fleet would
+        // only add to their work.
+        let are_all_dialled = self.seeds.values().all(|known| known.dialling.is_some());
+        if self.seeds.len() > 1 && are_all_dialled {
             return;
         }
+
         for (seed, known) in self.seeds.iter_mut().filter(|(_, known)| known.dialling.is_some()) {
             if cx.now() >= known.dialled + SPARE_DIALS.after(known.spares) {
-                (known.spares, known.dialled) = (known.spares + 1, cx.now());
-                let spare = cx.dial(*seed, Purpose::Membership, Dial::Seed(*seed));
-                if let Some(earlier) = known.spare.replace(spare) {
-                    abandon_dial(cx, earlier);
-                }
+                known.dial_spare(cx, *seed);
             }
         }
     }
 
-    /// Handles the end of one of a seed's dials, and abandons the other. Returns false if only the spare one has failed.
+    /// Handles the end of a seed's first dial or of its spare dial, and abandons the other one.
+    /// Returns false if only the spare dial has failed. The first dial then goes on.
     pub(super) fn end_dials(&mut self, cx: &mut Context, seed: Remote, has_failed: bool) -> bool {
         let Some(known) = self.seeds.get_mut(&seed.addr) else { return true };
-        let other = match known.spare.take() {
-            Some(spare) if spare == seed.conn && has_failed => return false,
-            Some(spare) if spare == seed.conn => known.dialling,
-            spare => spare,
-        };
+        let spare = known.spare.take();
+        let has_spare_ended = spare == Some(seed.conn);
+        if has_spare_ended && has_failed {
+            return false;
+        }
+
+        let other = if has_spare_ended { known.dialling } else { spare };
         if let Some(conn) = other {
             abandon_dial(cx, conn);
         }
         true
     }
 
-    /// Notes that an urgent message is about to be sent, and pings a seed that stays silent. Returns
-    /// true if the ping has no answer either.
+    /// Checks the connection with a seed, before an urgent message is sent over it. Returns true if
+    /// the caller should replace the connection.
+    ///
+    /// Urgent messages are repeated until they are answered, so repeated calls take these steps:
+    /// note the time of the first message, ping the seed if it stays silent, and give up if the
+    /// ping has no answer either.
     pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
-        let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
+        let now = cx.now();
+        let known = self.seeds.entry(seed).or_default();
+        let Some(conn) = known.conn else {
+            known.unanswered = None;
+            return false;
+        };
+
+        // A far seed gets more time for each step.
         let allowance = cx.limits.allowance(&seed);
-        match (known.conn, known.unanswered) {
-            (None, _) => known.unanswered = None,
-            (Some(_), None) => known.unanswered = Some((now, false)),
-            // A seed that is not ready, or of protocol version 9, answers nothing else.
-            (Some(conn), Some((since, false))) if now.since(since) >= PING_AFTER + allowance => {
-                known.unanswered = Some((now, true));
-                let ping = Message::Ping(cx.wall().micros());
-                cx.turn().send(conn, ping);
+        match known.unanswered {
+            None => {
+                known.unanswered = Some(Unanswered::Urgent(now));
+                false
             }
-            (Some(_), Some((since, is_ping))) => {
-                return is_ping && now.since(since) >= PING_TIMEOUT + allowance;
+            Some(Unanswered::Urgent(sent)) => {
+                // A seed that is not ready, or of protocol version 9, answers nothing but a ping.
+                if now.since(sent) >= PING_AFTER + allowance {
+                    known.unanswered = Some(Unanswered::Ping(now));
+                    ping(cx, conn);
+                }
+                false
             }
+            Some(Unanswered::Ping(sent)) => now.since(sent) >= PING_TIMEOUT + allowance,
         }
-        false
     }
 
     /// Closes the connection with a seed that is assumed to hang. Returns false if there was none.
@@ -211,30 +259,38 @@ impl SeedConnections {
         let Some(conn) = self.seeds.get_mut(&seed).and_then(|known| known.conn.take()) else {
             return false;
         };
+
         cx.connections.remove(conn);
         cx.turn().close(conn);
-        self.count(cx);
+        self.update_quorum(cx);
         true
     }
 
-    /// Sends the messages that have waited for this connection.
+    /// Takes a new connection with a seed into use, and sends the messages that have waited for it.
     pub(super) fn opened(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) {
         cx.connections.insert(conn, Session::Seed(seed));
+
+        // A slow handshake may have waited in the seed's queue, and must not count as distance. A
+        // ping measures the round trip again.
         if cx.limits.was_slow(&seed) {
-            let ping = Message::Ping(cx.wall().micros());
-            cx.turn().send(conn, ping);
+            ping(cx, conn);
         }
-        self.change(&seed, |known| {
-            (known.dialling, known.conn) = (None, Some(conn));
-            (known.refusal, known.unanswered) = (None, None);
+
+        if let Some(known) = self.seeds.get_mut(&seed) {
+            known.dialling = None;
+            known.conn = Some(conn);
+            known.refusal = None;
+            known.unanswered = None;
             for message in std::mem::take(&mut known.queue) {
                 cx.turn().send(conn, message);
             }
-        });
-        self.count(cx);
+        }
+
+        self.update_quorum(cx);
     }
 
-    /// Drops the messages that have waited for a connection.
+    /// Handles a failed dial. Drops the messages that have waited for it, and keeps the reason if
+    /// the seed has refused.
     pub(super) fn not_opened(&mut self, cx: &mut Context, seed: Addr, error: &OpenError) {
         log_unreachable(cx, seed, error);
         self.change(&seed, |known| {
@@ -249,10 +305,13 @@ impl SeedConnections {
 
     /// Handles the loss of a connection. Returns false if it had been replaced.
     pub(super) fn lost(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) -> bool {
-        let known = self.seeds.get_mut(&seed).filter(|known| known.conn == Some(conn));
-        let Some(known) = known else { return false };
+        let Some(known) = self.seeds.get_mut(&seed) else { return false };
+        if known.conn != Some(conn) {
+            return false;
+        }
+
         known.conn = None;
-        self.count(cx);
+        self.update_quorum(cx);
         true
     }
 
@@ -268,11 +327,12 @@ impl SeedConnections {
             }
             false
         });
-        self.count(cx);
+
+        self.update_quorum(cx);
     }
 
     /// Notes whether a quorum is connected.
-    fn count(&mut self, cx: &mut Context) {
+    fn update_quorum(&mut self, cx: &mut Context) {
         let has_quorum = self.connected() >= cx.quorum();
         cx.own.update_seed_quorum(cx.now(), has_quorum);
         track_since(&mut self.without_quorum_since, !has_quorum, cx.now());
@@ -280,18 +340,25 @@ impl SeedConnections {
 
     /// Logs a warning once a minute while this peer reaches no quorum of seeds.
     pub(super) fn check_quorum(&self, cx: &mut Context) {
-        if self.without_quorum_for(cx.now()) >= WITHOUT_QUORUM {
-            let mut missing = cx.config.network.seeds().to_vec();
-            missing.retain(|seed| !self.is_connected(seed));
-            let keys = vec![
-                ("reached", self.connected().to_string()),
-                ("quorum", cx.quorum().to_string()),
-                ("missing", Addr::join(&missing)),
-                ("advice", advice::NO_QUORUM.to_owned()),
-            ];
-            cx.warn_once("no quorum of seeds", keys);
+        if self.without_quorum_for(cx.now()) < WITHOUT_QUORUM {
+            return;
         }
+
+        let mut missing = cx.config.network.seeds().to_vec();
+        missing.retain(|seed| !self.is_connected(seed));
+        let keys = vec![
+            ("reached", self.connected().to_string()),
+            ("quorum", cx.quorum().to_string()),
+            ("missing", Addr::join(&missing)),
+            ("advice", advice::NO_QUORUM.to_owned()),
+        ];
+        cx.warn_once("no quorum of seeds", keys);
     }
+}
+
+fn ping(cx: &mut Context, conn: Conn) {
+    let ping = Message::Ping(cx.wall().micros());
+    cx.turn().send(conn, ping);
 }
 
 fn abandon_dial(cx: &mut Context, conn: Conn) {

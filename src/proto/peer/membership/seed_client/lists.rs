@@ -1,7 +1,13 @@
-//! Which list of seeds this peer follows, and what it does if the seeds have an earlier one or none answers.
+//! Which list of seeds this peer follows, and what it does if the seeds have an earlier one or none
+//! answers.
 //!
-//! A peer keeps its newest list, and teaches it to seeds that have forgotten it. It gives that list up in
-//! two cases: a quorum of its own seeds cannot be taught, or the seeds of its CONFIG serve it instead.
+//! A peer keeps its newest list, and teaches it to seeds that have forgotten it. It gives that list
+//! up in two cases: a quorum of its own seeds cannot be taught, or the seeds of its CONFIG serve it
+//! instead.
+//!
+//! The second case is found by *trials*. While no quorum of seeds serves this peer, it alternates
+//! between the seeds of its list and those of its CONFIG. During a trial of CONFIG its lists are
+//! *set aside*, and the seeds of CONFIG are only *assumed* to be in force, as at a first start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +31,17 @@ use crate::proto::peer::event::PeerEvent;
 /// Time without a quorum of seeds after which this peer adopts the seed list of the seeds that
 /// still answer. An operator may have removed the others.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(600);
-/// Time for which a quorum of seeds may contradict this peer's list. Each peer polls in that time, and one
-/// of them may have the signatures that the seeds can check.
+/// Time for which a quorum of seeds may contradict this peer's list. Each peer polls in that time,
+/// and one of them may have the signatures that the seeds can check.
 const TEACHING_TIME: Duration = Duration::from_secs(10);
 /// Time for which a peer that no seeds serve tries those of its list, or those of its CONFIG.
 const TRIAL_TIME: Duration = Duration::from_secs(5);
 
-/// Time in which the seeds may adopt a CONFIG that this peer has just read again. Operators send SIGHUP to all
-/// processes at once, so a difference is no reason for a warning before then.
+/// Time in which the seeds may adopt a CONFIG that this peer has just read again. Operators send
+/// SIGHUP to all processes at once, so a difference is no reason for a warning before then.
 const ADOPTION_TIME: Duration = Duration::from_secs(10);
 
+/// The seed lists that the seeds have sent, and the state of this peer's choice among them.
 #[derive(Debug, Default)]
 pub struct SeedLists {
     /// The lists that each seed has sent last over its present connection.
@@ -49,6 +56,7 @@ pub struct SeedLists {
     contradicted_since: Option<Time>,
     /// The end of the [`ADOPTION_TIME`], while it lasts.
     adoption_ends: Option<Time>,
+    /// The next time at which [`reconsider`](Self::reconsider) has to run.
     pub(super) alarm: Alarm,
     /// Checks the signatures of seed lists. None over plain links.
     signing: Signing,
@@ -71,11 +79,12 @@ impl SeedLists {
 
     /// Number of the latest list that a seed has sent.
     pub fn last_list_of(&self, seed: &Addr) -> Option<u64> {
-        Some(self.sent.get(seed)?.last()?.number)
+        Some(self.last_sent_by(seed)?.number)
     }
 
-    /// The number after which a poll requests the lists of a seed. Only a seed's own lists show that it has
-    /// forgotten some, and none can be behind the first.
+    /// The number after which a poll requests the lists of a seed. With 0 it requests all, because
+    /// only a seed's own lists show that it has forgotten some. That is needless while the first
+    /// list is in force, since no seed can be behind it.
     pub(super) fn known_of(&self, network: &Network, seed: &Addr, is_connected: bool) -> u64 {
         let own = network.told_number();
         match self.last_list_of(seed) {
@@ -85,16 +94,19 @@ impl SeedLists {
         }
     }
 
-    /// Begins anew with a seed, because it may have started with other data.
+    /// Forgets the lists of a seed that has a new connection, because it may have started with
+    /// other data.
     pub(super) fn connected(&mut self, seed: &Addr) {
         self.sent.remove(seed);
     }
 
+    /// Notes the address at which a seed with a host name was reached.
     pub fn reached(&self, cx: &mut Context, seed: Addr, at: Addr) {
         cx.config.network_mut().add_reached(seed, at);
     }
 
-    /// Handles a seed's report of where it reaches the others. Returns the seeds that have a new address.
+    /// Handles a seed's report of where it reaches the others. Returns the seeds that have a new
+    /// address.
     pub(super) fn addresses_received(
         &self,
         cx: &mut Context,
@@ -103,15 +115,18 @@ impl SeedLists {
         cx.config.network_mut().add_reported(addresses, self.signing.is_some())
     }
 
-    /// Handles a seed that refuses this peer's list. A peer that was accepted ignores that, or one seed
-    /// could make it trust the seeds that remain.
+    /// Handles a seed that refuses this peer's list, by allowing a trial of CONFIG at once. A peer
+    /// that was accepted ignores the refusal, or one seed could make it trust the seeds that
+    /// remain.
     pub(super) fn refused(&mut self, cx: &Context) {
         if !self.was_accepted && !cx.config.network.is_assumed() && !self.tries_config {
-            (self.tries_config, self.trial_ends) = (true, cx.now());
+            self.tries_config = true;
+            self.trial_ends = cx.now();
         }
     }
 
-    /// Handles a seed's history of seed lists. One seed's word is not enough, because a process that
+    /// Handles a seed's history of seed lists. A seed that is behind gets this peer's lists. Newer
+    /// lists are adopted if a quorum backs them. One seed is not enough, because a process that
     /// answers at a dead seed's address could name seeds of its own.
     pub(super) fn received(
         &mut self,
@@ -123,19 +138,19 @@ impl SeedLists {
         if !cx.config.network.seeds().contains(&seed) {
             return;
         }
+
         let newest = lists.last().map_or(0, |list| list.number);
         cx.config.network_mut().add_signatures(seed, &lists);
         self.sent.insert(seed, lists);
+
         teach(cx, connections, seed, newest);
         self.follow(cx, seed, None);
     }
 
-    /// Adopts those lists of a seed that count, or those up to a `trusted` one.
+    /// Adopts those of the lists sent by `seed` that a quorum of seeds backs, by signing or by
+    /// sending them. The lists up to the number `trusted` count without a quorum.
     fn follow(&mut self, cx: &mut Context, seed: Addr, trusted: Option<u64>) {
-        let has_sent = |by: &Addr, list: &SeedList| {
-            let mut sent = self.sent.get(by).into_iter().flatten();
-            sent.any(|theirs| theirs.is_same(list) && theirs.identities == list.identities)
-        };
+        let has_sent = |sender: &Addr, list: &SeedList| self.has_sent(sender, list);
         let is_trusted = |list: &SeedList| trusted >= Some(list.number);
         let backing = Backing {
             signer: self.signing.as_deref(),
@@ -144,24 +159,43 @@ impl SeedLists {
         };
         let lists = self.sent.get(&seed).map_or(&[][..], Vec::as_slice);
         let checked = cx.config.network.check(lists, &backing);
-        // If CONFIG has the newest seeds, a part of the history would only lead to seeds that may be gone.
-        let has_these_seeds = |list: &SeedList| list.seeds == cx.config.network.seeds();
-        if cx.config.network.is_assumed()
-            && lists.last().is_some_and(has_these_seeds)
-            && !checked.lists.last().is_some_and(has_these_seeds)
-        {
+
+        // If CONFIG has the newest seeds, a part of the history would only lead to seeds that may
+        // be gone. So a peer that has only its CONFIG waits until the lists that count lead to
+        // those seeds.
+        let network = &cx.config.network;
+        let ends_with_present_seeds =
+            |lists: &[SeedList]| lists.last().is_some_and(|last| last.seeds == network.seeds());
+        let is_config_newest = network.is_assumed() && ends_with_present_seeds(lists);
+        if is_config_newest && !ends_with_present_seeds(&checked.lists) {
             return;
         }
+
         self.adopt(cx, checked);
     }
 
-    /// Adopts those lists of another member that count. Over encrypted links each needs the signatures of a quorum.
-    /// Over plain links nothing is signed, and it is enough that the lists continue the own one.
+    /// Whether a seed has sent this list, with the same identities.
+    fn has_sent(&self, seed: &Addr, list: &SeedList) -> bool {
+        let mut sent = self.sent.get(seed).into_iter().flatten();
+        sent.any(|theirs| theirs.is_same(list) && theirs.identities == list.identities)
+    }
+
+    /// The latest list that a seed has sent.
+    fn last_sent_by(&self, seed: &Addr) -> Option<&SeedList> {
+        self.sent.get(seed)?.last()
+    }
+
+    /// Adopts the seed lists that another member has sent, as far as they can be verified. This
+    /// peer requests them while it reaches no quorum of its seeds (`list_lookup`).
     pub(super) fn follow_member(&mut self, cx: &mut Context, lists: &[SeedList]) {
+        // A peer that has only its CONFIG has no list that these could continue.
         let network = &cx.config.network;
         if network.is_assumed() {
             return;
         }
+
+        // Over encrypted links each list needs the signatures of a quorum. Over plain links nothing
+        // is signed, and it is enough that the lists continue this peer's own.
         let is_trusted =
             self.signing.is_none() && lists.iter().any(|list| list.is_same(network.list()));
         let backing = Backing {
@@ -171,66 +205,86 @@ impl SeedLists {
         };
         let checked = network.check(lists, &backing);
         self.adopt(cx, checked);
+
+        // If the member's newest list is still ahead of the one in force, it could not be verified.
         if let Some(newest) = lists.last()
             && newest.number > cx.config.network.told_number()
         {
-            let advice = advice::LIST_UNVERIFIED;
             let keys = vec![
                 ("number", newest.number.to_string()),
                 ("seeds", Addr::join(&newest.seeds)),
-                ("advice", advice.to_owned()),
+                ("advice", advice::LIST_UNVERIFIED.to_owned()),
             ];
             cx.warn_once("seed list refused", keys);
         }
     }
 
-    /// Puts the last of these lists in force.
+    /// Puts the last of these verified seed lists in force. Reports `SeedsReplaced` if it has other
+    /// seeds than the list before.
     fn adopt(&mut self, cx: &mut Context, checked: Checked) {
         let network = cx.config.network_mut();
-        let (before, aside) = (network.seeds().to_vec(), network.latest_lists().pop());
-        checked.identities.into_iter().for_each(|(seed, identity)| network.meet(seed, identity));
-        if !network.follow(checked.lists) {
+        let seeds_before = network.seeds().to_vec();
+        let latest_before = network.latest_lists().pop();
+
+        for (seed, identity) in checked.identities {
+            network.meet(seed, identity);
+        }
+        let has_changed = network.follow(checked.lists);
+        if !has_changed {
             return;
         }
-        self.sent.iter().for_each(|(seed, lists)| network.add_signatures(*seed, lists));
+
+        // The seeds may have sent signatures for the new lists earlier. Those are kept, also if
+        // their sender is no seed any more.
+        for (seed, lists) in self.sent.iter() {
+            network.add_signatures(*seed, lists);
+        }
         self.sent.retain(|seed, _| network.seeds().contains(seed));
-        if network.has_lists_aside() && aside.is_some_and(|last| last.is_same(network.list())) {
-            // The seeds of CONFIG have led back to the same list.
+
+        // A trial of the seeds in CONFIG is over if they have led back to the list that was set
+        // aside for it.
+        if network.has_lists_aside()
+            && latest_before.is_some_and(|aside| aside.is_same(network.list()))
+        {
             network.forget_lists_aside();
             self.tries_config = false;
         }
+
         self.log_list(cx);
+
         // Each newcomer gets the list in force. Usually that has the same seeds as its CONFIG, and
         // nothing changes.
-        if before != cx.config.network.seeds() {
+        if seeds_before != cx.config.network.seeds() {
             cx.report(PeerEvent::SeedsReplaced);
         }
     }
 
-    /// Without a quorum, adopts the list that all seeds have that still answer. An old CONFIG may
-    /// list only a few seeds that still exist. Over encrypted links, a peer that was accepted
-    /// before waits for [`LOST_AFTER`]: the other seeds may be back soon, and the remaining one may
-    /// lie.
+    /// Adopts the latest list of the seeds that still answer, if they all have the same one. It is
+    /// called while no quorum is connected. An old CONFIG may list only a few seeds that still
+    /// exist.
     pub(super) fn follow_remaining(&mut self, cx: &mut Context, connections: &SeedConnections) {
-        let last_of = |seed: &Addr| self.sent.get(seed)?.last();
-        if let Some(seed) = connections.first_connected()
-            && let Some(list) = last_of(&seed)
-            && connections
-                .all_connected()
-                .all(|seed| last_of(seed).is_some_and(|last| last.is_same(list)))
-            && (self.signing.is_none() || self.are_seeds_lost(cx.now(), connections))
-        {
-            self.follow(cx, seed, Some(list.number));
+        let Some(first) = connections.first_connected() else { return };
+        let Some(list) = self.last_sent_by(&first) else { return };
+        let do_all_agree = connections
+            .all_connected()
+            .all(|seed| self.last_sent_by(seed).is_some_and(|last| last.is_same(list)));
+
+        // Over encrypted links, a peer that was accepted before waits for `LOST_AFTER`: the other
+        // seeds may be back soon, and the remaining one may lie.
+        let may_trust = self.signing.is_none() || self.are_seeds_lost(cx.now(), connections);
+        if do_all_agree && may_trust {
+            self.follow(cx, first, Some(list.number));
         }
     }
 
-    /// Whether the present seeds may be gone for good: no quorum of them has ever accepted this peer, or
-    /// none was connected for [`LOST_AFTER`].
+    /// Whether the present seeds may be gone for good: no quorum of them has ever accepted this
+    /// peer, or none was connected for [`LOST_AFTER`].
     pub(super) fn are_seeds_lost(&self, now: Time, connections: &SeedConnections) -> bool {
         !self.was_accepted || connections.without_quorum_for(now) >= LOST_AFTER
     }
 
-    /// Handles a CONFIG that was read again.
+    /// Handles a CONFIG that was read again. The seed list in force stays, but the seeds of this
+    /// CONFIG get a trial as soon as those of the list do not serve this peer.
     pub(super) fn configure(
         &mut self,
         cx: &mut Context,
@@ -239,85 +293,128 @@ impl SeedLists {
     ) {
         let network = cx.config.network_mut();
         network.configure(seeds, identities);
+
+        // A trial of the previous CONFIG ends.
         if network.has_lists_aside() {
             network.return_to_lists();
             cx.report(PeerEvent::SeedsReplaced);
         }
+
         let network = &cx.config.network;
-        (self.tries_config, self.trial_ends) = (network.seeds() != network.configured(), cx.now());
+        self.tries_config = network.seeds() != network.configured();
+        self.trial_ends = cx.now();
+
+        // The seeds may be about to adopt the same CONFIG, so a difference causes no warning yet.
         self.adoption_ends = Some(cx.now() + ADOPTION_TIME);
         self.log_list(cx);
     }
 
-    /// Decides whether this peer stays with its list.
+    /// Decides whether this peer stays with its seed list, or tries the seeds of its CONFIG
+    /// instead. It is called after each change that bears on this, and by `alarm`, which it sets
+    /// for the end of the next wait.
     pub(super) fn reconsider(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        let now = cx.now();
         self.yield_to_quorum(cx, connections);
-        if self.adoption_ends.take_if(|end| *end <= cx.now()).is_some() {
+
+        // The seeds have had their time to adopt an edited CONFIG.
+        if self.adoption_ends.is_some_and(|end| end <= now) {
+            self.adoption_ends = None;
             warn_if_config_is_behind(cx);
         }
-        let (now, network) = (cx.now(), &cx.config.network);
-        let is_request = network.course(None).is_request();
-        let is_served = connections.connected() >= cx.quorum()
-            && (cx.own.is_registered() || !is_request && !network.is_assumed());
+
+        // The present seeds serve this peer if a quorum is connected and has registered it. The
+        // connections alone are enough if seeds have confirmed the list, and CONFIG requests no
+        // change of it.
+        let network = &cx.config.network;
+        let config_requests_change = network.course(None).is_request();
+        let is_list_settled = !config_requests_change && !network.is_assumed();
+        let has_quorum = connections.connected() >= cx.quorum();
+        let is_served = has_quorum && (cx.own.is_registered() || is_list_settled);
+
         if is_served {
-            self.tries_config &= is_request;
+            // A CONFIG that is merely behind is not tried again.
+            self.tries_config &= config_requests_change;
             cx.config.network_mut().forget_lists_aside();
         } else if self.tries_config && now >= self.trial_ends {
-            // The last word of a seed that is gone would lead back to its list.
-            self.sent
-                .retain(|seed, _| connections.all_connected().any(|connected| connected == seed));
-            match cx.config.network_mut() {
-                network if network.has_lists_aside() => network.return_to_lists(),
-                network => {
-                    network.try_config();
-                    self.tries_config = network.has_lists_aside();
-                }
-            }
-            (self.was_accepted, self.trial_ends) = (false, now + TRIAL_TIME);
-            cx.report(PeerEvent::SeedsReplaced);
+            self.begin_next_trial(cx, connections);
         }
-        let trial = (self.tries_config && !is_served).then_some(self.trial_ends);
-        self.alarm.cancel();
+
+        let trial_ends = (self.tries_config && !is_served).then_some(self.trial_ends);
         let teaching_ends = self.contradicted_since.map(|since| since + TEACHING_TIME);
-        if let Some(at) = earliest([trial, teaching_ends, self.adoption_ends]) {
+        self.alarm.cancel();
+        if let Some(at) = earliest([trial_ends, teaching_ends, self.adoption_ends]) {
             self.alarm.set(at);
         }
     }
 
-    /// Logs the list in force, and a warning if CONFIG has another one that the seeds are not about to adopt.
+    /// Changes from the seeds of this peer's list to those of its CONFIG, or back, because the
+    /// present ones do not serve it.
+    fn begin_next_trial(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        // The last lists of a seed that is gone would lead this peer back to them.
+        self.sent.retain(|seed, _| connections.is_connected(seed));
+
+        let network = cx.config.network_mut();
+        if network.has_lists_aside() {
+            network.return_to_lists();
+        } else {
+            network.try_config();
+            // Without a list to return to, this trial is the last one.
+            self.tries_config = network.has_lists_aside();
+        }
+
+        self.was_accepted = false;
+        self.trial_ends = cx.now() + TRIAL_TIME;
+        cx.report(PeerEvent::SeedsReplaced);
+    }
+
+    /// Logs the list in force, and a warning if CONFIG has another one that the seeds are not about
+    /// to adopt.
     fn log_list(&self, cx: &mut Context) {
         let is_first = cx.config.network.list().number == 1;
         let severity = if is_first { Severity::Debug } else { Severity::Info };
         let keys = keys_of_list(cx);
         cx.turn().note(severity, "seed list in force", keys);
+
         if self.adoption_ends.is_none() {
             warn_if_config_is_behind(cx);
         }
     }
 
-    /// Gives up the lists if a quorum of their own seeds has others, and has not learned these.
+    /// Gives up this peer's lists if a quorum of their own seeds has others, and has not learned
+    /// these within [`TEACHING_TIME`]. This peer then begins again with the same seeds, as if it
+    /// had only their addresses.
     fn yield_to_quorum(&mut self, cx: &mut Context, connections: &SeedConnections) {
-        let (now, network) = (cx.now(), &cx.config.network);
-        let contradicts = |seed: &&Addr| {
-            let last = self.sent.get(*seed).and_then(|lists| lists.last());
-            last.is_some_and(|last| {
-                last.number <= network.told_number() && !last.is_same(network.list())
-            })
-        };
-        let is_contradicted =
-            connections.all_connected().filter(contradicts).count() >= cx.quorum();
+        let now = cx.now();
+        let network = &cx.config.network;
+        let contradicting =
+            connections.all_connected().filter(|seed| self.contradicts(seed, network));
+        let is_contradicted = contradicting.count() >= cx.quorum();
         track_since(&mut self.contradicted_since, is_contradicted, now);
-        if self.contradicted_since.take_if(|since| now.since(*since) >= TEACHING_TIME).is_some() {
-            let seeds = network.seeds().to_vec();
-            let keys = vec![("number", network.told_number().to_string())];
-            cx.turn().note(Severity::Warn, "seed list given up", keys);
-            cx.config.network_mut().assume(seeds);
-            cx.report(PeerEvent::SeedsReplaced);
+
+        let has_teaching_failed =
+            self.contradicted_since.is_some_and(|since| now.since(since) >= TEACHING_TIME);
+        if !has_teaching_failed {
+            return;
         }
+
+        self.contradicted_since = None;
+        let seeds = network.seeds().to_vec();
+        let keys = vec![("number", network.told_number().to_string())];
+        cx.turn().note(Severity::Warn, "seed list given up", keys);
+        cx.config.network_mut().assume(seeds);
+        cx.report(PeerEvent::SeedsReplaced);
+    }
+
+    /// Whether the latest list of a seed differs from this peer's list in force, and is no newer.
+    fn contradicts(&self, seed: &Addr, network: &Network) -> bool {
+        self.last_sent_by(seed).is_some_and(|last| {
+            last.number <= network.told_number() && !last.is_same(network.list())
+        })
     }
 }
 
-/// Sends this peer's lists to a seed whose `newest` one is earlier.
+/// Sends this peer's lists to a seed that has forgotten some. `newest` is the number of that seed's
+/// latest list, or 0. The first list alone is never sent.
 pub(super) fn teach(cx: &mut Context, connections: &mut SeedConnections, seed: Addr, newest: u64) {
     let lists = cx.config.network.latest_lists();
     if lists.last().is_some_and(|list| list.number > newest.max(1)) {

@@ -1,4 +1,5 @@
-//! This peer as a client of the seeds. This file passes each message, failure and timer to its part.
+//! This peer as a client of the seeds. This file passes each message, failure and timer to its
+//! part.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -26,7 +27,7 @@ use self::connections::SeedConnections;
 use self::lists::SeedLists;
 use self::polling::Polling;
 use self::registration::{Attempt, Registration};
-use self::requests::{Requests, SeedRequest};
+use self::requests::{LateRequest, Requests, SeedRequest};
 use super::quorum_view::QuorumView;
 use super::seed_reports::{Changes, Probed, SeedReport};
 use super::shared_members::SharedMembers;
@@ -66,7 +67,8 @@ impl SeedClient {
         }
     }
 
-    /// Continues with the notes and the pinned identities from before a restart.
+    /// Continues with the seed lists (`notes`) and the identities of seeds (`pins`) that were
+    /// stored before a restart.
     pub fn recall(
         &mut self,
         cx: &mut Context,
@@ -109,10 +111,13 @@ impl SeedClient {
     }
 
     pub fn wake_at(&self) -> Option<Time> {
-        let (registration, leave) =
-            (self.registration.wake_at(), self.registration.leave_ends.next());
-        let lists = self.lists.alarm.next();
-        earliest([registration, self.requests.wake_at(), self.polling.wake_at(), lists, leave])
+        earliest([
+            self.registration.wake_at(),
+            self.requests.wake_at(),
+            self.polling.wake_at(),
+            self.lists.alarm.next(),
+            self.registration.leave_ends.next(),
+        ])
     }
 
     /// Handles the timer that is due first. Those that are due at the same time fire in this order.
@@ -121,7 +126,7 @@ impl SeedClient {
         if due == self.registration.wake_at() {
             self.attempt(cx, Registration::wake);
         } else if due == self.requests.wake_at() {
-            if let Some((id, seed)) = self.requests.wake(cx) {
+            if let Some(LateRequest { id, seed }) = self.requests.wake(cx) {
                 cx.turn().timed_out("answer of a seed");
                 self.deadline_passed(cx, id, seed);
             }
@@ -130,6 +135,7 @@ impl SeedClient {
         } else if due == self.lists.alarm.next() {
             self.lists.reconsider(cx, &self.requests.connections);
         } else {
+            // The only other timer ends the wait for the leave.
             self.registration.leave_ends.cancel();
             cx.report(PeerEvent::LeaveEnded);
         }
@@ -138,29 +144,40 @@ impl SeedClient {
     /// Explains why a quorum of the seeds refuses this peer, if it does. Each of them refuses the
     /// connection, or has this peer as dead or left.
     pub fn rejection(&self, cx: &Context) -> Option<String> {
-        let me = cx.me();
-        let mut reasons: Vec<String> = Vec::new();
-        for seed in cx.config.network.seeds() {
-            let refused = self.connections().refusal_of(seed);
-            let record = self.view.reported_by(&cx.members, seed, &me).flatten();
-            let present = record.filter(|record| record.incarnation >= cx.own.incarnation());
-            let gone = present.and_then(|record| match record.status {
-                Status::Alive => None,
-                Status::Left => Some("it has this peer as left".to_owned()),
-                Status::Dead => Some("it has this peer as dead".to_owned()),
-            });
-            // The reason of a vote names its seed already.
-            let name = format!("{seed}: ");
-            let named =
-                |reason: String| if reason.starts_with(&name) { reason } else { name + &reason };
-            reasons.extend(refused.or(gone).map(named));
-        }
+        let seeds = cx.config.network.seeds().iter();
+        let reasons: Vec<String> = seeds.filter_map(|seed| self.rejection_by(cx, seed)).collect();
         (reasons.len() >= cx.quorum()).then(|| reasons.join("; "))
+    }
+
+    /// Explains why one seed refuses this peer, if it does. The text begins with the address of
+    /// that seed.
+    fn rejection_by(&self, cx: &Context, seed: &Addr) -> Option<String> {
+        let reason =
+            self.connections().refusal_of(seed).or_else(|| self.end_reported_by(cx, seed))?;
+
+        // The reason of a vote names its seed already.
+        let prefix = format!("{seed}: ");
+        Some(if reason.starts_with(&prefix) { reason } else { prefix + &reason })
+    }
+
+    /// Describes a seed's record of this peer, if that record ends the present incarnation.
+    fn end_reported_by(&self, cx: &Context, seed: &Addr) -> Option<String> {
+        let record = self.view.reported_by(&cx.members, seed, &cx.me()).flatten()?;
+        if record.incarnation < cx.own.incarnation() {
+            return None;
+        }
+
+        match record.status {
+            Status::Alive => None,
+            Status::Left => Some("it has this peer as left".to_owned()),
+            Status::Dead => Some("it has this peer as dead".to_owned()),
+        }
     }
 
     // Connections.
 
-    /// Sends a message that is repeated until it is answered. Replaces a connection that stays silent.
+    /// Sends a message that is repeated until it is answered. Replaces a connection that stays
+    /// silent.
     pub fn send_urgent(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
         if self.requests.connections.is_silent(cx, seed) {
             self.hang_up(cx, seed);
@@ -188,13 +205,15 @@ impl SeedClient {
         }
     }
 
-    /// Gives a request up, unless it is a registration that waits for a dial. Another one could only wait for the same
-    /// dial. So it stays open, and the attempt goes on with the other seeds.
+    /// Gives up a request that a seed has not answered in time, and closes the connection with that
+    /// seed.
+    ///
+    /// The exception is a registration that waits for a dial. Another request could only wait for
+    /// the same dial. So this one stays open, and the attempt goes on with the other seeds.
     fn deadline_passed(&mut self, cx: &mut Context, id: u64, seed: Addr) {
         let request = self.requests.get(&seed, id).map(|open| open.request);
-        if matches!(request, Some(SeedRequest::Register(_)))
-            && self.connections().is_dialling(&seed)
-        {
+        let is_registration = matches!(request, Some(SeedRequest::Register(_)));
+        if is_registration && self.connections().is_dialling(&seed) {
             self.attempt(cx, Registration::ask_next_seed);
         } else {
             self.hang_up(cx, seed);
@@ -202,20 +221,30 @@ impl SeedClient {
         }
     }
 
+    /// Closes the connection with a seed, if there is one. The requests that were sent over it
+    /// fail.
     fn hang_up(&mut self, cx: &mut Context, seed: Addr) {
         if self.requests.connections.hang_up(cx, seed) {
             self.fail_requests_to(cx, seed);
         }
     }
 
-    /// Handles the result of dialling a seed.
+    /// Handles the result of dialling a seed. After a success the waiting messages are sent. After
+    /// a failure the open requests to that seed fail.
     pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
+        // A seed may be dialled twice at a time. The failure of the second dial changes nothing.
         let connections = &mut self.requests.connections;
-        if !connections.end_dials(cx, seed, result.is_err()) {
+        let is_final = connections.end_dials(cx, seed, result.is_err());
+        if !is_final {
             return;
         }
+
+        // A process that answers with another identity than this seed's counts as a refusal. Its
+        // connection is still open.
         let mut is_impostor = false;
-        match cx.config.network_mut().check_answer(seed.addr, result, || is_impostor = true) {
+        let result = cx.config.network_mut().check_answer(seed.addr, result, || is_impostor = true);
+
+        match result {
             Ok(_) => {
                 connections.opened(cx, seed);
                 self.lists.connected(&seed.addr);
@@ -226,7 +255,9 @@ impl SeedClient {
                 if is_impostor {
                     cx.turn().close(seed.conn);
                 }
-                if matches!(&error, OpenError::Refused(it) if it.reason == Refused::SeedList) {
+                // The seed takes this peer's seed list for that of another network.
+                if matches!(&error, OpenError::Refused(refusal) if refusal.reason == Refused::SeedList)
+                {
                     self.lists.refused(cx);
                 }
                 connections.not_opened(cx, seed.addr, &error);
@@ -235,8 +266,8 @@ impl SeedClient {
         }
     }
 
-    /// Handles a seed's report of where it reaches the others. A seed that has moved is dialled at once, because a
-    /// rollout stops the next seed as soon as that one is ready.
+    /// Handles a seed's report of where it reaches the other seeds. A seed that has moved is
+    /// dialled at once, because a rollout stops the next seed as soon as the moved one is ready.
     pub fn addresses_received(&mut self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
         for seed in self.lists.addresses_received(cx, addresses) {
             self.requests.connections.dial_anew(cx, seed);
@@ -264,15 +295,20 @@ impl SeedClient {
         }
     }
 
+    /// Ends a request that was denied, has timed out or has lost its connection, and tries another
+    /// way to its goal.
     fn request_failed(&mut self, cx: &mut Context, id: u64) {
         let Some(open) = self.requests.end(id) else { return };
         match open.request {
             SeedRequest::Register(incarnation) if incarnation == cx.own.incarnation() => {
                 self.attempt(cx, Registration::ask_next_seed);
             }
+            // The request was for an earlier incarnation.
             SeedRequest::Register(_) => {}
             SeedRequest::Leave => self.registration.ask_next_to_leave(cx, &mut self.requests),
             SeedRequest::Refresh(_) => {
+                // The seeds may have been replaced. The remaining seeds, or other members, may have
+                // the new list.
                 self.follow_remaining(cx);
                 self.polling.failed(cx, &self.requests.connections);
                 list_lookup::dial_member(cx, &self.requests.connections);
@@ -293,23 +329,26 @@ impl SeedClient {
         self.register(cx);
     }
 
-    /// Gives a seed that has answered a poll what it has forgotten.
+    /// Gives a seed that has answered a poll what it has forgotten: newer seed lists, and this
+    /// peer's registration.
     pub fn poll_answered(&mut self, cx: &mut Context, seed: Addr) {
         if let Some(newest) = self.lists.last_list_of(&seed)
             && newest < cx.config.network.told_number()
         {
             lists::teach(cx, &mut self.requests.connections, seed, newest);
         }
+
         self.register_if_missing(cx, seed);
     }
 
-    /// Registers again at a seed that lacks this member's incarnation, as after a restore. Each poll
-    /// checks this, so a denied or lost request is repeated. Just after a registration the seed may
-    /// only lag, and each request would cost it a whole list.
+    /// Registers again at a seed that lacks this member's incarnation, as after a restore. Each
+    /// poll checks this, so a denied or lost request is repeated. Just after a registration the
+    /// seed may only lag, and each request would cost it a whole list.
     fn register_if_missing(&mut self, cx: &mut Context, seed: Addr) {
         if !cx.own.is_registered() || cx.own.is_leaving() || self.polling.may_seeds_lag() {
             return;
         }
+
         let Some(record) = self.view.reported_by(&cx.members, &seed, &cx.me()) else { return };
         let incarnation = cx.own.incarnation();
         let is_missing = record.is_none_or(|record| record.incarnation < incarnation);
@@ -318,7 +357,8 @@ impl SeedClient {
         }
     }
 
-    /// Takes a step of the registration.
+    /// Takes a `step` of the registration. If the attempt fails with it, this peer's seed list may
+    /// be outdated, so it looks for a newer one.
     fn attempt(
         &mut self,
         cx: &mut Context,
@@ -332,32 +372,42 @@ impl SeedClient {
         }
     }
 
+    /// Completes the registration if a quorum of the seeds has accepted this peer, and starts the
+    /// polls.
     fn count_accepts(&mut self, cx: &mut Context) {
-        if self.registration.complete(cx) {
-            // A denial is over now, also that of a seed which has not answered again.
-            for seed in cx.config.network.seeds() {
-                if self.requests.connections.is_connected(seed) {
-                    self.requests.connections.set_refusal(seed, None);
-                }
-            }
-            self.lists.was_accepted = true;
-            self.lists.reconsider(cx, &self.requests.connections);
-            self.polling.registered(cx);
+        if !self.registration.complete(cx) {
+            return;
         }
+
+        // A denial is over now, also that of a seed which has not answered again.
+        for seed in cx.config.network.seeds() {
+            if self.requests.connections.is_connected(seed) {
+                self.requests.connections.set_refusal(seed, None);
+            }
+        }
+
+        self.lists.was_accepted = true;
+        self.lists.reconsider(cx, &self.requests.connections);
+        self.polling.registered(cx);
     }
 
     /// Requests the seeds to commit this peer's leave.
     pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
+        // A peer that has never sent a request has no registration to end.
         if self.requests.last == 0 {
-            return cx.report(PeerEvent::LeaveEnded);
+            cx.report(PeerEvent::LeaveEnded);
+            return;
         }
+
         self.polling.stop();
         self.registration.leave(cx, &mut self.requests, is_cut_off);
     }
 
     // Messages of the seeds.
 
-    /// Handles a message of a seed.
+    /// Handles a message of a seed. Records of members do not change the member list here. They are
+    /// reported as an event, and count once a quorum of seeds has sent them. An error means that
+    /// the seed has broken the protocol.
     pub fn received(
         &mut self,
         cx: &mut Context,
@@ -365,6 +415,7 @@ impl SeedClient {
         message: ToPeer,
     ) -> Result<(), Breach> {
         self.requests.connections.mark_heard(cx.now(), &seed);
+
         let report = |cx: &mut Context, report| cx.report(PeerEvent::SeedReported { seed, report });
         match message {
             ToPeer::Granted { request, .. } => self.granted(cx, seed, request),
@@ -377,27 +428,35 @@ impl SeedClient {
             ToPeer::Unchanged { request } => self.unchanged(cx, seed, request),
             ToPeer::NoMember { peer } => report(cx, SeedReport::Absent([peer].into())),
             ToPeer::Update(records) => report(cx, SeedReport::Records(records)),
-            ToPeer::SeedLists(lists) => {
-                let revision = cx.config.network.revision();
-                self.lists.received(cx, &mut self.requests.connections, seed, lists);
-                self.lists.reconsider(cx, &self.requests.connections);
-                if revision != cx.config.network.revision() {
-                    self.follow_pins(cx);
-                }
-            }
+            ToPeer::SeedLists(lists) => self.seed_lists_received(cx, seed, lists),
             ToPeer::News { number, records, dropped } => {
-                if self.polling.count_news(&seed, number) {
+                let is_new = self.polling.count_news(&seed, number);
+                if is_new {
                     report(cx, SeedReport::Records(records));
                     if !dropped.is_empty() {
                         report(cx, SeedReport::Absent(dropped));
                     }
                 }
             }
-            ToPeer::Told { request, news } => self.polling.told(&seed, request, news),
+            ToPeer::Told { request, news } => self.polling.mark_news_included(&seed, request, news),
         }
         Ok(())
     }
 
+    /// Handles a seed's history of seed lists.
+    fn seed_lists_received(&mut self, cx: &mut Context, seed: Addr, lists: Vec<SeedList>) {
+        let revision = cx.config.network.revision();
+        self.lists.received(cx, &mut self.requests.connections, seed, lists);
+        self.lists.reconsider(cx, &self.requests.connections);
+
+        // A new list may give a seed a new identity.
+        if revision != cx.config.network.revision() {
+            self.follow_pins(cx);
+        }
+    }
+
+    /// Handles a seed's grant of a registration or of the leave. The request stays open, because
+    /// the member list follows the grant of a registration.
     fn granted(&mut self, cx: &mut Context, seed: Addr, id: u64) {
         let Some(request) = self.requests.get(&seed, id).map(|open| open.request) else { return };
         match request {
@@ -414,6 +473,9 @@ impl SeedClient {
         }
     }
 
+    /// Handles a seed's denial of the request `id`. `known` is the greatest incarnation of this
+    /// peer of which a seed has a record. The request fails, unless a higher incarnation can
+    /// overcome the denial.
     fn denied(
         &mut self,
         cx: &mut Context,
@@ -423,20 +485,26 @@ impl SeedClient {
         known: Incarnation,
     ) {
         let Some(request) = self.requests.get(&seed, id).map(|open| open.request) else { return };
+
+        // A refusal is shown as the reason why this peer is not ready. A member that registers
+        // again stays one, whatever the answer.
+        if matches!(request, SeedRequest::Register(_)) && !self.registration.is_member(cx) {
+            self.requests.connections.set_refusal(&seed, Some(reason.clone()));
+        }
+
         let (severity, what) = match request {
             SeedRequest::Register(_) => (Severity::Warn, "registration denied"),
             SeedRequest::Leave => (Severity::Warn, "leave denied"),
             SeedRequest::Refresh(_) => (Severity::Debug, "refresh denied"),
         };
-        // A member that registers again stays one, whatever the answer.
-        if matches!(request, SeedRequest::Register(_)) && !self.registration.is_member(cx) {
-            self.requests.connections.set_refusal(&seed, Some(reason.clone()));
-        }
         cx.log_reason(severity, what, "seed", seed, reason);
+
+        // A seed denies a poll while it does not vote yet. If it has no seed list at all, it may
+        // wait for seeds that were removed. So it gets this peer's lists.
         if matches!(request, SeedRequest::Refresh(_)) && self.lists.last_list_of(&seed).is_none() {
-            // The seed has no list at all, and may wait for seeds that were removed.
             lists::teach(cx, &mut self.requests.connections, seed, 0);
         }
+
         // If the seed knows this incarnation or a later one, register again with a higher
         // incarnation.
         let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
@@ -449,24 +517,29 @@ impl SeedClient {
         }
     }
 
-    /// Handles `Unchanged`: the seed has no further changes for this peer.
+    /// Handles `Unchanged`, which ends a poll: the seed has no further changes for this peer.
     fn unchanged(&mut self, cx: &mut Context, seed: Addr, id: u64) {
         let request = self.requests.get(&seed, id).map(|open| open.request);
         let Some(SeedRequest::Refresh(version)) = request else { return };
+
         if let Some(open) = self.requests.end(id) {
             cx.limits.add_round_trip(cx.now(), seed, cx.now().since(open.started));
         }
         self.polling.answered();
+
         // The seed confirmed the digest sent with the request. If this peer's member list has
         // changed since, ignore the confirmation. The next poll compares again.
         if version == Some(self.view.version()) {
             cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
             self.polling.mark_list_received(&seed, id);
         }
+
         cx.report(PeerEvent::PollAnswered(seed));
     }
 
-    /// Handles one frame of a list. A list over the limits is a breach.
+    /// Handles one frame of the member list with which a seed answers a registration or a poll.
+    /// With `more`, further frames follow. The list is reported to the other parts once it is
+    /// complete. A list over the limits is a breach of the protocol.
     fn list_received(
         &mut self,
         cx: &mut Context,
@@ -475,13 +548,18 @@ impl SeedClient {
         mut records: Records,
         more: bool,
     ) -> Result<(), Breach> {
+        // All seeds send the same records, so equal ones share their memory.
         self.view.reuse(&cx.members, &mut records);
         let Some(open) = self.requests.add_frame(seed, id, records, more)? else { return Ok(()) };
+
         if matches!(open.request, SeedRequest::Register(_)) {
             open.log_list(cx);
         }
         self.polling.answered();
         self.polling.mark_list_received(&seed, id);
+
+        // Events are delivered in this order, so the list is evaluated before the handlers of the
+        // other two run.
         cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
         if matches!(open.request, SeedRequest::Refresh(_)) {
             cx.report(PeerEvent::PollAnswered(seed));
@@ -517,7 +595,8 @@ impl SeedClient {
         }
     }
 
-    /// Continues after a seed's member list was evaluated.
+    /// Continues the attempt to register with the next seed, after one seed's member list was
+    /// evaluated.
     pub fn list_evaluated(&mut self, cx: &mut Context) {
         if !cx.own.is_registered() {
             self.attempt(cx, Registration::ask_next_seed);
@@ -535,7 +614,8 @@ impl SeedClient {
         self.lists.reconsider(cx, connections);
     }
 
-    /// Handles the answer to a request of [`list_lookup`]. Too many lists are a breach.
+    /// Handles a member's answer to a request of [`list_lookup`]. Its seed lists are used only if
+    /// this peer still reaches no quorum of seeds. Too many lists are a breach of the protocol.
     pub fn member_lists_received(
         &mut self,
         cx: &mut Context,
@@ -545,6 +625,7 @@ impl SeedClient {
         if !can_be_taught(lists) {
             return Err(Breach);
         }
+
         list_lookup::end(cx, conn);
         if self.connections().connected() < cx.quorum() {
             self.lists.follow_member(cx, lists);
@@ -565,12 +646,16 @@ impl SeedClient {
         self.follow_pins(cx);
     }
 
-    /// Replaces the connections with seeds whose pins have changed, and dials those that were refused.
+    /// Replaces the connections with seeds whose *pins* have changed. A pin is the identity that
+    /// this peer expects of a seed. Also dials the seeds again that were refused for their
+    /// identity, because that may match now.
     fn follow_pins(&mut self, cx: &mut Context) {
         for seed in cx.config.network.seeds().to_vec() {
-            let (conn, was_refused) = self.connections().state_of(&seed);
+            let was_refused = self.connections().has_wrong_identity(&seed);
+            let conn = self.connections().conn_of(&seed);
             let identity = conn.and_then(|conn| cx.connections.proven(conn));
             if was_refused || !cx.config.network.can_be(&seed, identity) {
+                // The poll opens a new connection.
                 self.hang_up(cx, seed);
                 self.polling.refresh_now(cx);
             }
@@ -579,17 +664,23 @@ impl SeedClient {
 
     /// Continues with the new seeds. If a quorum of them has accepted this peer, it is registered.
     pub fn seeds_replaced(&mut self, cx: &mut Context) {
-        let (seeds, quorum) = (cx.config.network.seeds().to_vec(), cx.quorum());
+        let seeds = cx.config.network.seeds().to_vec();
+        let quorum = cx.quorum();
         self.registration.drop_replaced(&seeds);
         self.requests.drop_replaced(cx);
+
+        // The reports and accepts of the remaining seeds may be a quorum of the new list.
         let changes = self.view.set_seeds(cx.members.edit(), &seeds, quorum);
         self.count_accepts(cx);
+
         self.polling.seeds_replaced(cx);
         self.register(cx);
         self.report_own_changes(cx, changes);
     }
 }
 
+/// Reports changes of the member list to the other parts, and remembers the identities that they
+/// have replaced.
 fn report_changes(cx: &mut Context, seed: Addr, changes: Arc<Changes>) {
     for previous in &changes.previous_identities {
         cx.members.add_previous_identity(cx.now(), *previous);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::connections::SeedConnections;
 use super::lists::SeedLists;
-use super::requests::{OpenRequest, Requests, SeedRequest};
+use super::requests::{Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Backoff, Time};
@@ -19,9 +19,9 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// reports to this peer. If one of them failed, too few would remain to confirm a membership
 /// change.
 const FIRST_REFRESH: Duration = Duration::from_secs(2);
-/// How long after its registration a peer waits for a quorum to confirm the members that fewer seeds
-/// report. It covers the first poll, and two comparisons between the seeds. The wait has to end,
-/// because a lying seed may report members that do not exist.
+/// How long after its registration a peer waits for a quorum to confirm the members that fewer
+/// seeds report. It covers the first poll, and two comparisons between the seeds. The wait has to
+/// end, because a lying seed may report members that do not exist.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the next poll after losing a seed connection, since an update may have been lost
 /// with it. While no quorum is connected, the delay doubles up to `REFRESH`.
@@ -50,6 +50,7 @@ enum Timer {
     Confirmation,
 }
 
+/// The polls of all seeds, and their timers.
 #[derive(Debug, Default)]
 pub struct Polling {
     seeds: SortedMap<Addr, Progress>,
@@ -61,11 +62,16 @@ pub struct Polling {
 }
 
 impl Polling {
-    /// Whether a quorum of connected seeds has sent its lists, and the accepted list has the members
-    /// in them. A seed may lag, and the accepted list then lacks what that seed has missed.
+    /// Whether a quorum of connected seeds has sent its lists, and the accepted list has the
+    /// members in them. A seed may lag, and the accepted list then lacks what that seed has missed.
     pub(super) fn has_whole_list(&self, cx: &Context, view: &QuorumView) -> bool {
         let lists = self.seeds.values().filter(|seed| seed.list_answered.is_some()).count();
-        lists >= cx.quorum() && !(self.may_seeds_lag() && view.has_unconfirmed(&cx.members))
+        if lists < cx.quorum() {
+            return false;
+        }
+
+        let awaits_confirmation = self.may_seeds_lag() && view.has_unconfirmed(&cx.members);
+        !awaits_confirmation
     }
 
     /// The seeds that have not sent their lists.
@@ -75,7 +81,8 @@ impl Polling {
         seeds
     }
 
-    /// Whether this peer has registered so recently that a seed may not report all changes up to then.
+    /// Whether this peer has registered so recently that a seed may not report all changes up to
+    /// then.
     pub(super) fn may_seeds_lag(&self) -> bool {
         self.timers.is_set(&Timer::Confirmation)
     }
@@ -125,24 +132,29 @@ impl Polling {
         self.timers.cancel(&Timer::Refresh);
     }
 
+    /// Plans the first poll after a registration, and begins the wait for unconfirmed members.
     pub(super) fn registered(&mut self, cx: &mut Context) {
         self.is_first = true;
         self.timers.set(Timer::Confirmation, cx.now() + CONFIRMATION_TIMEOUT);
+
         let pause = cx.jitter(FIRST_REFRESH);
         self.timers.set(Timer::Refresh, cx.now() + pause);
     }
 
-    /// Begins anew over a new connection.
+    /// Forgets the progress with a seed, because it has a new connection.
     pub(super) fn connected(&mut self, cx: &Context, connections: &SeedConnections, seed: Addr) {
         if connections.is_connected(&seed) {
             self.seeds.insert(seed, Progress::default());
         }
-        if connections.connected() == cx.quorum() && self.failures > 0 {
-            // The seeds may have voted this peer dead while it could not reach them.
+
+        // The seeds may have voted this peer dead while it could not reach them.
+        let has_regained_quorum = connections.connected() == cx.quorum() && self.failures > 0;
+        if has_regained_quorum {
             self.refresh_now(cx);
         }
     }
 
+    /// Polls soon, because an update may have been lost with a connection.
     pub(super) fn connection_lost(&mut self, cx: &mut Context) {
         if cx.own.is_registered() && !cx.own.is_leaving() {
             self.refresh_after(cx, REFRESH_SOON);
@@ -169,7 +181,8 @@ impl Polling {
         self.timers.set_earlier(Timer::Refresh, cx.now());
     }
 
-    /// Polls each seed for membership updates.
+    /// Runs one round of polls: requests membership updates from each seed, and plans the next
+    /// round. Each round also reports this peer's links to one seed.
     fn refresh(
         &mut self,
         cx: &mut Context,
@@ -182,27 +195,33 @@ impl Polling {
         if cx.own.is_leaving() {
             return;
         }
+
         // In a large network, the first poll skips unconnected seeds if a quorum is connected.
         // During a mass join the digests rarely match, so each extra seed would send its full list.
         // By the next poll they probably match.
         let is_first = std::mem::take(&mut self.is_first);
-        let waits = is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
+        let skips_unconnected =
+            is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
+
         for seed in cx.config.network.seeds().to_vec() {
             let is_connected = requests.connections.is_connected(&seed);
-            let is_later = waits && !is_connected || requests.is_overdue(seed);
-            let is_poll = |open: &OpenRequest| {
-                open.seed == seed && matches!(open.request, SeedRequest::Refresh(_))
-            };
-            if !is_later && !requests.iter().any(is_poll) {
-                let list = lists.known_of(&cx.config.network, &seed, is_connected);
-                self.poll(cx, requests, view, seed, list);
+            if skips_unconnected && !is_connected {
+                continue;
             }
+            // An overdue request waits for a dial, and a poll could only wait for the same dial.
+            if requests.is_overdue(seed) || is_poll_open(requests, seed) {
+                continue;
+            }
+
+            let known_list = lists.known_of(&cx.config.network, &seed, is_connected);
+            self.poll(cx, requests, view, seed, known_list);
         }
+
         report_links(cx, &mut requests.connections);
     }
 
-    /// Requests the news since the last ones, or else compares the digests of the lists. Also
-    /// requests the seed lists after the number `list`.
+    /// Requests from one seed the changes of members that this peer lacks. Also requests the seed
+    /// lists after the number `list`.
     pub(super) fn poll(
         &self,
         cx: &mut Context,
@@ -211,20 +230,24 @@ impl Polling {
         seed: Addr,
         list: u64,
     ) {
-        let progress =
-            if requests.connections.is_connected(&seed) { self.seeds.get(&seed) } else { None };
-        match progress.and_then(|progress| Some((progress.news?, view.sum_of(&cx.members, &seed)?)))
+        // The seed numbers its batches of changes (`News`). If this peer has a number from the
+        // present connection, it requests only the later batches. The checksum of the seed's
+        // records lets the seed notice any other difference.
+        if requests.connections.is_connected(&seed)
+            && let Some(progress) = self.seeds.get(&seed)
+            && let Some(news) = progress.news
+            && let Some(sum) = view.sum_of(&cx.members, &seed)
         {
-            Some((news, sum)) => {
-                let message = |request| ToSeed::Since { request, news, sum, list };
-                requests.send(cx, seed, SeedRequest::Refresh(None), message);
-            }
-            None => {
-                let digest = cx.members.status_digest();
-                let message = |request| ToSeed::Refresh { request, digest, list };
-                requests.send(cx, seed, SeedRequest::Refresh(Some(view.version())), message);
-            }
+            let message = |request| ToSeed::Since { request, news, sum, list };
+            requests.send(cx, seed, SeedRequest::Refresh(None), message);
+            return;
         }
+
+        // Otherwise the seed compares a digest of this peer's member list with its own, and sends
+        // its whole list if they differ.
+        let digest = cx.members.status_digest();
+        let message = |request| ToSeed::Refresh { request, digest, list };
+        requests.send(cx, seed, SeedRequest::Refresh(Some(view.version())), message);
     }
 
     /// Notes that a seed has answered a poll.
@@ -240,9 +263,9 @@ impl Polling {
     }
 
     /// Notes the number of the last news that the answer to a request has included.
-    pub(super) fn told(&mut self, seed: &Addr, request: u64, news: u64) {
-        if let Some(progress) =
-            self.seeds.get_mut(seed).filter(|progress| progress.list_answered == Some(request))
+    pub(super) fn mark_news_included(&mut self, seed: &Addr, request: u64, news: u64) {
+        if let Some(progress) = self.seeds.get_mut(seed)
+            && progress.list_answered == Some(request)
         {
             progress.news = Some(news);
         }
@@ -260,6 +283,11 @@ impl Polling {
         }
         true
     }
+}
+
+/// Whether a seed has not answered an earlier poll yet.
+fn is_poll_open(requests: &Requests, seed: Addr) -> bool {
+    requests.iter().any(|open| open.seed == seed && matches!(open.request, SeedRequest::Refresh(_)))
 }
 
 /// Reports the links to a connected seed. If there is none, the next poll sends the report.

@@ -1,13 +1,15 @@
 //! This peer's registration with the seeds, and its leave.
 //!
-//! The peer is registered once a quorum of seeds has accepted its incarnation. A seed that is down
-//! or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the same request.
+//! The peer is registered once a quorum of seeds has accepted its incarnation. An *attempt* sends
+//! `Register` to one seed after another, until a quorum has accepted or all seeds were tried. A
+//! seed that is down or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the
+//! same request. The leave goes from seed to seed in the same way, until one grants it.
 
 use std::time::Duration;
 
 use rand::RngExt;
 
-use super::requests::{OpenRequest, Requests, SeedRequest};
+use super::requests::{Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
@@ -25,8 +27,10 @@ const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
 /// Initial and maximum backoff between registration attempts.
 const RETRY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-/// Time that a leaving peer waits for a near seed to grant its leave. With nothing to hand over, a stop may
-/// take 2 s (docs/reference/programs.md).
+/// Number of failed attempts in a row after which this peer warns that it is not registered.
+const WARN_AFTER_ATTEMPTS: u32 = 3;
+/// Time that a leaving peer waits for a near seed to grant its leave. With nothing to hand over, a
+/// stop may take 2 s (docs/reference/programs.md).
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
 /// Meanwhile it reports to every caller that it is leaving.
@@ -45,12 +49,13 @@ enum Timer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Attempt {
-    /// It goes on, or there is none.
+    /// The attempt goes on, or there is none.
     Open,
     /// All seeds were tried without a quorum. The next attempt begins after a pause.
     Failed,
 }
 
+/// The progress of this peer's registration, or of its leave.
 #[derive(Debug, Default)]
 pub struct Registration {
     /// Seeds that have accepted this incarnation.
@@ -79,10 +84,10 @@ impl Registration {
         seeds.filter(|seed| !self.accepted.contains(seed)).collect()
     }
 
-    /// Whether this peer is registered. It also counts while it refutes a suspicion: the seeds have its
-    /// earlier incarnation as alive until they have the new one.
+    /// Whether this peer is registered. It also counts as a member while it refutes a suspicion:
+    /// the seeds have its earlier incarnation as alive until they have the new one.
     pub fn is_member(&self, cx: &Context) -> bool {
-        cx.own.is_registered() || self.was_accepted && cx.members.alive(&cx.me()).is_some()
+        cx.own.is_registered() || (self.was_accepted && cx.members.alive(&cx.me()).is_some())
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {
@@ -105,11 +110,14 @@ impl Registration {
             return Attempt::Open;
         }
         self.timers.cancel(&Timer::Register);
+
         let request = SeedRequest::Register(cx.own.incarnation());
         let mut seeds = cx.config.network.seeds().to_vec();
         seeds.retain(|seed| !self.accepted.contains(seed) && !requests.is_open(seed, request));
+
         let order = sample(&mut cx.rng, seeds.len(), seeds.len()).into_iter();
         self.next = order.filter_map(|index| seeds.get(index).copied()).collect();
+
         self.ask_next_seed(cx, requests)
     }
 
@@ -126,7 +134,10 @@ impl Registration {
         requests.send(cx, seed, SeedRequest::Register(incarnation), message);
     }
 
-    /// Sends the pending `Register` or `Leave` request to the next untried seed.
+    /// Sends the pending `Register` or `Leave` request to the next untried seed. It is called when
+    /// an attempt begins, and whenever a seed has answered, has failed or is slow.
+    ///
+    /// The attempt to register fails if no seed is left to try, and no answer is still expected.
     pub(super) fn ask_next_seed(&mut self, cx: &mut Context, requests: &mut Requests) -> Attempt {
         self.timers.cancel(&Timer::NextSeed);
         if cx.own.is_leaving() {
@@ -136,69 +147,103 @@ impl Registration {
         if cx.own.is_registered() {
             return Attempt::Open;
         }
-        // A request counts as answered once it is granted, even if the list that usually follows does
-        // not arrive.
-        let request = SeedRequest::Register(cx.own.incarnation());
-        let is_pending =
-            |open: &OpenRequest| open.request == request && !self.accepted.contains(&open.seed);
+
         if let Some(seed) = self.next.pop() {
             Self::ask(cx, requests, seed);
             self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
-        } else if !requests.in_time().any(is_pending) {
-            self.retry_later(cx, requests);
-            return Attempt::Failed;
+            return Attempt::Open;
         }
-        Attempt::Open
+
+        if self.expects_answer(cx, requests) {
+            return Attempt::Open;
+        }
+        self.retry_later(cx, requests);
+        Attempt::Failed
     }
 
+    /// Whether a `Register` request for this incarnation is unanswered, and within its deadline. A
+    /// request counts as answered once it is granted, even if the list that usually follows does
+    /// not arrive.
+    fn expects_answer(&self, cx: &Context, requests: &Requests) -> bool {
+        let request = SeedRequest::Register(cx.own.incarnation());
+        requests
+            .in_time()
+            .any(|open| open.request == request && !self.accepted.contains(&open.seed))
+    }
+
+    /// Ends a failed attempt, and plans the next one after a random pause that grows with each
+    /// failure.
     fn retry_later(&mut self, cx: &mut Context, requests: &Requests) {
         let pause = RETRY.after(self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
         self.timers.set(Timer::Register, cx.now() + pause);
+
         self.failed_attempts += 1;
-        if self.failed_attempts == 3 {
-            let accepted = format!("{}/{}", self.accepted(), cx.quorum());
-            let seeds = self.awaited(cx).into_iter();
-            let (refusing, silent): (Vec<Addr>, _) =
-                seeds.partition(|seed| requests.connections.refusal_of(seed).is_some());
-            let advice = match refusing[..] {
-                [] if silent.iter().all(|seed| requests.is_overdue(*seed)) => format!(
-                    "the seeds may only be busy; if this lasts, start the seeds {}, {}",
-                    Addr::join(&silent),
-                    advice::CORRECT_LIST
-                ),
-                [] => format!("start the seeds {}, {}", Addr::join(&silent), advice::CORRECT_LIST),
-                _ => format!(
-                    "the seeds {} refuse this peer; a line above has the reason",
-                    Addr::join(&refusing)
-                ),
-            };
-            let has_other_list = cx.config.network.seeds() != cx.config.network.configured();
-            let advice = if has_other_list { advice::or_begin_afresh(&advice) } else { advice };
-            let keys = vec![("accepted", accepted), ("advice", advice)];
-            cx.turn().note(Severity::Warn, "not registered yet", keys);
+        if self.failed_attempts == WARN_AFTER_ATTEMPTS {
+            self.warn_not_registered(cx, requests);
         }
     }
 
-    /// Counts a seed that has accepted this incarnation. Returns false if it is not needed.
+    /// Warns that too few seeds have accepted this peer. The advice to the operator depends on what
+    /// the other seeds do.
+    fn warn_not_registered(&self, cx: &mut Context, requests: &Requests) {
+        let awaited = self.awaited(cx).into_iter();
+        let (refusing, silent): (Vec<Addr>, _) =
+            awaited.partition(|seed| requests.connections.refusal_of(seed).is_some());
+
+        let mut advice = if !refusing.is_empty() {
+            format!(
+                "the seeds {} refuse this peer; a line above has the reason",
+                Addr::join(&refusing)
+            )
+        } else if silent.iter().all(|seed| requests.is_overdue(*seed)) {
+            // No dial has failed. All of them still wait, as they do in the queue of a busy seed.
+            format!(
+                "the seeds may only be busy; if this lasts, start the seeds {}, {}",
+                Addr::join(&silent),
+                advice::CORRECT_LIST
+            )
+        } else {
+            format!("start the seeds {}, {}", Addr::join(&silent), advice::CORRECT_LIST)
+        };
+
+        // The seeds that this peer tries may come from a stored list, and not from its CONFIG.
+        if cx.config.network.seeds() != cx.config.network.configured() {
+            advice = advice::or_begin_afresh(&advice);
+        }
+
+        let accepted = format!("{}/{}", self.accepted(), cx.quorum());
+        let keys = vec![("accepted", accepted), ("advice", advice)];
+        cx.turn().note(Severity::Warn, "not registered yet", keys);
+    }
+
+    /// Counts a seed that has accepted this incarnation. Returns false if that seed was counted
+    /// before, or this peer is registered already.
     pub(super) fn add_accept(&mut self, cx: &mut Context, seed: Addr) -> bool {
-        let is_new = !cx.own.is_registered() && self.accepted.insert(seed);
+        if cx.own.is_registered() {
+            return false;
+        }
+
+        let is_new = self.accepted.insert(seed);
         if is_new {
-            let (count, quorum) = (self.accepted(), cx.quorum());
-            cx.turn().log(Event::Registered { seed, count, quorum });
+            let event = Event::Registered { seed, count: self.accepted(), quorum: cx.quorum() };
+            cx.turn().log(event);
         }
         is_new
     }
 
-    /// Completes the registration if a quorum of the seeds has accepted this peer. Returns whether that
-    /// has happened now.
+    /// Completes the registration if a quorum of the seeds has accepted this peer. Returns whether
+    /// that has happened now.
     pub(super) fn complete(&mut self, cx: &mut Context) -> bool {
         if self.accepted() < cx.quorum() || cx.own.is_registered() || cx.own.is_leaving() {
             return false;
         }
+
         cx.own.gain_registration();
-        (self.was_accepted, self.failed_attempts) = (true, 0);
+        self.was_accepted = true;
+        self.failed_attempts = 0;
         self.next.clear();
         self.timers.cancel(&Timer::NextSeed);
+
         cx.turn().reply(ToHost::Registered);
         cx.report(PeerEvent::Registered);
         true
@@ -213,36 +258,44 @@ impl Registration {
     /// Requests the seeds to commit this peer's leave, the connected ones first. A peer that
     /// `is_cut_off` from all members has waited already, and probably reaches no seed either.
     pub(super) fn leave(&mut self, cx: &mut Context, requests: &mut Requests, is_cut_off: bool) {
+        // The leave ends any attempt to register.
         self.timers = Timers::default();
+
         // This peer may have to connect first, and each seed probes it before it votes.
         let timeout = LEAVE_TIMEOUT + 2 * cx.quorum_allowance();
-        self.leave_ends.set(cx.now() + if is_cut_off { timeout / 2 } else { timeout });
+        let timeout = if is_cut_off { timeout / 2 } else { timeout };
+        self.leave_ends.set(cx.now() + timeout);
+
+        // `next` is a stack, so the connected seeds are sorted to its end.
         self.next = cx.config.network.seeds().to_vec();
         sort_by_key(&mut self.next, |seed| requests.connections.is_connected(seed));
         self.ask_next_to_leave(cx, requests);
     }
 
+    /// Sends `Leave` to the next untried seed. If no seed is left and no answer is expected, the
+    /// leave ends without a grant.
     pub(super) fn ask_next_to_leave(&mut self, cx: &mut Context, requests: &mut Requests) {
-        let is_open = requests.iter().any(|open| open.request == SeedRequest::Leave);
-        // The probes of the seeds may only have lost packets.
-        if self.next.is_empty()
-            && !is_open
-            && !std::mem::replace(&mut self.has_repeated_leave, true)
-        {
+        let expects_answer = requests.iter().any(|open| open.request == SeedRequest::Leave);
+
+        // Each seed probes this peer before it votes, and those probes may only have lost packets.
+        // So after all requests have failed, one connected seed gets a second one.
+        let have_all_failed = self.next.is_empty() && !expects_answer;
+        if have_all_failed && !self.has_repeated_leave {
+            self.has_repeated_leave = true;
             self.next.extend(requests.connections.first_connected());
         }
+
         if let Some(seed) = self.next.pop() {
             let incarnation = cx.own.incarnation();
-            requests.send(cx, seed, SeedRequest::Leave, |request| ToSeed::Leave {
-                request,
-                incarnation,
-            });
+            let message = |request| ToSeed::Leave { request, incarnation };
+            requests.send(cx, seed, SeedRequest::Leave, message);
             self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
-        } else if !is_open {
+        } else if !expects_answer {
             cx.report(PeerEvent::LeaveEnded);
         }
     }
 
+    /// Lets the leave end after [`LEAVE_DELAY`], because a seed has granted it.
     pub(super) fn leave_granted(&mut self, now: Time) {
         self.leave_ends.set(now + LEAVE_DELAY);
     }

@@ -26,7 +26,8 @@ const MAX_FRAMES: usize = 4_096;
 pub enum SeedRequest {
     Register(Incarnation),
     Leave,
-    /// With `QuorumView::version` at the time of sending, if the request carries a digest.
+    /// A poll. It has `QuorumView::version` at the time of sending, if the request carries a
+    /// digest.
     Refresh(Option<u64>),
 }
 
@@ -36,6 +37,7 @@ pub struct OpenRequest {
     pub seed: Addr,
     pub request: SeedRequest,
     pub started: Time,
+    /// Number of times that its deadline has passed.
     extensions: u32,
     /// The received frames of the list that the seed sends in answer.
     pub frames: Vec<Records>,
@@ -46,10 +48,18 @@ impl OpenRequest {
     pub fn log_list(&self, cx: &mut Context) {
         let seed = self.seed;
         cx.turn().log(Event::PeerListReceived { seed, frames: self.frames.clone() });
-        let took = cx.now().since(self.started).as_secs_f64() * 1e3;
-        let keys = vec![("seed", seed.to_string()), ("took", format!("{took:.1}ms"))];
+
+        let millis = cx.now().since(self.started).as_secs_f64() * 1e3;
+        let keys = vec![("seed", seed.to_string()), ("took", format!("{millis:.1}ms"))];
         cx.turn().note(Severity::Debug, "registration answered", keys);
     }
+}
+
+/// A request that its seed has not answered in time.
+#[derive(Clone, Copy, Debug)]
+pub struct LateRequest {
+    pub id: u64,
+    pub seed: Addr,
 }
 
 /// The open requests, and the connections over which they are sent.
@@ -63,6 +73,7 @@ pub struct Requests {
 }
 
 impl Requests {
+    /// The open request with this number, if it was sent to this seed.
     pub fn get(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
         self.open.get(&id).filter(|open| open.seed == *seed)
     }
@@ -76,13 +87,14 @@ impl Requests {
         self.open.iter().filter(|(id, _)| self.deadlines.is_set(id)).map(|(_, open)| open)
     }
 
-    /// Whether a request to this seed has outlasted its deadline, and waits for the end of the dial.
+    /// Whether a request to this seed has outlasted its deadline, and waits for the end of the
+    /// dial.
     pub fn is_overdue(&self, seed: Addr) -> bool {
         self.sent_to(seed).iter().any(|id| !self.deadlines.is_set(id))
     }
 
-    /// Starts the deadlines of the requests that have waited for a connection. The handshake has its own limit, and may
-    /// have shown that the seed is far away.
+    /// Starts the deadlines of the requests that have waited for a connection. The handshake has
+    /// its own limit, and may have shown that the seed is far away.
     pub fn connected(&mut self, cx: &Context, seed: Addr) {
         for id in self.sent_to(seed) {
             self.deadlines.set(id, cx.now() + request_timeout(cx, &seed));
@@ -98,7 +110,8 @@ impl Requests {
         self.open.iter().filter(|(_, open)| open.seed == seed).map(|(id, _)| *id).collect()
     }
 
-    /// Sends a request. `message` gets its number.
+    /// Sends a request, and starts its deadline. `message` makes the message from the number of the
+    /// request.
     pub fn send(
         &mut self,
         cx: &mut Context,
@@ -107,10 +120,13 @@ impl Requests {
         message: impl FnOnce(u64) -> ToSeed,
     ) {
         self.last += 1;
-        let (started, extensions, frames) = (cx.now(), 0, Vec::new());
-        self.open.insert(self.last, OpenRequest { seed, request, started, extensions, frames });
-        self.deadlines.set(self.last, cx.now() + request_timeout(cx, &seed));
-        self.connections.send(cx, seed, message(self.last));
+        let id = self.last;
+
+        let open =
+            OpenRequest { seed, request, started: cx.now(), extensions: 0, frames: Vec::new() };
+        self.open.insert(id, open);
+        self.deadlines.set(id, cx.now() + request_timeout(cx, &seed));
+        self.connections.send(cx, seed, message(id));
     }
 
     pub fn end(&mut self, id: u64) -> Option<OpenRequest> {
@@ -118,8 +134,11 @@ impl Requests {
         self.open.remove(&id)
     }
 
-    /// Keeps one frame of a list. Ends the request and returns it if the list is complete. A list over
-    /// the limits is a breach.
+    /// Keeps one frame of the member list with which a seed answers the request `id`. With `more`,
+    /// further frames follow. Ends the request and returns it if the list is complete.
+    ///
+    /// A frame for no open request of that seed is ignored. A list over the limits is a breach of
+    /// the protocol.
     pub fn add_frame(
         &mut self,
         seed: Addr,
@@ -130,10 +149,12 @@ impl Requests {
         let Some(open) = self.open.get_mut(&id).filter(|open| open.seed == seed) else {
             return Ok(None);
         };
+
         let length = open.frames.iter().map(|frame| frame.len()).sum::<usize>();
         if length + records.len() > MAX_LIST || open.frames.len() >= MAX_FRAMES {
             return Err(Breach);
         }
+
         open.frames.push(records);
         Ok(if more { None } else { self.end(id) })
     }
@@ -142,27 +163,31 @@ impl Requests {
         self.deadlines.next()
     }
 
-    /// Handles the deadline that is due first. Returns the number of a request whose seed is silent, and
-    /// that seed. A seed that still sends messages is only busy, so the deadline is extended. A retry would
-    /// make that seed repeat its work, which is costly in a mass join.
-    pub fn wake(&mut self, cx: &Context) -> Option<(u64, Addr)> {
+    /// Handles the deadline that is due first. Either extends it, or returns the request, whose
+    /// seed counts as silent.
+    pub fn wake(&mut self, cx: &Context) -> Option<LateRequest> {
         let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
-        let timeout = request_timeout(cx, &open.seed);
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
+
+        // A seed that still sends messages is only busy. A retry would make that seed repeat its
+        // work, which is costly in a mass join.
+        let timeout = request_timeout(cx, &open.seed);
         if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
             self.deadlines.set(id, now + timeout);
             return None;
         }
-        // The seed may share a busy machine with this peer. If a large fleet hung up, each peer would cost it a handshake
-        // and a list.
+
+        // The seed may share a busy machine with this peer. If a large fleet hung up, each peer
+        // would cost it a handshake and a list.
         if may_extend && cx.is_large() && cx.own_delay.is_busy(now) {
             self.deadlines.set(id, now + cx.limits.patience());
             return None;
         }
-        Some((id, open.seed))
+
+        Some(LateRequest { id, seed: open.seed })
     }
 
     /// Drops the requests to seeds that are no longer in force, and closes their connections.
