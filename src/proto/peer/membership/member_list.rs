@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Deref;
 
+use super::seed_reports::PreviousIdentity;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
@@ -34,11 +35,7 @@ impl MemberList {
     }
 
     /// Adds the identity that a member had up to an incarnation.
-    pub(super) fn add_previous_identity(
-        &mut self,
-        now: Time,
-        previous: (Addr, Incarnation, Identity),
-    ) {
+    pub(super) fn add_previous_identity(&mut self, now: Time, previous: PreviousIdentity) {
         self.previous.add(now, previous);
     }
 
@@ -67,25 +64,36 @@ impl std::ops::DerefMut for MemberList {
 /// Earlier identities of members. A peer that loses its disk comes back at its address with a new
 /// identity, while messages with the old signature are still on their way.
 #[derive(Debug, Default)]
-struct PreviousIdentities(VecDeque<(Time, Addr, Incarnation, Identity)>);
+struct PreviousIdentities {
+    /// The oldest comes first.
+    kept: VecDeque<KeptIdentity>,
+}
+
+#[derive(Debug)]
+struct KeptIdentity {
+    since: Time,
+    previous: PreviousIdentity,
+}
 
 impl PreviousIdentities {
     /// Adds the identity that a member had up to an incarnation. It is kept for as long as a
     /// message can be on its way.
-    pub fn add(&mut self, now: Time, (peer, last, identity): (Addr, Incarnation, Identity)) {
-        self.0.push_back((now, peer, last, identity));
-        let is_over = |(at, ..): &(Time, Addr, Incarnation, Identity)| now.since(*at) > MAX_AGE;
-        while self.0.len() > MAX_PREVIOUS_IDENTITIES || self.0.front().is_some_and(is_over) {
-            self.0.pop_front();
+    pub fn add(&mut self, now: Time, previous: PreviousIdentity) {
+        self.kept.push_back(KeptIdentity { since: now, previous });
+
+        while self.kept.len() > MAX_PREVIOUS_IDENTITIES
+            || self.kept.front().is_some_and(|oldest| now.since(oldest.since) > MAX_AGE)
+        {
+            self.kept.pop_front();
         }
     }
 
     /// Returns the identities that a member may have had in that incarnation, latest first.
     pub fn of(&self, peer: &Addr, incarnation: Incarnation) -> impl Iterator<Item = Identity> {
-        let had = move |(_, of, last, identity): &(Time, Addr, Incarnation, Identity)| {
-            (of == peer && incarnation <= *last).then_some(*identity)
-        };
-        self.0.iter().rev().filter_map(had)
+        let latest_first = self.kept.iter().rev().map(|kept| &kept.previous);
+        latest_first
+            .filter(move |previous| previous.peer == *peer && incarnation <= previous.last)
+            .map(|previous| previous.identity)
     }
 }
 
@@ -104,8 +112,8 @@ impl MemberCensus<'_> {
 
 impl KnownMembers for MemberCensus<'_> {
     fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
-        let is_known = |record: &Record| self.any_incarnation || incarnation <= record.incarnation;
-        self.record(peer).is_some_and(is_known)
+        self.record(peer)
+            .is_some_and(|record| self.any_incarnation || incarnation <= record.incarnation)
     }
 
     fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity> {
@@ -134,22 +142,25 @@ mod tests {
     #[test]
     fn a_previous_identity_is_known_for_earlier_incarnations_and_for_an_hour() {
         let addr = |port| Addr::from(([127, 0, 0, 1], port));
-        let (start, id) = (Time::from_millis(1), |byte| Identity([byte; 32]));
+        let start = Time::from_millis(1);
+        let id = |byte| Identity([byte; 32]);
+        let had =
+            |port, last, byte| PreviousIdentity { peer: addr(port), last, identity: id(byte) };
         let mut previous = PreviousIdentities::default();
-        previous.add(start, (addr(1), 5, id(1)));
-        previous.add(start, (addr(1), 9, id(2)));
-        previous.add(start, (addr(2), 7, id(3)));
+        previous.add(start, had(1, 5, 1));
+        previous.add(start, had(1, 9, 2));
+        previous.add(start, had(2, 7, 3));
         let of = |all: &PreviousIdentities, port, incarnation| {
             all.of(&addr(port), incarnation).collect::<Vec<_>>()
         };
         assert_eq!(of(&previous, 1, 5), [id(2), id(1)]);
         assert_eq!(of(&previous, 1, 6), [id(2)]);
         assert!(of(&previous, 1, 10).is_empty() && of(&previous, 3, 1).is_empty());
-        previous.add(start + MAX_AGE * 2, (addr(3), 1, id(4)));
+        previous.add(start + MAX_AGE * 2, had(3, 1, 4));
         assert!(of(&previous, 1, 5).is_empty());
-        (0..2_000).for_each(|incarnation| {
-            previous.add(start + MAX_AGE * 2, (addr(4), incarnation, id(5)))
-        });
-        assert_eq!(previous.0.len(), MAX_PREVIOUS_IDENTITIES);
+        for incarnation in 0..2_000 {
+            previous.add(start + MAX_AGE * 2, had(4, incarnation, 5));
+        }
+        assert_eq!(previous.kept.len(), MAX_PREVIOUS_IDENTITIES);
     }
 }

@@ -5,8 +5,9 @@
 //! seeds has reported it, for joins and deaths alike. As long as the lying seeds are fewer than a
 //! quorum, an honest seed has committed each accepted record.
 //!
-//! Forgetting is no decision. If the seeds lack a member or have an earlier record of it, as after a
-//! restore, this peer keeps its own record until a probe or a vote ends it (docs/design/membership.md).
+//! Forgetting is no decision. If the seeds lack a member or have an earlier record of it, as after
+//! a restore, this peer keeps its own record until a probe or a vote ends it
+//! (docs/design/membership.md).
 
 use std::sync::Arc;
 
@@ -39,12 +40,15 @@ impl QuorumView {
     pub fn set_seeds(&mut self, members: &mut Registry, seeds: &[Addr], quorum: usize) -> Changes {
         let views = Arc::make_mut(&mut self.views);
         views.set_seeds(seeds, quorum);
+
+        // A verdict can change only where some seed differs from the accepted list.
         let disputed = views.disputed().into_iter().collect();
         let changes = views.settle(members, disputed, false);
         self.version += changes.members.len() as u64;
         changes
     }
 
+    /// A number that rises with each change of a member's incarnation or status.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -92,7 +96,9 @@ impl QuorumView {
     pub fn reuse(&self, members: &Registry, reported: &mut Records) {
         // `get_mut` fails if simulated peers share this report. Its records are then stored only
         // once anyway.
-        for (peer, record) in Arc::get_mut(reported).into_iter().flatten() {
+        let Some(records) = Arc::get_mut(reported) else { return };
+
+        for (peer, record) in records {
             if let Some(known) = self.views.find_equal(members, peer, record) {
                 *record = known.clone();
             }

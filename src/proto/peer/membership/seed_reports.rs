@@ -1,7 +1,13 @@
-//! The reports of the seeds about members, and the changes of the accepted list that follow from them.
+//! The reports of the seeds about members, and the changes of the accepted list that follow from
+//! them.
 //!
-//! Only the differences between each seed's list and the accepted list are kept. So this costs
-//! nothing while all agree.
+//! The *accepted list* is this peer's member list. It has the records that a quorum of seeds has
+//! reported. Only the differences between each seed's list and the accepted list are kept. So this
+//! costs nothing while all agree.
+//!
+//! A report is handled in three steps. It is added to the differences of its seed. Each member that
+//! it may affect gets a [`Verdict`] from the reports of all seeds. Then the verdicts change the
+//! accepted list.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,6 +23,7 @@ use crate::proto::message::Records;
 
 /// Maximum number of differences kept for one seed: as many as a list may have records.
 const MAX_DIFFERENCES: usize = 1 << 20;
+
 /// A seed's report about members.
 #[derive(Clone, Debug)]
 pub enum SeedReport {
@@ -26,7 +33,7 @@ pub enum SeedReport {
     List(Vec<Records>),
     /// The seed's list matches the digest that this peer sent.
     Same,
-    /// It has no records of these peers.
+    /// The seed has no records of these peers.
     Absent(Arc<[Addr]>),
 }
 
@@ -70,8 +77,17 @@ pub struct Changes {
     pub members: Vec<MemberChange>,
     /// Whether a member's time of joining has changed, which may change the order of joining.
     pub reordered: bool,
-    /// Identities that were replaced, each with the last incarnation that may have used it.
-    pub previous_identities: Vec<(Addr, Incarnation, Identity)>,
+    /// Identities that were replaced.
+    pub previous_identities: Vec<PreviousIdentity>,
+}
+
+/// An identity that a member no longer has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PreviousIdentity {
+    pub peer: Addr,
+    /// The last incarnation that may have used the identity.
+    pub last: Incarnation,
+    pub identity: Identity,
 }
 
 impl Changes {
@@ -118,6 +134,46 @@ impl SeedReports {
     }
 }
 
+/// The replacement of one record of the accepted list. `None` stands for no record.
+struct Replacement {
+    peer: Addr,
+    before: Option<Record>,
+    after: Option<Record>,
+}
+
+impl Replacement {
+    /// The identity that the member has lost by this replacement, if any.
+    fn previous_identity(&self) -> Option<PreviousIdentity> {
+        let before = self.before.as_ref()?;
+        let identity = before.identity?;
+        if self.after.as_ref().and_then(|after| after.identity) == Some(identity) {
+            return None;
+        }
+
+        // The member may have run with that identity until the next record, without reaching the
+        // seeds.
+        let next = self.after.as_ref().map_or(0, |after| after.incarnation);
+        let last = before.incarnation.max(next.saturating_sub(1));
+        Some(PreviousIdentity { peer: self.peer, last, identity })
+    }
+
+    fn into_change(self) -> Option<MemberChange> {
+        match self.after {
+            Some(after) => Some(MemberChange::Accepted(self.peer, after)),
+            None => Some(MemberChange::Dropped(self.peer, self.before?)),
+        }
+    }
+}
+
+/// The result of comparing a seed's whole list with the accepted list.
+struct ListComparison<'a> {
+    /// The members whose accepted record may have to change.
+    touched: Vec<Addr>,
+    /// The seed's records that win the tie-break against the accepted ones (see
+    /// [`is_better_detail`]).
+    better: Vec<&'a (Addr, Record)>,
+}
+
 /// The record to accept for one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
@@ -135,6 +191,7 @@ pub enum Probed {
     NotFound,
 }
 
+/// Whether both records have the same incarnation and status, or both are missing.
 fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
     match (one, other) {
         (None, None) => true,
@@ -148,7 +205,7 @@ fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
 pub struct SeedViews {
     quorum: usize,
     seeds: usize,
-    of: SortedMap<Addr, SeedReports>,
+    by_seed: SortedMap<Addr, SeedReports>,
     /// The members whose verdict is [`Verdict::Forgotten`].
     pub forgotten: CowMap<Addr, ()>,
 }
@@ -160,13 +217,14 @@ impl SeedViews {
 
     /// Replaces the seeds. Reports of removed seeds no longer count.
     pub fn set_seeds(&mut self, seeds: &[Addr], quorum: usize) {
-        self.of.retain(|seed, _| seeds.contains(seed));
-        (self.seeds, self.quorum) = (seeds.len(), quorum);
+        self.by_seed.retain(|seed, _| seeds.contains(seed));
+        self.seeds = seeds.len();
+        self.quorum = quorum;
     }
 
     /// Whether no seed has reported yet.
     pub fn is_empty(&self) -> bool {
-        self.of.is_empty()
+        self.by_seed.is_empty()
     }
 
     /// A seed's report about a peer: `None` if there is no report, `Some(None)` if the seed has no
@@ -177,24 +235,21 @@ impl SeedViews {
         seed: &Addr,
         peer: &Addr,
     ) -> Option<Option<&'a Record>> {
-        self.of.get(seed)?.of(peer, accepted.get(peer))
+        self.by_seed.get(seed)?.of(peer, accepted.get(peer))
     }
 
     /// Members for which some seed's report differs from the accepted record.
     pub fn disputed(&self) -> SortedSet<Addr> {
-        self.of.values().flat_map(|view| view.differs.keys()).chain(self.forgotten.keys()).collect()
+        let differing = self.by_seed.values().flat_map(|view| view.differs.keys());
+        differing.chain(self.forgotten.keys()).collect()
     }
 
     /// Whether some seed reports a living member that the accepted list lacks so far.
     pub fn has_unconfirmed(&self, accepted: &Registry) -> bool {
-        let is_lacking = |peer: &Addr, record: &Record| {
-            let is_former = |known: &Record| {
-                known.status != Status::Alive && known.incarnation < record.incarnation
-            };
-            record.status == Status::Alive && accepted.get(peer).is_none_or(is_former)
-        };
-        let mut reports = self.of.values().flat_map(|view| view.differs.iter());
-        reports.any(|(peer, record)| record.as_ref().is_some_and(|record| is_lacking(peer, record)))
+        let mut reports = self.by_seed.values().flat_map(|view| view.differs.iter());
+        reports.any(|(peer, record)| {
+            record.as_ref().is_some_and(|record| is_unconfirmed(accepted, peer, record))
+        })
     }
 
     /// Finds an accepted or reported record that is equal to this one.
@@ -204,7 +259,7 @@ impl SeedViews {
         peer: &Addr,
         record: &Record,
     ) -> Option<&'a Record> {
-        let reported = self.of.values().filter_map(|view| view.differs.get(peer)?.as_ref());
+        let reported = self.by_seed.values().filter_map(|view| view.differs.get(peer)?.as_ref());
         accepted.get(peer).into_iter().chain(reported).find(|known| *known == record)
     }
 
@@ -217,48 +272,63 @@ impl SeedViews {
         peer: Addr,
         record: Option<Record>,
     ) -> bool {
-        let view = self.of.entry(seed).or_default();
+        // A seed that has sent its whole list needs no entry for a record on which it agrees with
+        // the accepted list.
+        let view = self.by_seed.entry(seed).or_default();
         if view.complete && is_same_transition(record.as_ref(), accepted) {
             let differed = view.differs.remove(&peer).is_some();
-            return differed || self.of.values().any(|view| view.differs.contains_key(&peer));
+            return differed || self.by_seed.values().any(|view| view.differs.contains_key(&peer));
         }
+
         let has_room = view.differs.len() < MAX_DIFFERENCES || view.differs.contains_key(&peer);
-        if has_room {
-            view.differs.insert(peer, record);
+        if !has_room {
+            return false;
         }
+        view.differs.insert(peer, record);
+
         // Fast path for mass joins: a new member needs no verdict until a quorum has reported it.
-        let reports = || self.of.values().filter(|view| view.differs.contains_key(&peer)).count();
-        has_room && (accepted.is_some() || reports() >= self.quorum)
+        let reporting = self.by_seed.values().filter(|view| view.differs.contains_key(&peer));
+        accepted.is_some() || reporting.count() >= self.quorum
     }
 
-    /// Adds a seed's whole list. Returns the members whose accepted record may have to change. Also
-    /// returns the records that win the tie-break against the accepted ones (see
-    /// `is_better_detail`).
+    /// Replaces all earlier reports of a seed by its whole list. Only the differences from the
+    /// accepted list are kept, and the accepted list does not change yet.
     fn add_list<'a>(
         &mut self,
         accepted: &Registry,
         seed: Addr,
         records: impl Iterator<Item = &'a (Addr, Record)>,
-    ) -> (Vec<Addr>, Vec<&'a (Addr, Record)>) {
-        let mut better = Vec::new();
-        let reporting = self.of.len() + usize::from(!self.of.contains_key(&seed));
+    ) -> ListComparison<'a> {
+        // While the accepted list is empty, nothing in it can change until a quorum of seeds has
+        // reported.
+        let reporting = self.by_seed.len() + usize::from(!self.by_seed.contains_key(&seed));
         let can_decide = reporting >= self.quorum || !accepted.is_empty();
-        let view = self.of.entry(seed).or_default();
+
+        // The members on which this seed has differed so far need a new verdict.
+        let view = self.by_seed.entry(seed).or_default();
         let mut touched: Vec<Addr> = std::mem::take(&mut view.differs).keys().collect();
         view.complete = true;
+
         // The single-pass comparison below needs both lists sorted by address. Honest seeds send
         // sorted lists, but a million unsorted records would stall this peer for seconds.
         let mut records: Vec<&(Addr, Record)> = records.collect();
         sort_by_key(&mut records, |(peer, _)| *peer);
         records.dedup_by_key(|(peer, _)| *peer);
+
+        // Walk both lists side by side. An accepted member that the seed's list skips is a
+        // difference too.
+        let mut better = Vec::new();
         let mut ours = accepted.iter().peekable();
         for reported in records {
             let (peer, record) = reported;
-            while let Some((absent, _)) = ours.next_if(|(ours, _)| *ours < peer) {
+            while let Some((absent, _)) = ours.next_if(|(address, _)| *address < peer) {
                 view.differs.insert(*absent, None);
             }
-            let known = ours.next_if(|(ours, _)| *ours == peer).map(|(_, known)| known);
-            if let Some(known) = known.filter(|known| known.same_transition(record)) {
+
+            let known = ours.next_if(|(address, _)| *address == peer).map(|(_, known)| known);
+            if let Some(known) = known
+                && known.same_transition(record)
+            {
                 view.differs.remove(peer);
                 if record.precedence(known) == Ordering::Greater {
                     better.push(reported);
@@ -270,70 +340,71 @@ impl SeedViews {
         for (absent, _) in ours {
             view.differs.insert(*absent, None);
         }
+
         if can_decide {
             touched.extend(view.differs.keys());
             touched.sort_unstable();
             touched.dedup();
         }
-        (touched, better)
+        ListComparison { touched, better }
     }
 
     /// Notes that a seed's list is equal to the accepted one. Returns the members for which its
     /// earlier reports differed.
     fn add_same(&mut self, seed: Addr) -> Vec<Addr> {
-        let view = self.of.entry(seed).or_default();
+        let view = self.by_seed.entry(seed).or_default();
         view.complete = true;
         std::mem::take(&mut view.differs).keys().collect()
     }
 
     /// Rebases each seed's `differs` on the new accepted list, so it still describes what the seed
-    /// reported. `changes` holds `(address, old record, new record)`, sorted by address.
-    fn accepted_changed(&mut self, changes: &[(Addr, Option<Record>, Option<Record>)]) {
-        for view in self.of.values_mut().filter(|view| view.complete) {
+    /// reported. The `replacements` are sorted by address.
+    fn accepted_changed(&mut self, replacements: &[Replacement]) {
+        for view in self.by_seed.values_mut().filter(|view| view.complete) {
             let mut differ = Vec::new();
-            // On a peer that has just joined, `changes` can cover every member. `differs` is stored
-            // in sorted vectors, so remove back to front and insert front to back to avoid shifting
-            // entries.
-            for (peer, before, now) in changes.iter().rev() {
+            // On a peer that has just joined, `replacements` can cover every member. `differs` is
+            // stored in sorted vectors, so remove back to front and insert front to back to avoid
+            // shifting entries.
+            for Replacement { peer, before, after } in replacements.iter().rev() {
+                // A seed without an entry has agreed with the record that was accepted before.
                 let reported = view.differs.remove(peer).unwrap_or_else(|| before.clone());
-                if !is_same_transition(reported.as_ref(), now.as_ref()) {
+                if !is_same_transition(reported.as_ref(), after.as_ref()) {
                     differ.push((*peer, reported));
                 }
             }
+
             for (peer, reported) in differ.into_iter().rev() {
                 view.differs.insert(peer, reported);
             }
         }
     }
 
+    /// Decides from the reports of all seeds what becomes of the accepted record of `peer`.
     fn verdict(&self, accepted: &Registry, peer: &Addr) -> Verdict {
+        // There is one entry for each seed that has reported: its record, or `None` if it has none.
         let known = accepted.get(peer);
-        let reported = self.of.values().filter_map(|view| view.of(peer, known));
+        let reported = self.by_seed.values().filter_map(|view| view.of(peer, known));
         let reported: SmallVec<[Option<&Record>; 8]> = reported.collect();
-        // A report that an incarnation is dead also shows that it existed. It shows nothing about
-        // other incarnations.
-        let is_supported = |record: &&Record| {
-            let supports = |other: &&Record| {
-                other.incarnation == record.incarnation && other.status >= record.status
-            };
-            reported.iter().flatten().filter(|other| supports(other)).count() >= self.quorum
-        };
-        let supported = reported.iter().copied().flatten().filter(is_supported);
+
+        // The latest record that a quorum supports is accepted, unless it would undo a later one.
+        // The seeds have then forgotten that later record, as after a restore.
+        let records = reported.iter().copied().flatten();
+        let supported = records.filter(|record| count_support(&reported, record) >= self.quorum);
         if let Some(best) = supported.max_by(|one, other| one.precedence(other)) {
-            let is_earlier = |known: &Record| {
-                let is_alive = [known, best].map(|record| record.status == Status::Alive);
-                is_alive.contains(&true) && best.precedence(known) == Ordering::Less
-            };
             return match known {
                 Some(known) if known.same_transition(best) => Verdict::Keep,
-                Some(known) if is_earlier(known) => Verdict::Forgotten(Some(best.clone())),
+                Some(known) if would_undo(best, known) => Verdict::Forgotten(Some(best.clone())),
                 _ => Verdict::Accept(best.clone()),
             };
         }
-        let denied = reported.iter().filter(|record| record.is_none()).count();
-        if denied + self.quorum <= self.seeds {
+
+        // No record has a quorum. Nothing changes while enough seeds may have one to form a quorum.
+        let without_record = reported.iter().filter(|record| record.is_none()).count();
+        if without_record + self.quorum <= self.seeds {
             return Verdict::Keep;
         }
+
+        // Forgetting is no decision, so a living member stays until a probe or a vote ends it.
         match known {
             Some(known) if known.status == Status::Alive => Verdict::Forgotten(None),
             Some(_) => Verdict::Drop,
@@ -341,16 +412,19 @@ impl SeedViews {
         }
     }
 
-    /// Settles a member that the seeds have forgotten, if the probe shows that they are right.
+    /// Settles a member of which the seeds have only an earlier record or none, if a probe of that
+    /// member shows that they are right.
     pub fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
         let Verdict::Forgotten(theirs) = self.verdict(members, &peer) else {
             return Changes::default();
         };
-        let verdict = match (theirs.filter(|record| record.status == Status::Alive), result) {
-            (Some(theirs), Probed::Answered(own)) if own == theirs.incarnation => {
+
+        let alive_at_seeds = theirs.filter(|record| record.status == Status::Alive);
+        let verdict = match (alive_at_seeds, result) {
+            (Some(theirs), Probed::Answered(running)) if running == theirs.incarnation => {
                 Verdict::Accept(theirs)
             }
-            // The seeds vote on a member that they list.
+            // If the seeds list the member as alive, its death is left to their vote.
             (None, Probed::NotFound) => Verdict::Drop,
             _ => return Changes::default(),
         };
@@ -360,20 +434,32 @@ impl SeedViews {
     /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
     /// list.
     pub fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
-        let view = self.of.get(seed).filter(|view| view.complete)?;
-        let of =
-            |peer: &Addr, record: Option<&Record>| record.map_or(0, |record| record.summand(peer));
-        let adapt = |sum: u64, (peer, reported): (&Addr, &Option<Record>)| {
-            sum.wrapping_sub(of(peer, accepted.get(peer))).wrapping_add(of(peer, reported.as_ref()))
-        };
-        Some(view.differs.iter().fold(accepted.sum(), adapt))
+        let view = self.by_seed.get(seed).filter(|view| view.complete)?;
+
+        // The checksum adds up one number for each record. So only the numbers of the differing
+        // records have to be exchanged.
+        let mut sum = accepted.sum();
+        for (peer, reported) in view.differs.iter() {
+            let ours = accepted.get(peer).map_or(0, |record| record.summand(peer));
+            let theirs = reported.as_ref().map_or(0, |record| record.summand(peer));
+            sum = sum.wrapping_sub(ours).wrapping_add(theirs);
+        }
+        Some(sum)
     }
 
-    /// Adds a report, and updates `members` to what a quorum reports now.
+    /// Adds the report of one seed, and updates `members` to what a quorum of seeds reports now.
+    ///
+    /// A change of incarnation or status needs a quorum. A record that only wins the tie-break
+    /// against the accepted one is taken at once (see [`is_better_detail`]), and may change the
+    /// order of joining.
     pub fn apply(&mut self, members: &mut Registry, seed: Addr, report: &SeedReport) -> Changes {
-        let (touched, reordered) = match report {
+        // The members that need a new verdict.
+        let mut touched = Vec::new();
+        let mut reordered = false;
+
+        match report {
             SeedReport::Records(records) => {
-                let (mut touched, mut reordered) = (Vec::with_capacity(records.len()), false);
+                touched.reserve_exact(records.len());
                 for (peer, record) in records.iter() {
                     let known = members.get(peer);
                     let is_better = is_better_detail(known, record);
@@ -382,29 +468,34 @@ impl SeedViews {
                     }
                     if is_better {
                         members.replace(*peer, record.clone());
+                        reordered = true;
                     }
-                    reordered |= is_better;
                 }
-                (touched, reordered)
             }
             SeedReport::List(frames) => {
                 let records = frames.iter().flat_map(|frame| frame.iter());
-                let (touched, better) = self.add_list(members, seed, records);
-                for (peer, record) in &better {
+                let comparison = self.add_list(members, seed, records);
+                touched = comparison.touched;
+                for (peer, record) in comparison.better {
                     members.replace(*peer, record.clone());
+                    reordered = true;
                 }
-                (touched, !better.is_empty())
             }
-            SeedReport::Same => (self.add_same(seed), false),
+            SeedReport::Same => touched = self.add_same(seed),
             SeedReport::Absent(peers) => {
-                let mut is_news = |peer: &&Addr| self.add(members.get(peer), seed, **peer, None);
-                (peers.iter().filter(&mut is_news).copied().collect(), false)
+                for peer in peers.iter() {
+                    if self.add(members.get(peer), seed, *peer, None) {
+                        touched.push(*peer);
+                    }
+                }
             }
-        };
+        }
+
         self.settle(members, touched, reordered)
     }
 
-    /// Updates `members` to what a quorum reports about the `touched` ones.
+    /// Updates `members` to what a quorum reports about the `touched` ones. `reordered` is passed
+    /// on to the result.
     pub fn settle(
         &mut self,
         members: &mut Registry,
@@ -414,48 +505,75 @@ impl SeedViews {
         // A seed may report members in any order, and some of them twice.
         touched.sort_unstable();
         touched.dedup();
+
         let verdicts = touched.into_iter().map(|peer| (peer, self.verdict(members, &peer)));
         self.enact(members, verdicts.collect(), reordered)
     }
 
-    /// Updates `members` by these verdicts, which are sorted by address.
+    /// Updates `members` by these verdicts, which are sorted by address. Returns the changes, to
+    /// which `reordered` is passed on.
     fn enact(
         &mut self,
         members: &mut Registry,
         verdicts: Vec<(Addr, Verdict)>,
         reordered: bool,
     ) -> Changes {
-        let (mut changes, mut previous_identities) =
-            (Vec::with_capacity(verdicts.len()), Vec::new());
+        let mut replacements = Vec::with_capacity(verdicts.len());
+        let mut previous_identities = Vec::new();
         for (peer, verdict) in verdicts {
+            // A member counts as forgotten by the seeds only while that is its latest verdict.
             self.forgotten.remove(&peer);
-            let (before, now) = match verdict {
+            let replacement = match verdict {
                 Verdict::Keep => continue,
                 Verdict::Forgotten(_) => {
                     self.forgotten.insert(peer, ());
                     continue;
                 }
-                Verdict::Accept(record) => (members.replace(peer, record.clone()), Some(record)),
-                Verdict::Drop => (members.remove(&peer), None),
+                Verdict::Accept(record) => {
+                    let before = members.replace(peer, record.clone());
+                    Replacement { peer, before, after: Some(record) }
+                }
+                Verdict::Drop => Replacement { peer, before: members.remove(&peer), after: None },
             };
-            previous_identities.extend(before.as_ref().and_then(|before| {
-                let identity = before.identity?;
-                // The member may have run with that identity until the next record, without reaching the seeds.
-                let next = now.as_ref().map_or(0, |record| record.incarnation);
-                let last = before.incarnation.max(next.saturating_sub(1));
-                let is_replaced = now.as_ref().and_then(|record| record.identity) != Some(identity);
-                is_replaced.then_some((peer, last, identity))
-            }));
-            changes.push((peer, before, now));
+            previous_identities.extend(replacement.previous_identity());
+            replacements.push(replacement);
         }
-        self.accepted_changed(&changes);
-        let change = |(peer, before, now): (Addr, Option<Record>, Option<Record>)| match now {
-            Some(record) => Some(MemberChange::Accepted(peer, record)),
-            None => before.map(|before| MemberChange::Dropped(peer, before)),
-        };
-        let members = changes.into_iter().filter_map(change).collect();
+
+        // The reports of the seeds are kept as differences from the accepted list, so they have to
+        // follow it.
+        self.accepted_changed(&replacements);
+
+        let members = replacements.into_iter().filter_map(Replacement::into_change).collect();
         Changes { members, reordered, previous_identities }
     }
+}
+
+/// Whether a seed's record shows a living member that the accepted list lacks, or has as gone in an
+/// earlier incarnation.
+fn is_unconfirmed(accepted: &Registry, peer: &Addr, record: &Record) -> bool {
+    record.status == Status::Alive
+        && accepted.get(peer).is_none_or(|known| {
+            known.status != Status::Alive && known.incarnation < record.incarnation
+        })
+}
+
+/// Counts the reports that support `record`: those of the same incarnation, with the same status or
+/// a later one.
+///
+/// A report that an incarnation is dead also shows that it existed. It shows nothing about other
+/// incarnations.
+fn count_support(reported: &[Option<&Record>], record: &Record) -> usize {
+    let others = reported.iter().flatten();
+    others
+        .filter(|other| other.incarnation == record.incarnation && other.status >= record.status)
+        .count()
+}
+
+/// Whether `reported` is earlier than the `accepted` record, and one of the two shows a living
+/// member.
+fn would_undo(reported: &Record, accepted: &Record) -> bool {
+    let is_one_alive = accepted.status == Status::Alive || reported.status == Status::Alive;
+    is_one_alive && reported.precedence(accepted) == Ordering::Less
 }
 
 /// Whether `record` has the same incarnation and status as `known` but wins the tie-break, for
@@ -466,6 +584,7 @@ fn is_better_detail(known: Option<&Record>, record: &Record) -> bool {
         known.same_transition(record) && record.precedence(known) == Ordering::Greater
     })
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -488,7 +607,8 @@ mod tests {
         members.merge(addr(1), signed(10, 1));
         let verdicts = vec![(addr(1), Verdict::Accept(signed(30, 2)))];
         let changes = SeedViews::new(3, 2).enact(&mut members, verdicts, false);
-        assert_eq!(changes.previous_identities, [(addr(1), 29, Identity([1; 32]))]);
+        let previous = PreviousIdentity { peer: addr(1), last: 29, identity: Identity([1; 32]) };
+        assert_eq!(changes.previous_identities, [previous]);
     }
 
     #[test]
@@ -501,7 +621,7 @@ mod tests {
         let list: Vec<(Addr, Record)> = (5..15).map(of).collect();
         let add = |list: &[(Addr, Record)]| {
             let mut views = SeedViews::new(3, 2);
-            let touched = views.add_list(&accepted, addr(1), list.iter()).0;
+            let touched = views.add_list(&accepted, addr(1), list.iter()).touched;
             (touched, views)
         };
         let expected = add(&list);

@@ -14,7 +14,25 @@ use crate::proto::membership::registry::Registry;
 const MAX_STEPS: usize = 256;
 
 /// The list of members, and the reports that led to it.
-type State = (Registry, Arc<SeedViews>);
+#[derive(Debug)]
+struct State {
+    members: Registry,
+    views: Arc<SeedViews>,
+}
+
+impl State {
+    /// Copies a state cheaply. The copy shares the memory of the original.
+    fn of(members: &Registry, views: &Arc<SeedViews>) -> Self {
+        Self { members: members.clone(), views: Arc::clone(views) }
+    }
+
+    /// Whether a peer is in this state. Views are compared by pointer. Each peer allocates its own
+    /// initial, empty view, so empty views are compared by value.
+    fn is_same(&self, members: &Registry, views: &Arc<SeedViews>) -> bool {
+        self.members.is_same(members)
+            && (Arc::ptr_eq(&self.views, views) || (self.views.is_empty() && self.views == *views))
+    }
+}
 
 /// The state before a report, the report, and the state after it.
 #[derive(Debug)]
@@ -37,6 +55,9 @@ struct Step {
 pub struct SharedMembers(Arc<Mutex<VecDeque<Step>>>);
 
 impl SharedMembers {
+    /// Adds a seed's report to one peer's `views` and updates its `members`, as
+    /// [`SeedViews::apply`] does. If another peer has evaluated the same report in the same state,
+    /// its result is reused.
     pub(super) fn apply(
         &self,
         members: &mut Registry,
@@ -45,37 +66,39 @@ impl SharedMembers {
         report: &SeedReport,
     ) -> Arc<Changes> {
         let mut steps = lock(&self.0);
-        // Views are compared by pointer. Each peer allocates its own initial, empty view, so empty
-        // views are compared by value.
-        let is_same_view = |one: &Arc<SeedViews>, other: &Arc<SeedViews>| {
-            Arc::ptr_eq(one, other) || one.is_empty() && one == other
-        };
-        let is_same = |step: &&Step| {
-            step.seed == seed
-                && step.before.0.is_same(members)
-                && is_same_view(&step.before.1, views)
-                && step.report.is_same(report)
-        };
-        if let Some(Step { after, changes, .. }) = steps.iter().rev().find(is_same) {
-            (*members, *views) = after.clone();
+
+        let cached = steps.iter().rev().find(|step| {
+            step.seed == seed && step.before.is_same(members, views) && step.report.is_same(report)
+        });
+        if let Some(Step { after, changes, .. }) = cached {
+            *members = after.members.clone();
+            *views = Arc::clone(&after.views);
             return Arc::clone(changes);
         }
-        let before = (members.clone(), Arc::clone(views));
+
+        let before = State::of(members, views);
         let changes = Arc::new(Arc::make_mut(views).apply(members, seed, report));
+
         // Other peers may have reached an equal state by other steps. If so, share its memory.
-        let known = || steps.iter().rev().map(|step| &step.after);
-        if let Some((known, _)) = known().find(|(known, _)| known == members) {
-            *members = known.clone();
+        if let Some(step) = steps.iter().rev().find(|step| step.after.members == *members) {
+            *members = step.after.members.clone();
         }
-        if let Some((_, known)) = known().find(|(_, known)| known == views) {
-            *views = Arc::clone(known);
+        if let Some(step) = steps.iter().rev().find(|step| step.after.views == *views) {
+            *views = Arc::clone(&step.after.views);
         }
-        let after = (members.clone(), Arc::clone(views));
+
+        // Keep this step for the next peer.
         if steps.len() >= MAX_STEPS {
             steps.pop_front();
         }
-        let (report, result) = (report.clone(), Arc::clone(&changes));
-        steps.push_back(Step { before, seed, report, after, changes: result });
+        let after = State::of(members, views);
+        steps.push_back(Step {
+            before,
+            seed,
+            report: report.clone(),
+            after,
+            changes: Arc::clone(&changes),
+        });
         changes
     }
 }
