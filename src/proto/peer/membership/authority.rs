@@ -1,7 +1,7 @@
 //! The part that learns who belongs to the network. It has one variant for each kind of network.
 //!
-//! A peer has only the variant of its settings. So no timer of the seeds runs in a network without seeds, and a message for
-//! another variant is a breach.
+//! A peer has only the variant of its settings. So no timer of the seeds runs in a network without
+//! seeds, and a message for another variant is a breach.
 
 use super::lifecycle::Lifecycle;
 use super::seed_client::SeedClient;
@@ -29,10 +29,11 @@ pub enum Authority {
 
 impl Authority {
     pub fn new(config: &PeerConfig) -> Self {
+        if config.network.has_seeds() {
+            return Self::Seeds(Box::new(SeedClient::new(&config.network)));
+        }
+
         match config.membership {
-            _ if config.network.has_seeds() => {
-                Self::Seeds(Box::new(SeedClient::new(&config.network)))
-            }
             Membership::Open(_) => Self::Peers(Box::default()),
             // A vote without seeds is impossible. Hosts refuse such settings before the start.
             Membership::Fixed(_) | Membership::Voted => Self::Nobody,
@@ -53,11 +54,13 @@ impl Authority {
         }
     }
 
+    /// Begins to join the network.
     pub fn start(&mut self, cx: &mut Context, lifecycle: &mut Lifecycle) {
         let named = match &cx.config.membership {
             Membership::Open(peers) | Membership::Fixed(peers) => peers.clone(),
             Membership::Voted => Vec::new(),
         };
+
         match self {
             Self::Seeds(seeds) => seeds.start(cx),
             Self::Peers(seedless) => seedless.start(cx, named),
@@ -90,12 +93,15 @@ impl Authority {
         }
     }
 
-    /// Runs the work that is due once in a ping interval.
+    /// Runs the work that is due once in a ping interval. With seeds, that keeps up the connections
+    /// with them. Without seeds, this peer checks its own address, and dials members that it has
+    /// lost.
     pub fn ping_round(&mut self, cx: &mut Context, detector: &mut FailureDetector) {
         match self {
             Self::Seeds(seeds) => {
                 seeds.check_quorum(cx);
                 seeds.connections_mut().dial_overdue(cx);
+                // Only the default overlay lets its timers fire together with the pings.
                 if cx.is_scale_free() {
                     seeds.polling.refresh_with_pings(cx);
                 }
@@ -131,11 +137,13 @@ impl Authority {
 
     /// Makes the leave known, after the hand-over.
     pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
+        // Without seeds, no vote spreads the leave. The neighbours get its record from this peer.
         let links = cx.links();
         if let Self::Peers(_) = self {
             Seedless::announce_leave(cx, links.clone());
         }
         cx.turn().send_many(links, Parting::Leaving);
+
         match self {
             Self::Seeds(seeds) => seeds.leave(cx, is_cut_off),
             Self::Peers(_) | Self::Nobody => cx.report(PeerEvent::LeaveEnded),
@@ -154,6 +162,7 @@ impl Authority {
     /// The facts about other members that a starting replica needs.
     pub fn surroundings(&self, cx: &Context, data: &DataState) -> Surroundings {
         let knows_others = match self {
+            // A synced replica waits for no member.
             _ if data.is_synced() => true,
             Self::Peers(seedless) => seedless.are_names_tried(cx.now()),
             Self::Seeds(_) | Self::Nobody => self.has_member_list(cx, data),
@@ -162,42 +171,53 @@ impl Authority {
         Surroundings { knows_others, has_contacts }
     }
 
-    /// Why this peer is no member, if it is none.
+    /// Why this peer is no member, if it is none. That keeps it from being ready.
     pub fn obstacle(&self, cx: &Context) -> Option<Obstacle> {
         match self {
-            Self::Seeds(seeds) => match seeds.rejection(cx) {
-                Some(rejection) => Some(Obstacle::new(
-                    ObstacleKind::Refused,
-                    format!("refused by a quorum of seeds: {rejection}"),
-                )),
-                None if seeds.registration.is_member(cx) => None,
-                None => Some(not_registered(&seeds.registration.awaited(cx), cx)),
-            },
+            Self::Seeds(seeds) => obstacle_with_seeds(seeds, cx),
             Self::Peers(seedless) => {
                 Some(Obstacle::new(ObstacleKind::Membership, seedless.absence()?.words()))
             }
-            Self::Nobody => (!cx.own.is_registered()).then(|| not_registered(&[], cx)),
+            Self::Nobody if cx.own.is_registered() => None,
+            Self::Nobody => Some(not_registered(&[], cx)),
         }
     }
 }
 
+fn obstacle_with_seeds(seeds: &SeedClient, cx: &Context) -> Option<Obstacle> {
+    if let Some(rejection) = seeds.rejection(cx) {
+        let words = format!("refused by a quorum of seeds: {rejection}");
+        return Some(Obstacle::new(ObstacleKind::Refused, words));
+    }
+    if seeds.registration.is_member(cx) {
+        return None;
+    }
+    Some(not_registered(&seeds.registration.awaited(cx), cx))
+}
+
+/// The obstacle of a peer that the `awaited` seeds have not accepted yet.
 fn not_registered(awaited: &[Addr], cx: &Context) -> Obstacle {
-    let of = cx.config.network.seeds().len();
-    let words = format!("not registered with a quorum of seeds ({} of {of})", of - awaited.len());
+    let seeds = cx.config.network.seeds().len();
+    let accepted = seeds - awaited.len();
+    let words = format!("not registered with a quorum of seeds ({accepted} of {seeds})");
     Obstacle::new(ObstacleKind::Membership, waiting_for(&words, awaited))
 }
 
+/// Passes an event of this peer's parts to the client of the seeds, if it concerns that client.
 fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent) {
     match event {
         PeerEvent::LinkUp { .. } | PeerEvent::LinkDown { .. } => {
             seeds.polling.report_links_soon(cx)
         }
+        // Only the seeds can show now that this peer is still connected.
         PeerEvent::NeighboursSilent => seeds.ping_all(cx),
+        // The result of a probe may settle a member that the seeds have forgotten.
         PeerEvent::Answered(member) => {
             seeds.probed(cx, member.peer, Probed::Answered(member.incarnation));
         }
         PeerEvent::NotFound(peer) => seeds.probed(cx, *peer, Probed::NotFound),
         PeerEvent::DeathWitnessed { member, text } => seeds.report_death(cx, *member, text),
+        // A member suspects this peer, which may have missed news of the seeds.
         PeerEvent::FirstAccusation => seeds.polling.refresh_now(cx),
         PeerEvent::SeedReported { seed, report } => seeds.apply_report(cx, *seed, report),
         PeerEvent::PollAnswered(seed) => seeds.poll_answered(cx, *seed),
@@ -211,6 +231,7 @@ fn react_with_seeds(seeds: &mut SeedClient, cx: &mut Context, event: &PeerEvent)
     }
 }
 
+/// Passes an event of this peer's parts to the membership without seeds, if it concerns that part.
 fn react_without_seeds(seedless: &mut Seedless, cx: &mut Context, event: &PeerEvent) {
     match event {
         PeerEvent::LinkReplaced(link) | PeerEvent::LinkDown { link, .. } => {

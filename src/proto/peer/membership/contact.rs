@@ -17,13 +17,14 @@ use crate::proto::peer::event::PeerEvent;
 const QUIET_INTERVALS: f64 = 1.5;
 /// Interval of those pings while no seed answers. Each one lets a silent connection be replaced.
 const PING_AGAIN: Duration = Duration::from_millis(600);
-/// Number of probe timeouts that the seeds get to vote dead members out, before this peer concludes that
-/// those members run and that it is the one that is cut off.
+/// Number of probe timeouts that the seeds get to vote dead members out, before this peer concludes
+/// that those members run and that it is the one that is cut off.
 const VOTE_PROBES: u32 = 5;
 
 /// The part of the network from which nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Silent {
+    /// Neither seeds nor neighbours send anything.
     Everything,
     /// The seeds answer, and have other members.
     Members,
@@ -44,6 +45,7 @@ impl Silent {
     }
 }
 
+/// The times at which messages have last arrived, and the silence that follows from them.
 #[derive(Debug, Default)]
 pub struct Contact {
     /// Time of the last message of a seed or a neighbour.
@@ -76,57 +78,101 @@ impl Contact {
 
     /// Ends all silences: a neighbour has sent something, or nothing could be expected until now.
     pub fn reset(&mut self, now: Time) {
-        (self.heard, self.linked, self.silent) = (now, now, None);
+        self.heard = now;
+        self.linked = now;
+        self.silent = None;
     }
 
-    /// Checks the silences, and reports if no neighbour sends anything.
+    /// Decides whether this peer is cut off from its network, and warns if it is. Such a peer is
+    /// not ready.
+    ///
+    /// While all neighbours are quiet, this also reports `NeighboursSilent`, so that the seeds are
+    /// pinged, and plans the next check.
     pub fn check(&mut self, cx: &mut Context, authority: &Authority) {
-        let (now, detection) = (cx.now(), &cx.config.detection);
-        let has_others =
-            || cx.members.members().any(|(peer, _)| *peer != cx.me() && cx.has_seen(peer));
-        let everything = match authority {
-            _ if cx.own.is_leaving() => return self.reset(now),
-            Authority::Seeds(seeds) if seeds.registration.is_member(cx) => Silent::Everything,
-            Authority::Peers(_) if cx.own.is_registered() && has_others() => Silent::Alone,
-            _ => return self.reset(now),
+        let now = cx.now();
+        let Some(total_silence) = meaning_of_total_silence(cx, authority) else {
+            self.reset(now);
+            return;
         };
-        let (quiet, timeout) =
-            (detection.ping_interval.mul_f64(QUIET_INTERVALS), detection.suspect_timeout);
-        let is_alone = cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
+
+        // The silence of the neighbours does not count while there is no other member. Nor does it
+        // count without a quorum of seeds, which cannot vote dead members out then.
         if cx.members.size() <= 1 || cx.own.seed_quorum() == SeedQuorum::Missing {
             self.linked = now;
         }
-        let limits = [
-            (self.heard + timeout, everything),
-            (self.linked + timeout + detection.probe_timeout * VOTE_PROBES, Silent::Members),
-        ];
-        self.silent = limits.iter().find(|(at, _)| *at <= now).map(|(_, silent)| *silent);
+
+        // If the seeds still answer, the silent members may be dead. So the seeds get further time
+        // to remove them.
+        let detection = &cx.config.detection;
+        let quiet = detection.ping_interval.mul_f64(QUIET_INTERVALS);
+        let all_silent_at = self.heard + detection.suspect_timeout;
+        let members_silent_at =
+            self.linked + detection.suspect_timeout + detection.probe_timeout * VOTE_PROBES;
+        self.silent = if all_silent_at <= now {
+            Some(total_silence)
+        } else if members_silent_at <= now {
+            Some(Silent::Members)
+        } else {
+            None
+        };
         if let Some(silent) = self.silent {
             warn(cx, silent);
         }
-        if is_alone {
-            cx.report(PeerEvent::NeighboursSilent);
-            let again =
-                (self.silent.is_none() && self.heard + quiet <= now).then(|| now + PING_AGAIN);
-            let next = limits.iter().map(|(at, _)| *at).filter(|at| now < *at).chain(again).min();
-            if let Some(next) = next {
-                self.next_check.set(next);
-            }
+
+        let are_neighbours_quiet =
+            cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
+        if !are_neighbours_quiet {
+            return;
+        }
+        cx.report(PeerEvent::NeighboursSilent);
+
+        // Check again when a time limit ends. While the seeds are quiet too, check earlier, which
+        // pings them again.
+        let awaits_seeds = self.silent.is_none() && self.heard + quiet <= now;
+        let next_ping = awaits_seeds.then(|| now + PING_AGAIN);
+        let limits = [all_silent_at, members_silent_at].into_iter().filter(|at| now < *at);
+        if let Some(next) = limits.chain(next_ping).min() {
+            self.next_check.set(next);
         }
     }
 }
 
+/// What it means if nothing at all arrives at this peer. None if nothing can be expected: this peer
+/// is no member, is leaving, has a fixed list, or has no seeds and knows no other member that has
+/// run.
+fn meaning_of_total_silence(cx: &Context, authority: &Authority) -> Option<Silent> {
+    if cx.own.is_leaving() {
+        return None;
+    }
+
+    match authority {
+        Authority::Seeds(seeds) if seeds.registration.is_member(cx) => Some(Silent::Everything),
+        Authority::Peers(_) if cx.own.is_registered() && knows_other_member(cx) => {
+            Some(Silent::Alone)
+        }
+        _ => None,
+    }
+}
+
+/// Whether another member has been seen to run.
+fn knows_other_member(cx: &Context) -> bool {
+    cx.members.members().any(|(peer, _)| *peer != cx.me() && cx.has_seen(peer))
+}
+
+/// Warns that this peer is cut off, at most once a minute.
 fn warn(cx: &mut Context, silent: Silent) {
     let (what, advice) = match silent {
-        // All seeds and all members that this peer knows may have been replaced. Then it needs a new CONFIG.
+        // All seeds and all members that this peer knows may have been replaced. Then it needs a
+        // new CONFIG.
         Silent::Everything => ("cut off from the network", advice::CUT_OFF),
         Silent::Members => ("cut off from the members", silent.words()),
         Silent::Alone => {
-            let advice = advice::ALONE;
-            let members = ("members", cx.members.size().to_string());
-            return cx.warn_once("alone", vec![members, ("advice", advice.to_owned())]);
+            let members = cx.members.size().to_string();
+            cx.warn_once("alone", vec![("members", members), ("advice", advice::ALONE.to_owned())]);
+            return;
         }
     };
+
     let seeds = Addr::join(cx.config.network.seeds());
     cx.warn_once(what, vec![("seeds", seeds), ("advice", advice.to_owned())]);
 }

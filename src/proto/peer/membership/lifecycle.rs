@@ -28,8 +28,14 @@ pub struct Lifecycle {
     /// Whether the leave has ended, and this peer stops at the end of the turn.
     pub is_leave_over: bool,
     last_refutation: Option<Time>,
-    /// The last member that suspected this peer, and when.
-    last_accuser: Option<(Addr, Time)>,
+    last_accusation: Option<Accusation>,
+}
+
+/// A member's suspicion of this peer.
+#[derive(Clone, Copy, Debug)]
+struct Accusation {
+    by: Addr,
+    at: Time,
 }
 
 impl Lifecycle {
@@ -47,9 +53,12 @@ impl Lifecycle {
     /// Joins a network whose members never change.
     pub fn join_fixed(&mut self, cx: &mut Context, members: Vec<Addr>) {
         cx.own.gain_registration();
+
+        // The position in the list takes the place of the time of joining.
         for (at, peer) in (0..).zip(members) {
             cx.members.edit().merge(peer, Record::plain(0, Status::Alive, at, Vec::new()));
         }
+
         cx.turn().reply(ToHost::Registered);
         cx.report(PeerEvent::MembersChanged);
     }
@@ -69,12 +78,14 @@ impl Lifecycle {
             Status::Alive => record.incarnation > cx.own.incarnation(),
             Status::Left | Status::Dead => record.incarnation >= cx.own.incarnation(),
         };
-        if is_over && !cx.own.is_leaving() && may_exceed(record.incarnation, cx.wall()) {
-            let keys = vec![("registry", format!("{:?}", record.status).to_lowercase())];
-            cx.turn().note(Severity::Warn, "rejoining", keys);
-            cx.own.exceed(record.incarnation);
-            cx.report(PeerEvent::IncarnationRaised);
+        if !is_over || cx.own.is_leaving() || !may_exceed(record.incarnation, cx.wall()) {
+            return;
         }
+
+        let keys = vec![("registry", format!("{:?}", record.status).to_lowercase())];
+        cx.turn().note(Severity::Warn, "rejoining", keys);
+        cx.own.exceed(record.incarnation);
+        cx.report(PeerEvent::IncarnationRaised);
     }
 
     /// Reacts to a member that suspects this peer. Returns whether the incarnation was raised.
@@ -93,41 +104,42 @@ impl Lifecycle {
         defence == Defence::Refute
     }
 
-    /// Decides how to react when a member suspects this peer. This peer raises its incarnation at
-    /// most once per suspect timeout. Otherwise false accusations could keep it registering
-    /// forever.
-    ///
-    /// With seeds, a higher incarnation makes all seeds probe this peer, and the new record goes to
-    /// all peers. That is costly, so this peer waits for a second accuser, as a death report does.
-    /// It also waits while no seed quorum is reachable. No death can be committed then, and a new
-    /// incarnation could not register.
+    /// Decides how to react when the member `by` suspects this peer, and records the accusation.
     fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
-        let window = cx.config.detection.suspect_timeout;
-        let mut defence = if cx.own.is_registered() && !cx.own.is_leaving() {
-            Defence::Refute
-        } else {
-            Defence::Answer
-        };
-        if defence == Defence::Refute && cx.seeds_decide() {
-            let before = self.last_accuser.filter(|(_, at)| cx.now().since(*at) < window);
-            let is_repeated = before.is_some_and(|(other, _)| other == by);
-            if !is_repeated {
-                self.last_accuser = Some((by, cx.now()));
-            }
-            defence = match before {
-                _ if is_repeated => Defence::Answer,
-                None => Defence::RequestNews,
-                Some(_) if cx.own.seed_quorum() == SeedQuorum::Missing => Defence::Answer,
-                Some(_) => Defence::Refute,
-            };
+        if !cx.own.is_registered() || cx.own.is_leaving() {
+            return Defence::Answer;
         }
-        if defence == Defence::Refute {
-            if self.last_refutation.is_some_and(|at| cx.now().since(at) < window) {
+        let now = cx.now();
+        let window = cx.config.detection.suspect_timeout;
+
+        if cx.seeds_decide() {
+            // With seeds, a higher incarnation makes all seeds probe this peer, and the new record
+            // goes to all peers. That is costly, so this peer waits for a second accuser, as a
+            // death report does.
+            let recent =
+                self.last_accusation.filter(|accusation| now.since(accusation.at) < window);
+            if recent.is_some_and(|accusation| accusation.by == by) {
                 return Defence::Answer;
             }
-            self.last_refutation = Some(cx.now());
+            self.last_accusation = Some(Accusation { by, at: now });
+            if recent.is_none() {
+                return Defence::RequestNews;
+            }
+
+            // Without a quorum of seeds no death can be committed, and a new incarnation could not
+            // register.
+            if cx.own.seed_quorum() == SeedQuorum::Missing {
+                return Defence::Answer;
+            }
         }
-        defence
+
+        // This peer raises its incarnation at most once per suspect timeout. Otherwise false
+        // accusations could keep it registering forever.
+        if self.last_refutation.is_some_and(|at| now.since(at) < window) {
+            return Defence::Answer;
+        }
+        self.last_refutation = Some(now);
+        Defence::Refute
     }
 }
 

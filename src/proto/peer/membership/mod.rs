@@ -10,7 +10,7 @@
 //! | `contact` | whether anything still arrives from seeds and neighbours |
 //! | `seedless` | membership without seeds |
 //! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
-//! | `lineage`, `strangers` | tells this network without seeds from another one at a reused address |
+//! | `lineage`, `strangers` | distinguishes this network without seeds from another one at a reused address |
 //! | `identity_conflicts` | whether a new identity at the address of a member needs an operator |
 //! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 

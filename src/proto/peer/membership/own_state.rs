@@ -28,13 +28,12 @@ pub struct OwnState {
 
 impl Default for OwnState {
     fn default() -> Self {
-        let seed_quorum = SeedQuorum::Since(Time::default());
         Self {
             incarnation: 0,
             is_stopping: false,
             is_leaving: false,
             is_registered: false,
-            seed_quorum,
+            seed_quorum: SeedQuorum::Since(Time::default()),
         }
     }
 }
@@ -49,7 +48,8 @@ impl OwnState {
         self.incarnation > 0
     }
 
-    /// Whether this peer was told to stop. It takes no new work, hands its data over, and then leaves.
+    /// Whether this peer has begun to stop. It takes no new work, hands its data over, and then
+    /// leaves.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
@@ -97,11 +97,11 @@ impl OwnState {
 
     /// Notes whether a quorum of seeds is connected now.
     pub(super) fn update_seed_quorum(&mut self, now: Time, has_quorum: bool) {
-        self.seed_quorum = match self.seed_quorum {
-            _ if !has_quorum => SeedQuorum::Missing,
-            SeedQuorum::Missing => SeedQuorum::Since(now),
-            since @ SeedQuorum::Since(_) => since,
-        };
+        if !has_quorum {
+            self.seed_quorum = SeedQuorum::Missing;
+        } else if self.seed_quorum == SeedQuorum::Missing {
+            self.seed_quorum = SeedQuorum::Since(now);
+        }
     }
 
     #[cfg(test)]
