@@ -52,7 +52,8 @@ const MAX_LINES: usize = 16;
 /// anti-entropy requests it once, and a new link twice.
 const LISTS_A_MINUTE: u32 = 60;
 
-/// Time after its loss for which a peer is searched for, unless it is a contact. It covers a reboot.
+/// Time after its loss for which a peer is searched for, unless it is a contact. It covers a
+/// reboot.
 const SEARCH_TIME: Duration = Duration::from_secs(600);
 
 /// Why a running peer is no member.
@@ -83,6 +84,24 @@ enum Timer {
     Search,
 }
 
+/// What is remembered of a past member after its record was dropped.
+#[derive(Clone, Copy, Debug)]
+struct Dropped {
+    incarnation: Incarnation,
+    at: Time,
+}
+
+/// What the records of one message have brought.
+#[derive(Default)]
+struct Learned {
+    /// Records that add, renew or end a living member.
+    news: Vec<(Addr, Record)>,
+    /// New records of peers that were no living members here, and are none now.
+    history: Vec<(Addr, Record)>,
+    /// Living members that the sender lists as dead.
+    deaths: Vec<MemberId>,
+}
+
 /// Membership without seeds.
 #[derive(Debug, Default)]
 pub struct Seedless {
@@ -95,9 +114,9 @@ pub struct Seedless {
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
     gone: SortedMap<Addr, Time>,
-    /// Past members whose records were dropped: the last incarnation, and when. Other peers may
+    /// Past members whose records were dropped. Other peers may
     /// still send such a record, and it must not come back.
-    dropped: SortedMap<Addr, (Incarnation, Time)>,
+    dropped: SortedMap<Addr, Dropped>,
     /// By link: limits how often a neighbour gets the whole list.
     lists_sent: SortedMap<Conn, RateLimit>,
     /// The neighbours before a restart. They may have newer data than this peer's disk.
@@ -119,6 +138,7 @@ impl Seedless {
         match self.timers.due(cx.now()) {
             Some((_, Timer::FindNames)) => self.find_names(cx),
             Some((_, Timer::Search)) => self.search(cx),
+            // The only other timer is for the warnings about other networks.
             None => self.strangers.warn(cx, is_named(&self.contacts, &self.names)),
         }
     }
@@ -150,26 +170,39 @@ impl Seedless {
         }
     }
 
-    /// Starts with the peers in the settings, and with those that this peer knew before a restart.
+    /// Starts a peer without seeds. It is a member at once, and begins to look for the others: its
+    /// `contacts` from the settings, and the peers that it knew before a restart.
     pub fn start(&mut self, cx: &mut Context, contacts: Vec<Addr>) {
+        let me = cx.me();
         cx.own.gain_registration();
         self.reachability.reset(cx.now());
-        let me = cx.me();
         let record = record_now(cx, cx.own.incarnation(), Status::Alive);
         cx.members.edit().merge(me, record);
+
+        // A contact with an IP address is listed at once. Incarnation 0 marks a peer of which only
+        // the address is known. Its real incarnation is higher.
         let others = contacts.into_iter().filter(|peer| *peer != me);
         let (names, contacts): (Vec<Addr>, Vec<Addr>) = others.partition(Addr::is_of_name);
         for peer in &contacts {
-            // Incarnation 0 marks a peer of which only the address is known. Its real incarnation
-            // is higher.
             let record = record_now(cx, 0, Status::Alive);
             cx.members.edit().merge(*peer, record);
             cx.lineage.name(*peer);
             cx.report(PeerEvent::Expected(*peer));
         }
         self.contacts.extend(contacts);
+
+        // A contact with a host name is listed only once a probe has shown its address.
         self.names.begin(cx.now() + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
+
+        self.recall_members(cx);
+        self.schedule_search(cx);
+        cx.report(PeerEvent::MembersChanged);
+    }
+
+    /// Looks for the peers that this peer knew before its restart.
+    fn recall_members(&mut self, cx: &mut Context) {
+        // They are listed as dead until they answer. Dead members are dialled again and again.
         let neighbours = std::mem::take(&mut self.earlier_neighbours);
         for peer in cx.lineage.take_remembered().iter().chain(&neighbours) {
             if cx.members.get(peer).is_none() && peer.is_for_peers() {
@@ -177,9 +210,14 @@ impl Seedless {
                 cx.members.edit().merge(*peer, record);
             }
         }
-        neighbours.into_iter().filter(|peer| *peer != me).for_each(|peer| cx.call(peer));
-        self.schedule_search(cx);
-        cx.report(PeerEvent::MembersChanged);
+
+        // The earlier neighbours are dialled at once, because they may have newer data than this
+        // peer's disk.
+        for peer in neighbours {
+            if peer != cx.me() {
+                cx.call(peer);
+            }
+        }
     }
 
     // Lists of members.
@@ -196,20 +234,26 @@ impl Seedless {
         let keys = vec![("keys", store.keys().len().to_string())];
         cx.turn().note(Severity::Info, "caught up", keys);
         cx.turn().reply(ToHost::Registered);
+
         // Other replicas may wait for a neighbour that has caught up.
         let me = cx.me();
         let records = cx.members.get(&me).map(|record| (me, record.clone())).into_iter().collect();
         let message = Members::Peers { records, context: store.context().clone(), caught_up: true };
-        let (links, message) = (cx.links(), with_foundings(cx, message));
+        let message = with_foundings(cx, message);
+        let links = cx.links();
         cx.turn().send_many(links, message);
     }
 
-    /// Handles a neighbour's message about members.
+    /// Handles a neighbour's message about members: merges its records, and the `foundings` that
+    /// identify its network.
+    ///
+    /// The reply is not sent here. It follows the event `RecordsLearned`, once the other parts have
+    /// acted on the records (see [`reply`](Self::reply)).
     pub fn received(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
-        Remote { conn, addr: from }: Remote,
+        link: Remote,
         message: Members,
         foundings: Vec<Founding>,
     ) {
@@ -220,30 +264,38 @@ impl Seedless {
             }
             Members::Changed(records) => (records, AwaitedReply::Nothing),
             Members::Digest(theirs) => {
+                // A digest carries no records. If it differs, both sides send their whole lists.
                 if theirs != cx.members.status_digest() {
-                    self.exchange_lists(cx, conn);
+                    self.exchange_lists(cx, link.conn);
                 }
                 (Vec::new(), AwaitedReply::Nothing)
             }
         };
-        self.strangers.learn(cx, conn, foundings);
-        self.learn(cx, detector, Remote { conn, addr: from }, records);
-        cx.report(PeerEvent::RecordsLearned { link: Remote { conn, addr: from }, reply });
+
+        self.strangers.learn(cx, link.conn, foundings);
+        self.learn(cx, detector, link, records);
+        cx.report(PeerEvent::RecordsLearned { link, reply });
     }
 
-    /// Begins a comparison over these links. Each peer drops past members at its own time, so from protocol
-    /// version 12 on only the present ones count.
+    /// Begins a comparison of the member lists over these links.
     pub fn compare(cx: &mut Context, links: Vec<Conn>) {
         let (links, earlier): (Vec<Conn>, Vec<Conn>) =
             links.into_iter().partition(|conn| cx.connections.has(*conn, Ability::SumsMembers));
+
+        // Each peer drops past members at its own time, so from protocol version 12 on only the
+        // present ones count.
         let sum = sum_of_present(&cx.members);
         cx.turn().send_many(links, Envelope::MemberSum(sum));
+
+        // Earlier versions compare a digest of all records.
         if !earlier.is_empty() {
             let digest = cx.members.status_digest();
             cx.turn().send_many(earlier, Members::Digest(digest));
         }
     }
 
+    /// Handles a neighbour's checksum of the present members. If it differs, both sides send their
+    /// whole lists.
     pub fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
         if sum != sum_of_present(&cx.members) {
             self.exchange_lists(cx, conn);
@@ -256,7 +308,8 @@ impl Seedless {
         }
     }
 
-    /// Answers a neighbour after its records were merged. The merge may have ended the link.
+    /// Continues after the records of a neighbour were merged: sends this peer's own list if the
+    /// neighbour waits for it, or checks the store of which the neighbour has sent the context.
     pub fn reply(
         &mut self,
         cx: &mut Context,
@@ -265,15 +318,20 @@ impl Seedless {
         Remote { conn, addr: from }: Remote,
         reply: &AwaitedReply,
     ) {
-        let is_link = cx.connections.is_link(conn);
+        // The records may have joined two networks. If their stores have no writer in common,
+        // `compare_pasts` warns.
         self.strangers.note_past(cx, data.synced_writes().chain([store.context()]));
+
+        // The merge may have ended the link.
+        let is_link = cx.connections.is_link(conn);
         match reply {
             AwaitedReply::SendList if is_link && self.allow_list(cx.now(), conn) => {
-                let (context, caught_up) = (store.context().clone(), data.is_synced());
-                let list = with_foundings(
-                    cx,
-                    Members::Peers { records: all_records(cx), context, caught_up },
-                );
+                let list = Members::Peers {
+                    records: all_records(cx),
+                    context: store.context().clone(),
+                    caught_up: data.is_synced(),
+                };
+                let list = with_foundings(cx, list);
                 cx.turn().send(conn, list);
             }
             AwaitedReply::Fetch { context, .. } if is_link && context.is_sane() => {
@@ -281,6 +339,7 @@ impl Seedless {
             }
             _ => {}
         }
+
         cx.report(PeerEvent::RecordsExchanged(from));
     }
 
@@ -289,16 +348,18 @@ impl Seedless {
         self.lists_sent.entry(conn).or_default().allows(now, LISTS_A_MINUTE)
     }
 
-    /// Merges the records that a neighbour sent, and forwards the new ones.
+    /// Merges the records that a neighbour sent into the member list, and forwards the new ones to
+    /// the other neighbours.
     fn learn(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
-        Remote { conn, addr: from }: Remote,
+        link: Remote,
         records: Vec<(Addr, Record)>,
     ) {
-        let (mut news, mut history, mut deaths) = (Vec::new(), Vec::new(), Vec::new());
+        let mut learned = Learned::default();
         for (peer, mut record) in records {
+            // Only seeds vote, so no record of this network has voters.
             if !record.voters.is_empty() {
                 record = record.with(|facts| facts.voters.clear());
             }
@@ -306,56 +367,39 @@ impl Seedless {
                 continue;
             }
             if !has_room(&cx.members, &peer) {
-                cx.turn().over_limit(Limit::Records, Some(from));
+                cx.turn().over_limit(Limit::Records, Some(link.addr));
                 continue;
             }
+
+            // Incarnation 0 marks a peer that was named, and has not been seen to run.
             if record.incarnation == 0 && record.status == Status::Alive {
                 cx.report(PeerEvent::Expected(peer));
             }
             if peer == cx.me() {
                 cx.report(PeerEvent::OwnRecord(record));
-                continue;
-            }
-            let is_earlier = |known: &&Record| (1..record.incarnation).contains(&known.incarnation);
-            if let Some(earlier) = cx.members.get(&peer).filter(is_earlier)
-                && peer == from
-            {
-                let ended = earlier.ended_before(cx.wall(), cx.config.detection.suspect_timeout);
-                cx.turn().send(conn, Envelope::EarlierRun { ended });
-            }
-            let alive = cx.members.alive(&peer);
-            let alive = alive.filter(|known| known.incarnation <= record.incarnation);
-            if let Some(known) = alive
-                && record.status == Status::Dead
-                && peer != from
-            {
-                // Accept only that this incarnation existed. Its death must be confirmed by this
-                // peer's own probe, unless the member itself reports it.
-                let at = known.at;
-                record = record.with(|facts| (facts.status, facts.at) = (Status::Alive, at));
-                deaths.push(MemberId { peer, incarnation: record.incarnation });
-            }
-            let is_change = record.status == Status::Alive || cx.members.alive(&peer).is_some();
-            match cx.members.edit().merge(peer, record.clone()) {
-                Merge::Nothing | Merge::Detail => {}
-                Merge::Transition if is_change => news.push((peer, record)),
-                // `peer` was not a live member here, so forward the record without an event.
-                Merge::Transition => history.push((peer, record)),
+            } else {
+                merge_record(cx, link, peer, record, &mut learned);
             }
         }
         cx.lineage.end_invitations(&cx.members);
+
+        // Past members give way to present ones. A record that is dropped here is not forwarded.
         if cx.members.len() > MAX_RECORDS {
             drop_oldest_gone(cx.me(), cx.members.edit());
-            history.retain(|(peer, _)| cx.members.get(peer).is_some());
+            learned.history.retain(|(peer, _)| cx.members.get(peer).is_some());
         }
-        send_changes(cx, history, Some(conn));
-        self.spread(cx, news, Some(conn));
-        for member in deaths {
-            cx.report(PeerEvent::DeathReported { by: Remote { conn, addr: from }, member });
+
+        // Both kinds of records are forwarded, but only those about living members cause events.
+        send_changes(cx, learned.history, Some(link.conn));
+        self.spread(cx, learned.news, Some(link.conn));
+
+        // The failure detector probes each of these members before this peer believes its death.
+        for member in learned.deaths {
+            cx.report(PeerEvent::DeathReported { by: link, member });
         }
     }
 
-    /// Whether a record is plausible and was not dropped at this peer.
+    /// Whether a neighbour's record of `peer` is plausible and was not dropped at this peer.
     fn is_acceptable(
         &self,
         cx: &Context,
@@ -363,36 +407,47 @@ impl Seedless {
         peer: &Addr,
         record: &Record,
     ) -> bool {
+        if !is_believable(record.incarnation, cx.wall()) || !peer.is_for_peers() {
+            return false;
+        }
+
+        // A suspect gets only one later incarnation in a suspect timeout. Otherwise a liar could
+        // protect it forever.
         let known = cx.members.get(peer);
         let is_later = record.incarnation > known.map_or(0, |known| known.incarnation);
-        is_believable(record.incarnation, cx.wall())
-            && !(is_later && record.status != Status::Left && detector.was_renewed(cx, peer))
-            && peer.is_for_peers()
-            && (known.is_some()
-                || record.status == Status::Alive
-                || !self.was_dropped(peer, record.incarnation))
+        if is_later && record.status != Status::Left && detector.was_renewed(cx, peer) {
+            return false;
+        }
+
+        // The record of a past member must not come back after this peer has dropped it.
+        let is_unlisted_past_member = known.is_none() && record.status != Status::Alive;
+        !(is_unlisted_past_member && self.was_dropped(peer, record.incarnation))
     }
 
-    /// Forwards new records, and reports the resulting events.
+    /// Makes records known that were just merged into the member list. Sends them over all links
+    /// but `except`, logs them, and reports them to the other parts.
     fn spread(&mut self, cx: &mut Context, news: Vec<(Addr, Record)>, except: Option<Conn>) {
         if news.is_empty() {
             return;
         }
         send_changes(cx, news.clone(), except);
+
+        // A large batch, such as the list received on joining, gets one summary line in the log.
         let size = cx.members.size().to_string();
-        let has_lines = news.len() <= MAX_LINES;
-        if !has_lines {
+        let logs_each = news.len() <= MAX_LINES;
+        if !logs_each {
             let keys = vec![("count", news.len().to_string()), ("size", size.clone())];
             cx.turn().note(Severity::Info, "members learned", keys);
         }
+
         for (peer, record) in news {
             let incarnation = record.incarnation;
-            let what = match record.status {
-                Status::Alive => "member joined",
-                Status::Left => "member left",
-                Status::Dead => "member dropped",
-            };
-            if has_lines {
+            if logs_each {
+                let what = match record.status {
+                    Status::Alive => "member joined",
+                    Status::Left => "member left",
+                    Status::Dead => "member dropped",
+                };
                 let keys = vec![
                     ("peer", peer.to_string()),
                     ("incarnation", incarnation.to_string()),
@@ -405,16 +460,20 @@ impl Seedless {
                 Status::Left | Status::Dead => PeerEvent::MemberGone { peer, record, seed: None },
             });
         }
+
+        // A member that is gone now has to be searched for.
         self.schedule_search(cx);
         cx.report(PeerEvent::MembersChanged);
     }
 
-    /// Announces this peer's own record after it has raised its incarnation.
+    /// Announces this peer's own record after it has raised its incarnation. The record keeps its
+    /// time of joining.
     pub fn announce_self(&self, cx: &mut Context) {
         let me = cx.me();
         let at = cx.members.get(&me).map_or(cx.wall().millis(), |record| record.at);
         let record = Record::plain(cx.own.incarnation(), Status::Alive, at, Vec::new());
         cx.members.edit().merge(me, record.clone());
+
         send_changes(cx, vec![(me, record)], None);
         cx.report(PeerEvent::MembersChanged);
     }
@@ -423,15 +482,22 @@ impl Seedless {
     /// peer, or admitted it again. Returns whether the caller should check it against this peer's
     /// incarnation.
     pub fn own_record(&mut self, cx: &mut Context, record: &Record) -> bool {
+        // Unless this peer is leaving, such a record means that an operator has removed it.
         if record.status == Status::Left && record.incarnation >= cx.own.incarnation() {
             self.withdraw(cx, record.clone());
             return false;
         }
-        if self.absence == Some(Absence::Unreachable)
-            || self.is_removed() && record.status != Status::Alive
-        {
+
+        // A peer that is no member does not refute its death. If its address is lost, only a
+        // connection brings it back.
+        if self.absence == Some(Absence::Unreachable) {
             return false;
         }
+        if self.is_removed() && record.status != Status::Alive {
+            return false;
+        }
+
+        // An operator admits a removed peer again with a record of a higher incarnation.
         let is_admitted = self.is_removed() && record.incarnation > cx.own.incarnation();
         if is_admitted && may_exceed(record.incarnation, cx.wall()) {
             self.set_absence(cx, None);
@@ -444,8 +510,10 @@ impl Seedless {
         if self.is_removed() || cx.own.is_leaving() {
             return;
         }
+
         let advice = advice::REMOVED.to_owned();
         cx.turn().note(Severity::Warn, "removed from the network", vec![("advice", advice)]);
+
         cx.own.reach(record.incarnation);
         let me = cx.me();
         cx.members.edit().merge(me, record);
@@ -453,18 +521,22 @@ impl Seedless {
         cx.report(PeerEvent::Withdrawn);
     }
 
-    /// Reports this peer's own death and closes all links, because no neighbour reaches its address.
-    /// The others keep dialling a dead member, so it is found if the address works again.
+    /// Reports this peer's own death and closes all links, because no neighbour reaches its
+    /// address. The others keep dialling a dead member, so it is found if the address works again.
     pub fn address_lost(&mut self, cx: &mut Context, witnesses: &[Addr]) {
         if self.absence.is_some() || cx.own.is_leaving() {
             return;
         }
+
         let advice = Absence::Unreachable.words().to_owned();
         let keys = vec![("witnesses", Addr::join(witnesses)), ("advice", advice)];
         cx.turn().note(Severity::Warn, "address unreachable", keys);
-        let (me, record) = (cx.me(), record_now(cx, cx.own.incarnation(), Status::Dead));
+
+        let me = cx.me();
+        let record = record_now(cx, cx.own.incarnation(), Status::Dead);
         cx.members.edit().merge(me, record.clone());
         send_changes(cx, vec![(me, record)], None);
+
         self.set_absence(cx, Some(Absence::Unreachable));
         cx.report(PeerEvent::Withdrawn);
     }
@@ -478,6 +550,8 @@ impl Seedless {
         }
     }
 
+    /// Makes this peer a member again. A higher incarnation overrides the record of its death or
+    /// removal.
     fn come_back(&mut self, cx: &mut Context) {
         self.set_absence(cx, None);
         cx.own.exceed(cx.own.incarnation());
@@ -493,11 +567,14 @@ impl Seedless {
     ) {
         let record = record_now(cx, incarnation, Status::Dead);
         let others = cx.members.size().saturating_sub(1);
-        if cx.members.edit().merge(peer, record.clone()) == Merge::Transition {
-            let (votes, seed) = (witnesses + 1, None);
-            cx.turn().log(Event::DeadNodeConfirmed { peer, seed, votes, of: others.max(votes) });
-            self.spread(cx, vec![(peer, record)], None);
+        if cx.members.edit().merge(peer, record.clone()) != Merge::Transition {
+            return;
         }
+
+        // This peer's own finding counts as a vote.
+        let votes = witnesses + 1;
+        cx.turn().log(Event::DeadNodeConfirmed { peer, seed: None, votes, of: others.max(votes) });
+        self.spread(cx, vec![(peer, record)], None);
     }
 
     /// Announces this peer's own leave. The record carries the incarnation, so a delayed copy
@@ -512,14 +589,16 @@ impl Seedless {
 
     // Other networks.
 
-    /// The origin with which this peer refuses a caller of another network. None if any network may take it in.
+    /// The description of its network (the *origin*) with which this peer refuses a caller of
+    /// another network. None if any network may take this peer in.
     pub fn origin(&self, cx: &Context, store: &StoreState, data: &DataState) -> Option<Origin> {
         let is_waiting = data.awaits_contacts(cx.now(), self.names.are_tried(cx.now()));
         let named = self.contacts.iter().copied().chain(self.names.addresses());
         strangers::origin(cx, store, named, is_waiting)
     }
 
-    /// Handles a refusal. Returns the error that the dial ends with.
+    /// Handles a failed dial, which another network may have refused. Returns the error that the
+    /// dial ends with.
     pub fn dial_failed(&mut self, cx: &mut Context, dial: Dial, failure: OpenFailure) -> OpenError {
         self.strangers.dial_failed(cx, is_named(&self.contacts, &self.names), dial, failure)
     }
@@ -547,110 +626,128 @@ impl Seedless {
             return;
         }
         self.drop_long_gone(cx.now(), cx.members.edit());
-        let is_lost =
-            |peer: &&Addr| cx.members.alive(peer).is_none_or(|record| record.incarnation == 0);
-        let mut lost: Vec<Addr> = self.contacts.iter().filter(is_lost).copied().collect();
+
+        // Incarnation 0 marks a contact that has not been seen to run.
+        let contacts = self.contacts.iter().copied();
+        let mut lost: Vec<Addr> = contacts
+            .filter(|peer| cx.members.alive(peer).is_none_or(|record| record.incarnation == 0))
+            .collect();
         lost.extend(self.names.lost(&cx.members));
-        let recent = self.gone.iter().filter(|(peer, since)| {
-            cx.now().since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
-        });
-        let mut recent: Vec<(u64, Addr)> =
-            recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
-        sort(&mut recent);
-        lost.extend(recent.into_iter().rev().map(|(_, peer)| peer));
+        lost.extend(self.recent_losses(cx));
+
+        // The search is repeated for as long as any peer is lost.
         if !lost.is_empty() {
             self.schedule_search(cx);
         }
         search::probe(cx, lost);
     }
 
+    /// The members other than contacts that have died or left within [`SEARCH_TIME`], the latest
+    /// first.
+    fn recent_losses(&self, cx: &Context) -> impl Iterator<Item = Addr> {
+        let recent = self.gone.iter().filter(|(peer, since)| {
+            cx.now().since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
+        });
+        let mut by_time: Vec<(u64, Addr)> =
+            recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
+        sort(&mut by_time);
+        by_time.into_iter().rev().map(|(_, peer)| peer)
+    }
+
     fn schedule_search(&mut self, cx: &Context) {
         self.timers.set_if_unset(Timer::Search, cx.now() + search::SEARCH_INTERVAL);
     }
 
-    /// Handles the answer of a lost peer to the search.
+    /// Handles the answer of a lost peer to the search. Links to that peer, unless it has left in
+    /// its present run.
     pub fn found(&self, cx: &mut Context, welcome: &Welcome) {
-        let has_left = |record: &Record| {
-            record.status == Status::Left && record.incarnation >= welcome.incarnation
-        };
         let may_link = self.absence.is_none() && !cx.own.is_leaving() && !welcome.leaving;
-        if may_link && !cx.members.get(&welcome.from).is_some_and(has_left) {
+        if may_link && !has_left(&cx.members, welcome) {
             cx.call(welcome.from);
         }
     }
 
-    /// Dials one of the dead members or absent contacts, and one of the members that have left.
+    /// Dials one of the dead members or absent contacts, and probes one of the members that have
+    /// left. It runs once in a ping interval, so that two halves of a network that took each other
+    /// for dead join again.
     pub fn call_lost(&mut self, cx: &mut Context) {
         self.drop_long_gone(cx.now(), cx.members.edit());
+
         let members = &cx.members;
-        let is_dead = |record: &Record| record.status == Status::Dead;
-        let dead = members.iter().filter(|(_, record)| is_dead(record)).map(|(peer, _)| *peer);
-        // Only the peer that names a contact can join it, if it belongs to another network.
-        let is_absent = |peer: &&Addr| {
-            members.get(peer).is_none_or(|record| match record.status {
-                Status::Alive => cx.lineage.is_invited(peer),
-                Status::Left => true,
-                Status::Dead => false,
-            })
-        };
-        let contacts = self.contacts.iter().filter(is_absent).copied();
+        let dead = members
+            .iter()
+            .filter(|(_, record)| record.status == Status::Dead)
+            .map(|(peer, _)| *peer);
+        let contacts = self.contacts.iter().filter(|peer| is_absent_contact(cx, peer)).copied();
+        let lost = dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
+
+        // A contact that has left is among the absent ones already.
         let left = members.iter().filter(|(peer, record)| {
             record.status == Status::Left && **peer != cx.me() && !self.contacts.contains(peer)
         });
         let left = left.map(|(peer, _)| *peer).collect();
-        let lost = dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
+
         call_one(cx, lost);
         call_one(cx, left);
     }
 
-    /// Drops the records of members that have been gone for very long. Their age counts from the
-    /// arrival of the record, because the time in a record comes from another peer's clock.
+    /// Drops the records of members that have been gone for longer than [`RETENTION`].
     fn drop_long_gone(&mut self, now: Time, members: &mut Registry) {
-        let is_gone =
-            |peer: &Addr| members.get(peer).is_some_and(|record| record.status != Status::Alive);
-        self.gone.retain(|peer, _| is_gone(peer));
-        self.dropped.retain(|_, (_, at)| now.since(*at) < RETENTION);
-        for (peer, _) in members.iter().filter(|(peer, _)| is_gone(peer)) {
-            self.gone.entry(*peer).or_insert(now);
+        // Bring `gone` up to date. The age of a record counts from its arrival, because the time in
+        // a record comes from another peer's clock.
+        self.gone.retain(|peer, _| {
+            members.get(peer).is_some_and(|record| record.status != Status::Alive)
+        });
+        for (peer, record) in members.iter() {
+            if record.status != Status::Alive {
+                self.gone.entry(*peer).or_insert(now);
+            }
         }
-        let is_over = |(_, since): &(&Addr, &Time)| now.since(**since) > RETENTION;
-        let over: Vec<Addr> = self.gone.iter().filter(is_over).map(|(peer, _)| *peer).collect();
-        for peer in over {
+
+        // Other peers may still send a dropped record, so it is remembered for as long again.
+        self.dropped.retain(|_, dropped| now.since(dropped.at) < RETENTION);
+        let expired = self.gone.iter().filter(|(_, since)| now.since(**since) > RETENTION);
+        let expired: Vec<Addr> = expired.map(|(peer, _)| *peer).collect();
+        for peer in expired {
             self.gone.remove(&peer);
             if let Some(record) = members.remove(&peer) {
-                self.dropped.insert(peer, (record.incarnation, now));
+                self.dropped.insert(peer, Dropped { incarnation: record.incarnation, at: now });
             }
         }
     }
 
     /// Whether the record of this incarnation or a later one was dropped.
     fn was_dropped(&self, peer: &Addr, incarnation: Incarnation) -> bool {
-        self.dropped.get(peer).is_some_and(|(last, _)| *last >= incarnation)
+        self.dropped.get(peer).is_some_and(|dropped| dropped.incarnation >= incarnation)
     }
 
-    /// Dials a peer that has answered a probe in a later incarnation than that of its record. It has
-    /// restarted, and may know no other peer.
+    /// Dials a peer that has answered a probe in a later incarnation than that of its record. It
+    /// has restarted, and may know no other peer.
     pub fn answered(&self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.members.get(&peer).is_some_and(|record| record.incarnation < incarnation) {
             cx.call(peer);
         }
     }
 
-    /// Looks up each host name at which no member was found. A probe shows the address of the peer
-    /// there.
+    /// Looks up each host name at which no member was found, and plans the next round. A probe
+    /// shows the address of the peer there.
     fn find_names(&mut self, cx: &mut Context) {
         if self.names.is_empty() || cx.own.is_leaving() {
             return;
         }
+
+        // A peer that is no member looks for no others.
         let missing =
             if self.absence.is_some() { Vec::new() } else { self.names.missing(&cx.members) };
         let pause = self.names.pause(missing.len(), cx.config.detection.ping_interval);
+
         for name in missing {
             let dial = Dial::Name(name);
             if !cx.connections.is_dialling(dial) {
                 cx.dial(name, Purpose::Probe, dial);
             }
         }
+
         let pause = cx.jitter(pause);
         self.timers.set(Timer::FindNames, cx.now() + pause);
     }
@@ -671,41 +768,51 @@ impl Seedless {
         }
     }
 
+    /// Handles a peer that has answered the probe of a host name. Its address becomes a contact,
+    /// and this peer links to it.
     fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
+        // The operator has named this address through the host name. So it may belong to any
+        // network, unless it has been a member.
         let peer = welcome.from;
         self.names.found(name, peer);
         cx.lineage.name(peer);
         cx.lineage.end_invitations(&cx.members);
-        match cx.members.get(&peer) {
-            Some(known)
-                if known.status == Status::Left && known.incarnation >= welcome.incarnation =>
-            {
-                return;
-            }
-            Some(_) => {}
-            None => {
-                let record = record_now(cx, 0, Status::Alive);
-                cx.members.edit().merge(peer, record);
-                cx.report(PeerEvent::Expected(peer));
-            }
+
+        if has_left(&cx.members, welcome) {
+            return;
         }
-        // A name that leads to a peer of another network is looked up again and again.
+
+        // Incarnation 0 marks a peer of which only the address is known.
+        if cx.members.get(&peer).is_none() {
+            let record = record_now(cx, 0, Status::Alive);
+            cx.members.edit().merge(peer, record);
+            cx.report(PeerEvent::Expected(peer));
+        }
+
+        // A name that leads to a peer of another network is looked up again and again. So repeated
+        // lines are left out of the log.
         if cx.is_new_line("named peer found", name, &format!("{peer}@{}", welcome.incarnation)) {
             let keys = vec![("peer", peer.to_string()), ("name", name.to_string())];
             cx.turn().note(Severity::Info, "named peer found", keys);
         }
+
         cx.call(peer);
     }
 
+    /// Handles a failed probe of a host name. A starting replica waits for each name until a probe
+    /// has had a conclusive result.
     fn name_not_found(&mut self, cx: &mut Context, name: Addr, error: &OpenError) {
         match error {
+            // The name leads to this peer itself.
             OpenError::Refused(refusal) if refusal.reason == Refused::Myself => {
-                return self.names.remove(&name);
+                self.names.remove(&name);
+                return;
             }
             // The name may be about to appear.
             OpenError::Local | OpenError::Unresolved => {}
             _ => self.names.set_tried(&name),
         }
+
         let severity = match error {
             OpenError::Unresolved => Severity::Warn,
             OpenError::Refused(refusal) if refusal.reason.needs_operator() => Severity::Warn,
@@ -716,20 +823,27 @@ impl Seedless {
 
     // Commands of an operator.
 
-    /// Admits a peer.
+    /// Admits a peer at an operator's request (`PUT /view`). The peer is listed as a member at
+    /// once, and is *invited*: it may link even if it belongs to another network, which joins the
+    /// two.
     pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         if peer == cx.me() && self.absence.is_some() {
             self.come_back(cx);
             return OperatorReply::Admitted;
         }
+
         if let Some(known) = cx.members.alive(&peer) {
-            // A peer of another network may have taken the address, and the member be dead unnoticed.
+            // A peer of another network may have taken the address, and the member be dead
+            // unnoticed.
             if peer != cx.me() {
                 cx.lineage.invite(peer, known.incarnation);
                 cx.dial(peer, Purpose::Probe, Dial::Search(peer));
             }
             return OperatorReply::AlreadyMember;
         }
+
+        // The new record needs a higher incarnation to override that of a death or leave. A peer
+        // that was never seen gets 0.
         let known = cx.members.get(&peer).map(|record| record.incarnation);
         let incarnation = known.map_or(0, |known| known.saturating_add(1));
         let record = record_now(cx, incarnation, Status::Alive);
@@ -739,18 +853,23 @@ impl Seedless {
         if incarnation == 0 {
             cx.report(PeerEvent::Expected(peer));
         }
+
         self.spread(cx, vec![(peer, record)], None);
         cx.call(peer);
         OperatorReply::Admitted
     }
 
-    /// Removes a peer.
+    /// Removes a peer at an operator's request (`DELETE /view`). All members get a record that it
+    /// has left.
     pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         let Some(known) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
         let record = record_now(cx, known.incarnation, Status::Left);
+
+        // The address no longer counts as one that an operator has named.
         self.contacts.remove(&peer);
         self.names.removed(&peer);
         cx.lineage.forget(&peer);
+
         cx.members.edit().merge(peer, record.clone());
         if peer == cx.me() {
             send_changes(cx, vec![(peer, record.clone())], None);
@@ -766,10 +885,72 @@ impl Seedless {
     }
 }
 
-/// Dials one of these peers that are no members.
+/// Merges a neighbour's record of another peer into the member list, and notes in `learned` what it
+/// has changed.
+fn merge_record(
+    cx: &mut Context,
+    link: Remote,
+    peer: Addr,
+    mut record: Record,
+    learned: &mut Learned,
+) {
+    // The neighbour itself has restarted. It gets the time at which its earlier run may have ended,
+    // so that it can count the messages that it has missed since then.
+    let is_of_sender = peer == link.addr;
+    if is_of_sender
+        && let Some(earlier) = cx.members.get(&peer)
+        && (1..record.incarnation).contains(&earlier.incarnation)
+    {
+        let ended = earlier.ended_before(cx.wall(), cx.config.detection.suspect_timeout);
+        cx.turn().send(link.conn, Envelope::EarlierRun { ended });
+    }
+
+    // The death of a living member must be confirmed by this peer's own probe, unless the member
+    // itself reports it. Until then, accept only that this incarnation existed.
+    if record.status == Status::Dead
+        && !is_of_sender
+        && let Some(known) = cx.members.alive(&peer)
+        && known.incarnation <= record.incarnation
+    {
+        let joined = known.at;
+        record = record.with(|facts| {
+            facts.status = Status::Alive;
+            facts.at = joined;
+        });
+        learned.deaths.push(MemberId { peer, incarnation: record.incarnation });
+    }
+
+    let concerns_living = record.status == Status::Alive || cx.members.alive(&peer).is_some();
+    match cx.members.edit().merge(peer, record.clone()) {
+        Merge::Nothing | Merge::Detail => {}
+        Merge::Transition if concerns_living => learned.news.push((peer, record)),
+        // `peer` was not a live member here, so forward the record without an event.
+        Merge::Transition => learned.history.push((peer, record)),
+    }
+}
+
+/// Whether the process that has sent this welcome has left or was removed, in its present run.
+fn has_left(members: &Registry, welcome: &Welcome) -> bool {
+    members.get(&welcome.from).is_some_and(|record| {
+        record.status == Status::Left && record.incarnation >= welcome.incarnation
+    })
+}
+
+/// Whether a contact has to be dialled although it is not listed as dead.
+fn is_absent_contact(cx: &Context, contact: &Addr) -> bool {
+    cx.members.get(contact).is_none_or(|record| match record.status {
+        // Only the peer that names a contact can join it, if it belongs to another network.
+        Status::Alive => cx.lineage.is_invited(contact),
+        Status::Left => true,
+        Status::Dead => false,
+    })
+}
+
+/// Dials a random one of these peers that are no members.
 fn call_one(cx: &mut Context, lost: Vec<Addr>) {
     let index = cx.rng.random_range(0..lost.len().max(1));
     let Some(&peer) = lost.get(index) else { return };
+
     match cx.members.get(&peer) {
         // It left or was removed. A probe shows whether it has come back.
         Some(record) if record.status == Status::Left => {
@@ -780,7 +961,7 @@ fn call_one(cx: &mut Context, lost: Vec<Addr>) {
     }
 }
 
-/// Tells whether an address is one of a peer's contacts.
+/// Returns a test of whether an address is one of a peer's contacts.
 fn is_named(contacts: &SortedSet<Addr>, names: &HostNames) -> impl Fn(&Addr) -> bool {
     |address| contacts.contains(address) || names.contains(address)
 }
@@ -808,21 +989,27 @@ fn send_changes(cx: &mut Context, records: Vec<(Addr, Record)>, except: Option<C
     }
 }
 
-/// Whether a record may be merged. Past members exceed the limit only until the end of their message.
+/// Whether a record may be merged. Past members exceed the limit only until the end of their
+/// message.
 fn has_room(members: &Registry, peer: &Addr) -> bool {
-    members.get(peer).is_some() || members.size() < MAX_RECORDS && members.len() < 2 * MAX_RECORDS
+    let is_below_limits = members.size() < MAX_RECORDS && members.len() < 2 * MAX_RECORDS;
+    members.get(peer).is_some() || is_below_limits
 }
 
+/// Drops the oldest records of past members, until no more than [`MAX_RECORDS`] records remain.
 fn drop_oldest_gone(me: Addr, members: &mut Registry) {
     let gone =
         members.iter().filter(|(peer, record)| record.status != Status::Alive && **peer != me);
     let mut gone: Vec<(u64, Addr)> = gone.map(|(peer, record)| (record.at, *peer)).collect();
     sort(&mut gone);
-    for (_, peer) in gone.into_iter().take(members.len().saturating_sub(MAX_RECORDS)) {
+
+    let excess = members.len().saturating_sub(MAX_RECORDS);
+    for (_, peer) in gone.into_iter().take(excess) {
         members.remove(&peer);
     }
 }
 
+/// The checksum of the living members.
 fn sum_of_present(members: &Registry) -> u64 {
     members.members().fold(0, |sum, (peer, record)| sum.wrapping_add(record.summand(peer)))
 }
