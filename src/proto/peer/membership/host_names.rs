@@ -4,8 +4,8 @@
 //! the peer that answers there may become one. A name is probed again while there is no member
 //! at its address, because the host's IP may have changed.
 //!
-//! A name may also stand for many peers, as a headless Service does. So each of its addresses that is no
-//! member is treated like a name of its own.
+//! A name may also stand for many peers, as a headless Service does. So each of its addresses that
+//! is no member is treated like a name of its own.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::proto::peer::context::Context;
 /// Initial and maximum backoff for retrying host names at which no member was found.
 const FIND_AGAIN: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-/// Maximum number of addresses of one name that are probed at a time. Any member leads to all others.
+/// Maximum number of addresses of one name that are probed at a time. Any member leads to all
+/// others.
 const MAX_ADDRESSES: usize = 16;
 
 /// The host names in the settings.
@@ -50,27 +51,38 @@ impl HostNames {
         self.wait_until = wait_until;
     }
 
-    /// Takes the present addresses of a name. Returns whether one of them is new.
+    /// Takes the present addresses of a host name from DNS. Each address that is no member will be
+    /// probed like a name of its own. Returns whether one of them is new.
     pub fn resolved(&mut self, cx: &mut Context, name: Addr, mut addresses: Vec<Addr>) -> bool {
-        let is_probed = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
-        addresses.retain(|at| {
-            let is_known = *at == cx.me() || cx.members.alive(at).is_some();
-            at.is_for_peers() && !is_probed && !is_known && !self.removed.contains(at)
+        // The probe of the name itself covers a single address.
+        let is_probed_by_name = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
+        if is_probed_by_name {
+            addresses.clear();
+        }
+        addresses.retain(|address| {
+            let is_known = *address == cx.me() || cx.members.alive(address).is_some();
+            address.is_for_peers() && !is_known && !self.removed.contains(address)
         });
+
+        // A few addresses are enough, because any member leads to all others.
         if addresses.len() > MAX_ADDRESSES {
             addresses.shuffle(&mut cx.rng);
             addresses.truncate(MAX_ADDRESSES);
         }
+
         let new: Vec<Addr> =
-            addresses.iter().copied().filter(|at| !self.found.contains_key(at)).collect();
-        self.found.extend(new.iter().map(|at| (*at, None)));
+            addresses.iter().copied().filter(|address| !self.found.contains_key(address)).collect();
+        self.found.extend(new.iter().map(|address| (*address, None)));
         self.untried.extend(&new);
         self.resolved.insert(name, addresses);
-        let stays = |at: &Addr| {
-            at.is_of_name() || self.resolved.values().any(|addresses| addresses.contains(at))
+
+        // Forget the addresses that no name has any more. The names themselves stay.
+        let stays = |entry: &Addr| {
+            entry.is_of_name() || self.resolved.values().any(|addresses| addresses.contains(entry))
         };
-        self.found.retain(|at, _| stays(at));
+        self.found.retain(|entry, _| stays(entry));
         self.untried.retain(stays);
+
         !new.is_empty()
     }
 
@@ -106,6 +118,7 @@ impl HostNames {
             self.failures = 0;
             return usual;
         }
+
         self.failures = self.failures.saturating_add(1);
         FIND_AGAIN.after(self.failures - 1)
     }
@@ -135,6 +148,7 @@ impl HostNames {
         }
     }
 
+    /// Whether each host name has had a conclusive probe, or the wait for that is over.
     pub fn are_tried(&self, now: Time) -> bool {
         self.untried.is_empty() || now >= self.wait_until
     }

@@ -1,8 +1,12 @@
 //! The network to which a peer without seeds belongs, and the addresses that may extend it.
 //!
-//! A network is identified by its founding. Networks that were joined have the foundings of both, so
-//! a member that was away during the join still has one in common with the others. `strangers` has
-//! the rules that use this state.
+//! A network is identified by its founding. Networks that were joined have the foundings of both,
+//! so a member that was away during the join still has one in common with the others. `strangers`
+//! has the rules that use this state.
+//!
+//! An address that an operator has named is *invited*: the process there may link whatever its
+//! network, which joins the two networks. The invitation ends at the first contact. From then on
+//! the address is *met*, and counts as a member's.
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
@@ -39,16 +43,20 @@ impl Lineage {
     /// Adds a founding. Returns whether it is new and was kept.
     pub(super) fn add(&mut self, founding: Founding) -> bool {
         let is_new = self.foundings.insert(founding);
+
+        // Above the limit the middle one gives way, so that the oldest and the latest ones stay.
         let middle = self.foundings().nth(MAX_FOUNDINGS / 2);
         if let Some(middle) = middle
             && self.foundings.len() > MAX_FOUNDINGS
         {
             self.foundings.remove(&middle);
         }
+
         is_new && self.foundings.contains(&founding)
     }
 
-    /// The introduction for a connection to `to`.
+    /// The description of this peer's network for a connection to `to`. With `joins`, or if `to` is
+    /// invited, it requests to be accepted by any network.
     pub fn introduction(&self, to: Addr, joins: bool) -> Introduction {
         Introduction::new(to, joins || self.is_invited(&to), self.foundings())
     }
@@ -89,39 +97,48 @@ impl Lineage {
 
     /// Ends the invitations of the addresses that are or were members by now.
     pub(super) fn end_invitations(&mut self, members: &Registry) {
-        self.invited.retain(|peer, before| {
-            let record = members.get(peer).filter(|record| record.incarnation > *before);
-            self.met.extend(record.map(|record| (*peer, record.incarnation)));
-            record.is_none()
+        self.invited.retain(|peer, before| match members.get(peer) {
+            Some(record) if record.incarnation > *before => {
+                self.met.insert(*peer, record.incarnation);
+                false
+            }
+            _ => true,
         });
+
         while self.met.len() > MAX_MET {
             self.met.pop_first();
         }
     }
 
     /// Invites the named addresses again whose members are gone. Called at the first founding: this
-    /// peer was never in one network with them, for example because they were leaving when it started.
+    /// peer was never in one network with them, for example because they were leaving when it
+    /// started.
     pub(super) fn renew_invitations(&mut self, members: &Registry) {
         let gone = self.met.iter().filter(|(peer, _)| members.alive(peer).is_none());
-        let gone: Vec<_> = gone
-            .map(|(peer, met)| (*peer, members.get(peer).map_or(*met, |record| record.incarnation)))
-            .collect();
-        gone.into_iter().for_each(|(peer, incarnation)| self.invite(peer, incarnation));
+        let gone: Vec<(Addr, Incarnation)> = gone.map(|(peer, met)| (*peer, *met)).collect();
+        for (peer, met) in gone {
+            let last = members.get(&peer).map_or(met, |record| record.incarnation);
+            self.invite(peer, last);
+        }
     }
 
-    /// The state that outlasts a restart with data, as lines of text. It has the present members, and
-    /// as many of the latest former ones as fit.
+    /// The state that outlasts a restart with data, as lines of text. It has the present members,
+    /// and as many of the latest former ones as fit.
     pub fn to_text(&self, members: &Registry) -> String {
+        // The order puts living members last, and within each group the latest records. The end of
+        // that list is kept.
         let ranks =
             members.iter().map(|(peer, record)| (record.status == Status::Alive, record.at, *peer));
         let mut ranks: Vec<_> = ranks.collect();
         sort(&mut ranks);
         let known = ranks.into_iter().rev().take(MAX_REMEMBERED).map(|(_, _, peer)| peer);
         let known: SortedSet<Addr> = known.collect();
+
         let foundings =
             self.foundings().map(|founding| format!("founded {} {}\n", founding.by, founding.at));
         let met = self.met.iter().map(|(peer, incarnation)| format!("met {peer} {incarnation}\n"));
-        foundings.chain(met).chain(known.iter().map(|peer| format!("knew {peer}\n"))).collect()
+        let knew = known.iter().map(|peer| format!("knew {peer}\n"));
+        foundings.chain(met).chain(knew).collect()
     }
 
     /// Reads the result of [`to_text`](Self::to_text). The error names the first damaged line.
@@ -135,6 +152,7 @@ impl Lineage {
                 return Err(format!("line {number} has no end"));
             }
         }
+
         // A peer that has stopped before its first founding was in no network with its contacts.
         if lineage.foundings.is_empty() {
             lineage.met.clear();
@@ -142,15 +160,25 @@ impl Lineage {
         Ok(lineage)
     }
 
+    /// Reads one line: a kind, an address, and for some kinds a number. Returns None if the line is
+    /// damaged.
     fn read_line(&mut self, line: &str) -> Option<()> {
         let mut words = line.split_whitespace();
-        let (kind, peer) = (words.next()?, words.next()?.parse().ok()?);
-        let mut number = || words.next()?.parse().ok();
+        let kind = words.next()?;
+        let peer = words.next()?.parse().ok()?;
+
         match kind {
-            "founded" => _ = self.add(Founding { at: number()?, by: peer }),
-            "met" => _ = self.met.insert(peer, number()?),
+            "founded" => {
+                let at = words.next()?.parse().ok()?;
+                self.add(Founding { at, by: peer });
+            }
+            "met" => {
+                let incarnation = words.next()?.parse().ok()?;
+                self.met.insert(peer, incarnation);
+            }
             "knew" => self.remembered.push(peer),
-            // A later release may know more about an address.
+            // A later release may know more about an address. So an unknown kind is skipped if it
+            // looks like a word.
             _ => return kind.bytes().all(|byte| byte.is_ascii_lowercase()).then_some(()),
         }
         Some(())

@@ -1,9 +1,9 @@
 //! Whether others reach a peer without seeds at its address.
 //!
 //! The links that a peer opens show that it runs, but not that its address still leads to it. So a
-//! peer that nobody has dialled for a while requests a probe from a neighbour. If all its neighbours
-//! fail for a suspect timeout, it ends its own membership (`seedless`). No other peer could do that,
-//! since a running peer refutes each report of its death.
+//! peer that no other one has dialled for a while requests a probe from a neighbour. If all its
+//! neighbours fail for a suspect timeout, it ends its own membership (`seedless`). No other peer
+//! could do that, since a running peer refutes each report of its death.
 
 use rand::seq::IndexedRandom;
 
@@ -36,7 +36,8 @@ pub struct Reachability {
 impl Reachability {
     /// Discards all failures: a connection has arrived, or none could be expected until now.
     pub fn reset(&mut self, now: Time) {
-        (self.reached, self.failing_since) = (now, None);
+        self.reached = now;
+        self.failing_since = None;
         self.witnesses.clear();
     }
 
@@ -45,13 +46,16 @@ impl Reachability {
     pub fn check(&mut self, cx: &mut Context) {
         let mut links = cx.links();
         if links.is_empty() {
-            return self.reset(cx.now());
+            self.reset(cx.now());
+            return;
         }
         if cx.now().since(self.reached) < cx.config.detection.suspect_timeout {
             return;
         }
+
         if self.failing_since.is_none() {
-            links = links.choose(&mut cx.rng).copied().into_iter().collect();
+            let chosen = links.choose(&mut cx.rng).copied();
+            links = chosen.into_iter().collect();
         }
         let request = Envelope::ProbeMe { address: cx.me(), incarnation: cx.own.incarnation() };
         cx.turn().send_many(links, request);
@@ -69,28 +73,40 @@ impl Reachability {
     /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
     /// report.
     pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
-        let neighbour = cx.neighbours.get(&peer).map(|link| (link.conn, link.incarnation));
-        if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
-            && !error.proves_nothing()
-        {
-            let report = match cx.connections.has(conn, Ability::ReportsNotReached) {
-                true => Envelope::NotReached { address: peer, incarnation },
-                false => Detection::Witness { peer, incarnation }.into(),
-            };
-            cx.turn().send(conn, report);
+        let Err(error) = result else { return };
+        let Some(neighbour) = cx.neighbours.get(&peer) else { return };
+        if error.proves_nothing() {
+            return;
         }
+
+        // A neighbour of an earlier release gets the same report as a `Witness` about itself.
+        let conn = neighbour.conn;
+        let incarnation = neighbour.incarnation;
+        let report = if cx.connections.has(conn, Ability::ReportsNotReached) {
+            Envelope::NotReached { address: peer, incarnation }
+        } else {
+            Detection::Witness { peer, incarnation }.into()
+        };
+        cx.turn().send(conn, report);
     }
 
-    /// Handles a neighbour's report that the probe has failed.
+    /// Handles a neighbour's report that its probe of this peer has failed. Reports `AddressLost`
+    /// once probes have failed for a suspect timeout, and each present neighbour has had such a
+    /// failure.
     pub fn failed(&mut self, cx: &mut Context, witness: Addr) {
-        let (now, timeout) = (cx.now(), cx.config.detection.suspect_timeout);
+        // A recent connection has shown that the address works.
+        let now = cx.now();
+        let timeout = cx.config.detection.suspect_timeout;
         if now.since(self.reached) < timeout {
             return;
         }
+
         let since = *self.failing_since.get_or_insert(now);
         self.witnesses.retain(|peer| cx.neighbours.contains_key(peer));
         self.witnesses.insert(witness);
-        if now.since(since) >= timeout && self.witnesses.len() == cx.neighbours.len() {
+
+        let have_all_failed = self.witnesses.len() == cx.neighbours.len();
+        if now.since(since) >= timeout && have_all_failed {
             let witnesses = self.witnesses.iter().copied().collect();
             cx.report(PeerEvent::AddressLost { witnesses });
         }

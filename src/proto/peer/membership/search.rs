@@ -20,20 +20,24 @@ const MAX_SEARCHERS: usize = 3;
 /// Maximum number of lost peers that a member probes four times a second: its contacts, then the
 /// latest losses. One of the others is dialled in each ping interval.
 const MAX_SEARCHED: usize = 16;
-/// Maximum time for the answer to a probe of a lost peer. It bounds the probes in flight to a silent
-/// host. The allowance for its distance is added.
+/// Maximum time for the answer to a probe of a lost peer. It bounds the probes in flight to a
+/// silent host. The allowance for its distance is added.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether this peer is among the oldest running members.
 pub(super) fn is_searcher(cx: &Context) -> bool {
     let me = cx.me();
-    let Some(mine) = cx.members.alive(&me).map(|record| (record.at, me)) else { return false };
+    let Some(own) = cx.members.alive(&me) else { return false };
+
+    // Members are ordered by their time of joining, and then by address. Incarnation 0 marks one
+    // that has never run.
     let running = cx.members.members().filter(|(_, record)| record.incarnation > 0);
-    let older = running.filter(|(peer, record)| (record.at, **peer) < mine);
+    let older = running.filter(|(peer, record)| (record.at, **peer) < (own.at, me));
     older.take(MAX_SEARCHERS).count() < MAX_SEARCHERS
 }
 
-/// Probes the first of these peers. A host name is looked up once at a time.
+/// Probes the first [`MAX_SEARCHED`] of these peers, except neighbours. A host name is looked up
+/// once at a time.
 pub(super) fn probe(cx: &mut Context, lost: Vec<Addr>) {
     let within = cx.config.detection.probe_timeout.min(MAX_SEARCH_WAIT);
     for peer in lost.into_iter().take(MAX_SEARCHED) {

@@ -1,12 +1,13 @@
 //! Keeps two networks without seeds apart when an address passes from one to the other.
 //!
 //! Each hello names the foundings of the caller's network (`lineage`). A peer of another network
-//! refuses it, unless an operator has named one of the two at the other. For the caller that refusal
-//! means that its member no longer runs there.
+//! refuses it, unless an operator has named one of the two at the other. For the caller that
+//! refusal means that its member no longer runs there.
 //!
-//! Members that have restarted without their data have lost the foundings too. So the refusal has the
-//! addresses that the peer knows. If its network is the younger one, and knows no address that the
-//! caller's does not, the caller dials again and joins it (docs/design/without-seeds.md).
+//! Members that have restarted without their data have lost the foundings too. So the refusal has
+//! an *origin*: the first founding of the refusing peer's network, and the addresses that this peer
+//! knows. If its network is the younger one, and knows no address that the caller's does not, the
+//! caller dials again and joins it (docs/design/without-seeds.md).
 
 use std::time::Duration;
 
@@ -33,8 +34,8 @@ const REDIALS_A_MINUTE: u32 = 240;
 const MAX_KNOWN: usize = 32;
 /// Time after the first refusal in which another member may still join the two networks.
 const WARN_AFTER: Duration = Duration::from_secs(2);
-/// Time for which a peer without a founding counts as still joining. Its contacts may be slow, or start later, and
-/// may well belong to this network.
+/// Time for which a peer without a founding counts as still joining. Its contacts may be slow, or
+/// start later, and may well belong to this network.
 const JOINING_TIME: Duration = Duration::from_secs(60);
 /// Interval of the warnings about an address that this peer names.
 const WARN_AGAIN: Duration = Duration::from_secs(60);
@@ -42,8 +43,10 @@ const WARN_AGAIN: Duration = Duration::from_secs(60);
 /// An address at which another network has answered.
 #[derive(Clone, Copy, Debug)]
 struct Apart {
-    /// The incarnation of the last member there. A later one shows that the address is this network's again.
+    /// The incarnation of the last member there. A later one shows that the address is this
+    /// network's again.
     last_run: Option<Incarnation>,
+    /// The first founding of the other network. None if it has none yet, or has other settings.
     founding: Option<Founding>,
     /// Whether the process there has another `--network`, or seeds.
     has_other_settings: bool,
@@ -53,7 +56,8 @@ struct Apart {
 /// The state of the warning about an address.
 #[derive(Clone, Copy, Debug)]
 enum Warning {
-    /// The peer there has had no founding since this time. Only a further refusal can lead to a warning.
+    /// The peer there has had no founding since this time. Only a further refusal can lead to a
+    /// warning.
     Joining(Time),
     Due(Time),
     Logged,
@@ -68,20 +72,32 @@ impl Apart {
     }
 }
 
+/// The store of this peer's network just before a join with another network.
+#[derive(Debug)]
+struct Past {
+    /// The replicas that had written.
+    writers: SortedSet<Replica>,
+    /// The time until which they are compared with the contexts of new neighbours. A join opens
+    /// many links at once, and any may bring the founding first.
+    until: Time,
+}
+
+/// What this peer knows about other networks at the addresses of its members and contacts.
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     redials: RateLimit,
     apart: SortedMap<Addr, Apart>,
     /// Whether the last records had a founding of another network.
     has_joined: bool,
-    /// The replicas that had written before the last join, and until when they are compared with the
-    /// contexts of new neighbours. A join opens many links at once, and any may bring the founding first.
-    past: Option<(SortedSet<Replica>, Time)>,
+    past: Option<Past>,
 }
 
 impl Strangers {
-    /// Handles a failed dial, and takes in former members that have lost their data. Returns the error
-    /// that the dial ends with: `Garbage` if the member that this peer knows does not run there any more.
+    /// Handles a failed dial. If a peer of another network has refused it, decides whether the two
+    /// networks join or stay apart. `is_named` finds this peer's contacts.
+    ///
+    /// Returns the error that the dial ends with: `Garbage` if the member that this peer knows does
+    /// not run there any more.
     pub fn dial_failed(
         &mut self,
         cx: &mut Context,
@@ -90,42 +106,84 @@ impl Strangers {
         failure: OpenFailure,
     ) -> OpenError {
         let (peer, _) = dial.to();
-        self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
+        self.forget_regained(cx);
+
         let origin = match failure {
             OpenFailure::Stranger(origin) if !peer.is_of_name() => origin,
-            failure => return self.failed_otherwise(cx, dial, failure.into_error()),
+            failure => return self.failed_otherwise(cx, peer, failure.into_error()),
         };
+
+        // The refusal has the founding of the other network, if there is one, and the addresses
+        // that the refusing peer knows.
         let (founding, known) = match &origin {
+            // That peer has just started, and still waits for its own contacts.
             Origin::Undecided => return OpenError::Garbage,
             Origin::Blank { known } => (None, known),
             Origin::Founded { founding, known } => (Some(*founding), known),
         };
-        let is_ours = |address: &Addr| {
-            let is_taken = self.apart.get(address).is_some_and(|apart| apart.founding != founding);
-            (last_run(cx, address).is_some() || is_named(address))
-                && (!is_taken || *address == peer)
-        };
-        let is_younger = founding.is_none_or(|theirs| {
-            // An earlier release does not list its members, so only a peer that names it may judge.
-            let is_listed = known.contains(&peer) || is_named(&peer);
-            cx.lineage.foundings().next() < Some(theirs) && is_ours(&theirs.by) && is_listed
-        });
-        if !(is_younger && known.iter().all(is_ours) || cx.lineage.is_invited(&peer)) {
+
+        // The networks join if the other one consists of former members, or if an operator has
+        // named its peer.
+        let should_join = self.are_former_members(cx, is_named, peer, founding, known)
+            || cx.lineage.is_invited(&peer);
+        if !should_join {
             self.keep_apart(cx, peer, founding, false);
-        } else if cx.own.is_registered()
-            && !cx.own.is_leaving()
-            && self.redials.allows(cx.now(), REDIALS_A_MINUTE)
-        {
+            return OpenError::Garbage;
+        }
+
+        // The second dial requests to be accepted although the networks differ.
+        let is_member = cx.own.is_registered() && !cx.own.is_leaving();
+        if is_member && self.redials.allows(cx.now(), REDIALS_A_MINUTE) {
             cx.call_to_join(peer);
         }
         OpenError::Garbage
     }
 
-    fn failed_otherwise(&mut self, cx: &Context, dial: Dial, error: OpenError) -> OpenError {
-        let (peer, _) = dial.to();
+    /// Whether the network of `peer` is taken for members of this one that have restarted without
+    /// their data. It has to be the younger network, and to know no address that this one does not
+    /// know.
+    ///
+    /// `founding` is the first one of that network, and `known` are the addresses that `peer`
+    /// knows.
+    fn are_former_members(
+        &self,
+        cx: &Context,
+        is_named: impl Fn(&Addr) -> bool,
+        peer: Addr,
+        founding: Option<Founding>,
+        known: &[Addr],
+    ) -> bool {
+        // This network knows its present and former members, and its contacts. An address at which
+        // a third network has answered does not count.
+        let is_ours = |address: &Addr| {
+            let is_known = last_run(cx, address).is_some() || is_named(address);
+            let has_third_network = *address != peer
+                && self.apart.get(address).is_some_and(|apart| apart.founding != founding);
+            is_known && !has_third_network
+        };
+
+        // A peer without a founding counts as the younger network.
+        if let Some(theirs) = founding {
+            let is_younger = cx.lineage.foundings().next() < Some(theirs);
+            // An earlier release does not list its members, so only a peer that names it may judge.
+            let may_judge = known.contains(&peer) || is_named(&peer);
+            if !is_younger || !may_judge || !is_ours(&theirs.by) {
+                return false;
+            }
+        }
+
+        known.iter().all(is_ours)
+    }
+
+    /// Handles a failed dial that has brought no origin. Returns the same error.
+    fn failed_otherwise(&mut self, cx: &Context, peer: Addr, error: OpenError) -> OpenError {
         match &error {
+            // No process runs there, so no other network has the address.
             OpenError::Unreachable => self.forget(&peer),
-            OpenError::Refused(it) if matches!(it.reason, Refused::Network | Refused::SeedList) => {
+            // The process there has another `--network`, or seeds.
+            OpenError::Refused(refusal)
+                if matches!(refusal.reason, Refused::Network | Refused::SeedList) =>
+            {
                 self.keep_apart(cx, peer, None, true);
             }
             _ => {}
@@ -133,6 +191,7 @@ impl Strangers {
         error
     }
 
+    /// Notes that another network has answered at the address `peer`, and plans a warning about it.
     fn keep_apart(
         &mut self,
         cx: &Context,
@@ -140,16 +199,29 @@ impl Strangers {
         founding: Option<Founding>,
         has_other_settings: bool,
     ) {
-        let (now, is_blank) = (cx.now(), founding.is_none() && !has_other_settings);
-        let warning =
-            match self.apart.get(&peer).map_or(Warning::Joining(now), |apart| apart.warning) {
-                Warning::Joining(since) if !is_blank || now.since(since) >= JOINING_TIME => {
-                    Warning::Due(now + WARN_AFTER)
-                }
-                warning => warning,
-            };
+        let now = cx.now();
+        let mut warning =
+            self.apart.get(&peer).map_or(Warning::Joining(now), |apart| apart.warning);
+
+        // A peer without a founding may still be joining this network, so it gets time before a
+        // warning. Even then the warning waits a moment, because another member may join the two
+        // networks.
+        if let Warning::Joining(since) = warning {
+            let is_blank = founding.is_none() && !has_other_settings;
+            let may_be_joining = is_blank && now.since(since) < JOINING_TIME;
+            if !may_be_joining {
+                warning = Warning::Due(now + WARN_AFTER);
+            }
+        }
+
         let last_run = last_run(cx, &peer);
         self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warning });
+    }
+
+    /// Forgets the other network at each address whose record has changed its incarnation, as when
+    /// a member runs there again.
+    fn forget_regained(&mut self, cx: &Context) {
+        self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
     }
 
     /// Notes that no other network is at this address.
@@ -167,14 +239,20 @@ impl Strangers {
         self.apart.values().filter_map(Apart::warn_at).min()
     }
 
-    /// Warns once of each address that another network has taken, and again and again of a named one.
+    /// Warns once of each address that another network has taken, and again and again of a named
+    /// one.
     pub fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
         let now = cx.now();
-        self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
-        let is_due = |apart: &Apart| apart.warn_at().is_some_and(|at| at <= now);
-        for (peer, apart) in self.apart.iter_mut().filter(|(_, apart)| is_due(apart)) {
+        self.forget_regained(cx);
+
+        for (peer, apart) in self.apart.iter_mut() {
+            let is_due = apart.warn_at().is_some_and(|at| at <= now);
+            if !is_due {
+                continue;
+            }
             apart.warning =
                 if is_named(peer) { Warning::Due(now + WARN_AGAIN) } else { Warning::Logged };
+
             let advice = if apart.has_other_settings {
                 advice::OTHER_SETTINGS
             } else {
@@ -185,53 +263,74 @@ impl Strangers {
         }
     }
 
-    /// Adopts the foundings that a neighbour has sent, and forwards the new ones.
+    /// Adopts the foundings that a neighbour has sent, and forwards the new ones. Foundings
+    /// identify a network, and two networks that have joined have those of both.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         let theirs: SortedSet<Founding> =
             foundings.into_iter().filter(|founding| founding.by.is_for_peers()).collect();
         let had_network = cx.lineage.foundings().next().is_some();
-        let mut new: Vec<Founding> =
-            theirs.into_iter().filter(|founding| cx.lineage.add(*founding)).collect();
+
+        // The number of foundings is limited, so adding one may push out another that was just
+        // added.
+        let mut new = Vec::new();
+        for founding in theirs {
+            if cx.lineage.add(founding) {
+                new.push(founding);
+            }
+        }
         new.retain(|founding| cx.lineage.foundings().any(|kept| kept == *founding));
         if new.is_empty() {
             return;
         }
-        self.has_joined |= had_network;
-        if !had_network {
+
+        // Either two networks have joined, or this peer has found its first one.
+        if had_network {
+            self.has_joined = true;
+        } else {
             cx.lineage.renew_invitations(&cx.members);
         }
+
         let mut links = cx.links();
         links.retain(|other| *other != conn);
         cx.turn().send_many(links, Envelope::members(Members::Changed(Vec::new()), new));
     }
 
     /// Notes the writes of this peer's network, if the last records have joined it with another. No
-    /// write of the other network has arrived yet, because its foundings travel first. `ours` are the
-    /// contexts of this store, and of the neighbours from which it fetches.
+    /// write of the other network has arrived yet, because its foundings travel first. `ours` are
+    /// the contexts of this store, and of the neighbours from which it fetches.
     pub(super) fn note_past<'a>(
         &mut self,
         cx: &Context,
         ours: impl Iterator<Item = &'a VersionVector>,
     ) {
-        self.past.take_if(|(_, until)| *until <= cx.now());
-        if std::mem::take(&mut self.has_joined) && self.past.is_none() {
-            let writers = ours.flat_map(VersionVector::iter).map(|(replica, _)| replica.clone());
+        self.past.take_if(|past| past.until <= cx.now());
+
+        let has_joined = std::mem::take(&mut self.has_joined);
+        if !has_joined || self.past.is_some() {
+            return;
+        }
+
+        let writers: SortedSet<Replica> =
+            ours.flat_map(VersionVector::iter).map(|(replica, _)| replica.clone()).collect();
+        if !writers.is_empty() {
             let until = cx.now() + cx.config.detection.suspect_timeout;
-            self.past = Some((writers.collect::<SortedSet<_>>(), until))
-                .filter(|(writers, _)| !writers.is_empty());
+            self.past = Some(Past { writers, until });
         }
     }
 
-    /// Warns if a neighbour's store has writes, but none of those that this network had before a join.
+    /// Warns if a neighbour's store has writes, but none of those that this network had before a
+    /// join.
     pub(super) fn compare_pasts(&mut self, cx: &mut Context, peer: Addr, theirs: &VersionVector) {
-        let differs = |(ours, _): &mut (SortedSet<Replica>, Time)| {
-            !theirs.is_empty() && !theirs.iter().any(|(replica, _)| ours.contains(replica))
-        };
-        if self.past.take_if(differs).is_some() {
-            let advice = advice::NETWORKS_JOINED;
-            let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
-            cx.turn().note(Severity::Warn, "stores with different pasts joined", keys);
+        let Some(past) = &self.past else { return };
+        let has_common_writer = theirs.iter().any(|(replica, _)| past.writers.contains(replica));
+        if theirs.is_empty() || has_common_writer {
+            return;
         }
+
+        // Each join causes one warning at most.
+        self.past = None;
+        let keys = vec![("peer", peer.to_string()), ("advice", advice::NETWORKS_JOINED.to_owned())];
+        cx.turn().note(Severity::Warn, "stores with different pasts joined", keys);
     }
 }
 
@@ -250,38 +349,52 @@ pub fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
     let Some(Introduction { joins, foundings, .. }) = &hello.introduction else {
         return false;
     };
+
+    // A caller without a founding belongs to no network yet.
+    let may_join = *joins || foundings.is_empty() || cx.lineage.is_invited(&hello.from);
     // Peers of earlier releases forward no foundings, so two members may have none in common.
     let is_listed =
         cx.members.get(&hello.from).is_some_and(|record| record.incarnation == hello.incarnation);
-    !(*joins
-        || foundings.is_empty()
-        || is_listed
-        || cx.lineage.is_invited(&hello.from)
-        || cx.lineage.foundings().any(|ours| foundings.contains(&ours.fingerprint())))
+    if may_join || is_listed {
+        return false;
+    }
+
+    !cx.lineage.foundings().any(|ours| foundings.contains(&ours.fingerprint()))
 }
 
-/// The origin with which this peer refuses a stranger. None if this peer is alone and empty, so that
+/// The description of its network with which this peer refuses a caller of another network. From it
+/// the caller decides whether the two networks join. None if this peer is alone and empty, so that
 /// any network may take it in.
-/// `named` are its contacts, and `is_waiting` is set while their first answers are due.
+///
+/// `named` are this peer's contacts, and `is_waiting` is set while their first answers are due.
 pub(super) fn origin(
     cx: &Context,
     store: &StoreState,
     named: impl Iterator<Item = Addr>,
     is_waiting: bool,
 ) -> Option<Origin> {
+    // Only a few addresses fit. This peer comes first, then its contacts, the living members, and
+    // the former ones.
     let me = cx.me();
+    let members = cx.members.members().chain(cx.members.iter()).map(|(peer, _)| *peer);
+    let all = [me].into_iter().chain(named).chain(members);
+    let mut listed = SortedSet::new();
+    let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
+
+    // A founding counts only if this peer has writes, or has been in a network with another peer.
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
-    let members = cx.members.members().chain(cx.members.iter()).map(|(peer, _)| *peer);
-    let mut listed = SortedSet::new();
-    let all = [me].into_iter().chain(named).chain(members);
-    let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
-    match cx.lineage.foundings().next() {
-        Some(founding) if has_past => Some(Origin::Founded { founding, known }),
-        _ if known == [me] => None,
-        _ if is_waiting => Some(Origin::Undecided),
-        _ => Some(Origin::Blank { known }),
+    if has_past && let Some(founding) = cx.lineage.foundings().next() {
+        return Some(Origin::Founded { founding, known });
+    }
+
+    if known == [me] {
+        None
+    } else if is_waiting {
+        Some(Origin::Undecided)
+    } else {
+        Some(Origin::Blank { known })
     }
 }
 
