@@ -54,8 +54,8 @@ const NEWCOMER_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of ranks drawn for one link. If none fits, any other member is taken. That
 /// happens only if nearly all members are linked already.
 const RANK_DRAWS: usize = 64;
-/// Number of blocked older neighbours at which a peer stops looking for one that is not. It leaves room for the links of
-/// others if nearly all disks are full.
+/// Number of blocked older neighbours at which a peer stops looking for one that is not. It leaves
+/// room for the links of others if nearly all disks are full.
 const MAX_BLOCKED: usize = 32;
 /// Timeout for a member that has left to close its link. A leave usually takes less.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -75,15 +75,26 @@ enum Timer {
     NearSearch,
 }
 
+/// The links with one member that have broken soon after they opened.
+#[derive(Clone, Copy, Debug)]
+struct BriefLinks {
+    /// Number of consecutive early breaks.
+    count: u32,
+    /// When that count expires.
+    until: Time,
+    /// The member's incarnation at the last break.
+    incarnation: Incarnation,
+}
+
 /// The links of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
+    /// Whether this peer has ever had a link.
     had_links: bool,
     /// Members in their dial cooldown, and when each cooldown ends.
     avoided: SortedMap<Addr, Time>,
-    /// Members with flapping links: the number of consecutive early breaks, when that count
-    /// expires, and the incarnation at the last break.
-    brief: SortedMap<Addr, (u32, Time, Incarnation)>,
+    /// Members with flapping links.
+    brief: SortedMap<Addr, BriefLinks>,
     near: NearSearch,
     timers: Timers<Timer>,
 }
@@ -109,70 +120,76 @@ impl Overlay {
 
     // Opening and closing links.
 
-    /// Returns why this peer refuses a requested link, and which other peers it suggests. At
-    /// `max_links`, a calling member may evict a neighbour that is not a member.
+    /// Decides on a caller's request for a link. Returns None to accept it, or else the reason for
+    /// the refusal and other peers that the caller may try. At `max_links`, a calling member may
+    /// evict a neighbour that is not a member.
     pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
         let plain = |reason| Some((reason, Vec::new()));
         if cx.own.is_leaving() {
             return plain(Refused::Leaving);
         }
+
+        // Without seeds, accept the link even from a past member. The caller then receives its own
+        // dead record over the link, and raises its incarnation.
         let is_gone = cx.members.get(&hello.from).is_some_and(|record| {
             record.status != Status::Alive && record.incarnation >= hello.incarnation
         });
-        // Without seeds, accept the link even from a past member. The caller then receives its own
-        // dead record over the link, and raises its incarnation.
         if is_gone && !cx.peers_decide() {
             return plain(Refused::NotMember);
         }
+
+        // A member whose links keep breaking at once gets none for a while.
         if self.is_brief(cx.now(), &hello.from, hello.incarnation) {
             cx.turn().over_limit(Limit::Brief, Some(hello.from));
             return plain(Refused::Full);
         }
+
         // If both sides dial at once, the link that the smaller address opened stays.
         if cx.connections.is_dialling(Dial::Link(hello.from)) && cx.me() < hello.from {
             return plain(Refused::AlreadyLinked);
         }
+
+        // A second link usually means that the caller lost the first. But the caller could be
+        // an impostor, so keep a recently active link unless the incarnation is higher.
         if let Some(neighbour) = cx.neighbours.get(&hello.from) {
-            // A second link usually means that the caller lost the first. But the caller could be
-            // an impostor, so keep a recently active link unless the incarnation is higher.
             let is_fresh = cx.now().since(neighbour.heard) < cx.config.detection.ping_interval * 2;
             if is_fresh && hello.incarnation <= neighbour.incarnation {
                 return plain(Refused::AlreadyLinked);
             }
             return None;
         }
-        if cx.neighbours.len() >= cx.config.topology.max_links && !self.make_room(cx, hello) {
-            let all: Vec<Addr> = cx.neighbours.keys().copied().collect();
-            let many = Bound::Referrals.applied_to(all.len(), MAX_ALTERNATIVES);
-            let others = sample(&mut cx.rng, all.len(), many).into_iter();
-            return Some((
-                Refused::Full,
-                others.filter_map(|index| all.get(index).copied()).collect(),
-            ));
+
+        let is_full = cx.neighbours.len() >= cx.config.topology.max_links;
+        if is_full && !self.make_room(cx, hello) {
+            return Some((Refused::Full, draw_referrals(cx)));
         }
         None
     }
 
-    /// Makes room for a member by evicting the neighbour that has been unregistered longest.
-    /// Returns false if none is evicted. The caller could be an impostor, so newcomers are
-    /// protected for `NEWCOMER_TIME`, and an outdated incarnation evicts no one.
+    /// Makes room for a calling member by evicting the neighbour that has been unregistered
+    /// longest. Returns false if none is evicted.
     fn make_room(&mut self, cx: &mut Context, hello: &Hello) -> bool {
+        // The caller could be an impostor. So an outdated incarnation evicts no neighbour, and
+        // newcomers are protected for `NEWCOMER_TIME`.
         let record = cx.members.alive(&hello.from);
-        let is_present = record.is_some_and(|record| record.incarnation <= hello.incarnation);
+        let is_member = record.is_some_and(|record| record.incarnation <= hello.incarnation);
+        if !is_member {
+            return false;
+        }
+
         let unregistered = cx.neighbours.iter().filter(|(peer, neighbour)| {
             cx.now().since(neighbour.unregistered_since) >= NEWCOMER_TIME
                 && cx.members.get(peer).is_none()
         });
         let longest = unregistered.min_by_key(|(_, neighbour)| neighbour.unregistered_since);
-        let peer = match longest {
-            Some((peer, _)) if is_present => *peer,
-            _ => return false,
-        };
+        let Some((&peer, _)) = longest else { return false };
+
         self.unlink(cx, peer);
         true
     }
 
-    /// Adds a link, which either side may have opened.
+    /// Adds a link, which either side may have opened. Reports it to the log, to the application
+    /// and to the other parts.
     pub fn link_up(
         &mut self,
         cx: &mut Context,
@@ -180,30 +197,33 @@ impl Overlay {
         MemberId { peer, incarnation }: MemberId,
         opened_here: bool,
     ) {
-        // The other side has lost the old link, and this side has not noticed that yet.
+        // If there is a link already, the other side has lost it, and this side has not noticed
+        // that yet.
         if let Some(old) = self.remove(cx, peer) {
             cx.connections.remove(old.conn);
             cx.turn().close(old.conn);
             cx.report(PeerEvent::LinkReplaced(Remote { conn: old.conn, addr: peer }));
         }
-        self.had_links = true;
-        let now = cx.now();
-        cx.neighbours.edit().insert(
-            peer,
-            Neighbour {
-                conn,
-                incarnation,
-                heard: now,
-                unregistered_since: now,
-                opened_here,
-                is_hanging: false,
-                is_blocked: false,
-                is_near_link: false,
-                measured: RoundTrip::default(),
-            },
-        );
+
+        let neighbour = Neighbour {
+            conn,
+            incarnation,
+            heard: cx.now(),
+            unregistered_since: cx.now(),
+            opened_here,
+            is_hanging: false,
+            is_blocked: false,
+            is_near_link: false,
+            measured: RoundTrip::default(),
+        };
+        cx.neighbours.edit().insert(peer, neighbour);
         cx.connections.insert(conn, Session::Neighbour(peer));
-        let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
+        self.had_links = true;
+
+        // Lines about peers that are no members are rate-limited, because those can connect any
+        // number of times.
+        let degree = cx.neighbours.len();
+        let is_logged = cx.allow_line_about(&peer);
         cx.turn().log(Event::NeighbourUp { peer, degree }.aside_unless(is_logged));
         cx.turn().reply(ToHost::Neighbour { peer, is_up: true });
         cx.report(PeerEvent::LinkUp { link: Remote { conn, addr: peer }, opened_here });
@@ -214,7 +234,9 @@ impl Overlay {
     fn remove(&mut self, cx: &mut Context, peer: Addr) -> Option<Neighbour> {
         let old = cx.neighbours.edit().remove(&peer)?;
         self.timers.cancel(&Timer::Farewell(peer));
-        let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
+
+        let degree = cx.neighbours.len();
+        let is_logged = cx.allow_line_about(&peer);
         cx.turn().log(Event::NeighbourDown { peer, degree }.aside_unless(is_logged));
         cx.turn().reply(ToHost::Neighbour { peer, is_up: false });
         Some(old)
@@ -222,32 +244,23 @@ impl Overlay {
 
     /// Handles the end of a link. `unexpected` is set if the connection broke without a `Parting`
     /// message, and the peer has not announced its leave.
-    pub fn link_down(
-        &mut self,
-        cx: &mut Context,
-        Remote { conn, addr: peer }: Remote,
-        unexpected: bool,
-    ) {
-        if cx.neighbours.get(&peer).is_none_or(|neighbour| neighbour.conn != conn) {
+    pub fn link_down(&mut self, cx: &mut Context, link: Remote, unexpected: bool) {
+        // The connection may have been replaced by a newer link with the same peer.
+        if cx.neighbours.get(&link.addr).is_none_or(|neighbour| neighbour.conn != link.conn) {
             return;
         }
-        let Some(old) = self.remove(cx, peer) else { return };
-        let (incarnation, since) = (old.incarnation, old.unregistered_since);
-        let link = Remote { conn, addr: peer };
-        cx.report(PeerEvent::LinkDown { link, incarnation, since, unexpected });
+
+        let Some(old) = self.remove(cx, link.addr) else { return };
+        let since = old.unregistered_since;
+        cx.report(PeerEvent::LinkDown { link, incarnation: old.incarnation, since, unexpected });
     }
 
     /// Keeps a member from being dialled after its link broke, until the failure detector has
-    /// probed it.
-    pub fn link_lost(
-        &mut self,
-        cx: &Context,
-        MemberId { peer, incarnation }: MemberId,
-        since: Time,
-    ) {
-        if cx.members.alive(&peer).is_some() {
-            self.avoid(cx.now(), peer);
-            self.count_broken(cx.now(), MemberId { peer, incarnation }, since);
+    /// probed it. `since` is the time at which that link came up.
+    pub fn link_lost(&mut self, cx: &Context, member: MemberId, since: Time) {
+        if cx.members.alive(&member.peer).is_some() {
+            self.avoid(cx.now(), member.peer);
+            self.count_broken(cx.now(), member, since);
         }
     }
 
@@ -272,12 +285,12 @@ impl Overlay {
     /// Closes links to neighbours that are not members although they had enough time to register.
     /// Otherwise processes that never register could use up all `max_links` slots.
     pub fn unlink_unregistered(&mut self, cx: &mut Context) {
-        let is_unregistered = |(peer, neighbour): &(&Addr, &Neighbour)| {
+        let unregistered = cx.neighbours.iter().filter(|(peer, neighbour)| {
             cx.now().since(neighbour.unregistered_since) > REGISTRATION_TIME
                 && cx.members.alive(peer).is_none()
-        };
-        let unregistered: Vec<Addr> =
-            cx.neighbours.iter().filter(is_unregistered).map(|(peer, _)| *peer).collect();
+        });
+        let unregistered: Vec<Addr> = unregistered.map(|(peer, _)| *peer).collect();
+
         for peer in unregistered {
             let keys =
                 vec![("from", peer.to_string()), ("reason", "it has not registered".to_owned())];
@@ -291,6 +304,7 @@ impl Overlay {
     pub fn member_gone(&mut self, cx: &mut Context, peer: Addr, record: &Record) {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
+
         if neighbour.incarnation > record.incarnation {
             // The neighbour claims a later incarnation, so give it a newcomer's time to register.
             neighbour.unregistered_since = now;
@@ -326,11 +340,9 @@ impl Overlay {
 
     /// Closes the link to a neighbour that has left and did not close it in time.
     fn farewell_over(&mut self, cx: &mut Context, peer: Addr) {
-        let record = cx.members.get(&peer).filter(|record| record.status == Status::Left);
-        let is_over = |neighbour: &Neighbour| {
-            record.is_some_and(|record| neighbour.incarnation <= record.incarnation)
-        };
-        if cx.neighbours.get(&peer).is_some_and(is_over) {
+        let Some(record) = cx.members.get(&peer) else { return };
+        let Some(neighbour) = cx.neighbours.get(&peer) else { return };
+        if record.status == Status::Left && neighbour.incarnation <= record.incarnation {
             self.unlink(cx, peer);
         }
     }
@@ -340,11 +352,13 @@ impl Overlay {
     pub fn refuted(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
+
         // Ignore an implausibly large jump. Compare with the neighbour's previous incarnation, not
         // with this peer's clock, which may be wrong.
         if incarnation.saturating_sub(neighbour.incarnation) <= MAX_RISE_MILLIS {
             neighbour.incarnation = neighbour.incarnation.max(incarnation);
         }
+
         if now.since(neighbour.heard) >= cx.config.detection.suspect_timeout {
             self.unlink(cx, peer);
         }
@@ -355,18 +369,22 @@ impl Overlay {
     /// Notes that a message of a neighbour has arrived.
     pub fn mark_heard(&mut self, cx: &mut Context, peer: &Addr) {
         let now = cx.now();
-        if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
-            neighbour.heard = now;
-            if std::mem::take(&mut neighbour.is_hanging) {
-                cx.report(PeerEvent::PathChanged);
-            }
+        let Some(neighbour) = cx.neighbours.edit().get_mut(peer) else { return };
+        neighbour.heard = now;
+
+        // The neighbour can be the gossip parent again.
+        if neighbour.is_hanging {
+            neighbour.is_hanging = false;
+            cx.report(PeerEvent::PathChanged);
         }
     }
 
     /// Restarts the silence of all neighbours, because this process could not receive.
     pub fn mark_all_heard(&mut self, cx: &mut Context) {
         let now = cx.now();
-        cx.neighbours.edit().values_mut().for_each(|neighbour| neighbour.heard = now);
+        for neighbour in cx.neighbours.edit().values_mut() {
+            neighbour.heard = now;
+        }
     }
 
     /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
@@ -388,11 +406,17 @@ impl Overlay {
 
     // Distances.
 
+    /// Stores the measurements of a link. Reports `DistanceChanged` if its distance has become
+    /// known, or has changed.
     pub fn set_round_trip(&mut self, cx: &mut Context, peer: Addr, measured: RoundTrip) {
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
-        let (before, after) =
-            (std::mem::replace(&mut neighbour.measured, measured).distance(), measured.distance());
-        if before != after && (before.is_none() || before.max(after) >= Some(LOCAL)) {
+        let before = neighbour.measured.distance();
+        let after = measured.distance();
+        neighbour.measured = measured;
+
+        // A change among local round trips mostly shows how busy the two machines are.
+        let is_significant = before.is_none() || before.max(after) >= Some(LOCAL);
+        if before != after && is_significant {
             cx.report(PeerEvent::DistanceChanged);
         }
     }
@@ -406,16 +430,25 @@ impl Overlay {
     /// Searches for a near link if one is needed, and closes one that is not.
     fn keep_near_link(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if let Some(peer) = near::needless_link(cx) {
-            return self.unlink(cx, peer);
+            self.unlink(cx, peer);
+            return;
         }
+
+        // The candidates come in batches, and no batch comes while a probe is under way. So the
+        // loop goes on only if no member of a batch was probed.
         self.near.begin(cx);
-        while let peers @ [_, ..] = &self.near.take_candidates()[..] {
-            for peer in peers.iter().rev() {
-                if self.has_room_for(cx, detector, peer) {
-                    self.near.probe(cx, *peer);
+        loop {
+            let batch = self.near.take_candidates();
+            if batch.is_empty() {
+                break;
+            }
+            for peer in batch.into_iter().rev() {
+                if self.has_room_for(cx, detector, &peer) {
+                    self.near.probe(cx, peer);
                 }
             }
         }
+
         self.plan_near_search(cx);
     }
 
@@ -451,22 +484,26 @@ impl Overlay {
         self.avoided.insert(peer, now + AVOID);
     }
 
-    /// Counts a broken link, if it had been up only for a short time.
+    /// Counts a broken link, if it had been up only for a short time `since` it opened. A link that
+    /// has lasted resets the count.
     fn count_broken(&mut self, now: Time, MemberId { peer, incarnation }: MemberId, since: Time) {
         if now.since(since) >= AVOID {
             self.brief.remove(&peer);
             return;
         }
-        let times = self.brief.get(&peer).map_or(0, |(times, ..)| *times);
-        self.brief.insert(peer, (times.saturating_add(1), now + AVOID, incarnation));
+
+        let earlier = self.brief.get(&peer).map_or(0, |brief| brief.count);
+        let brief =
+            BriefLinks { count: earlier.saturating_add(1), until: now + AVOID, incarnation };
+        self.brief.insert(peer, brief);
     }
 
     /// Whether the links with a member keep breaking shortly after they open.
     fn is_brief(&self, now: Time, peer: &Addr, incarnation: Incarnation) -> bool {
-        self.brief.get(peer).is_some_and(|(times, until, last)| {
-            let most = if incarnation > *last { MAX_BRIEF_RESTARTS } else { MAX_BRIEF_LINKS };
-            *times >= most && *until > now
-        })
+        let Some(brief) = self.brief.get(peer) else { return false };
+        let has_restarted = incarnation > brief.incarnation;
+        let limit = if has_restarted { MAX_BRIEF_RESTARTS } else { MAX_BRIEF_LINKS };
+        brief.count >= limit && brief.until > now
     }
 
     /// Allows a member to be dialled again, because it has answered.
@@ -481,9 +518,10 @@ impl Overlay {
 
     fn forget_avoided(&mut self, now: Time) {
         self.avoided.retain(|_, until| *until > now);
-        self.brief.retain(|_, (_, until, _)| *until > now);
+        self.brief.retain(|_, brief| brief.until > now);
     }
 
+    /// Whether `peer` is another member that this peer may dial for a new link now.
     fn may_link(&self, cx: &Context, detector: &FailureDetector, peer: &Addr) -> bool {
         *peer != cx.me()
             && cx.members.alive(peer).is_some()
@@ -494,197 +532,113 @@ impl Overlay {
             && !self.is_avoided(cx.now(), peer)
     }
 
-    /// The number of older neighbours, unless data arrives through one of them. Each peer looks for such a neighbour, so
-    /// the healthy peers are connected among themselves, however many others hang, limp or take no writes.
-    fn older_dead_ends(cx: &Context) -> Option<usize> {
-        let mine = seniority(&cx.members, &cx.me());
-        let own = cx.slow_members.of(cx.now(), &cx.me());
-        let is_beside_slow = || {
-            cx.neighbours.keys().any(|peer| cx.is_slow(peer))
-                && !cx.slow_members.do_most_lag(cx.now(), cx.members.size())
-        };
-        // A neighbour may limp without noticing it. The suspicion is worth one further link.
-        let limps = |peer, measured: RoundTrip, count| {
-            let may_try = count < cx.config.topology.links;
-            if !own.sync.is_zero() {
-                // If all disks are slow, each peer would link to all others.
-                false
-            } else if !own.lag.is_zero() {
-                may_try && cx.lags_alone()
-            } else {
-                // A newcomer cannot tell a queue from a distance yet.
-                let has_queue = cx.is_starting || measured.has_queue();
-                cx.is_slow(peer) || may_try && has_queue && is_beside_slow()
-            }
-        };
-        let mut count = 0;
-        for (peer, neighbour) in cx.neighbours.iter() {
-            if seniority(&cx.members, peer) < mine {
-                let is_blocked = neighbour.is_blocked && !cx.is_blocked && count < MAX_BLOCKED;
-                if !neighbour.is_hanging && !is_blocked && !limps(peer, neighbour.measured, count) {
-                    return None;
-                }
-                count += 1;
-            }
-        }
-        Some(count)
-    }
-
-    /// Number of links to dial, in addition to those that are being opened. A peer opens `--links`
-    /// links to older members. This matches the model in the module docs, and gives every peer at
-    /// least that degree.
-    fn wanted(&self, cx: &Context) -> usize {
-        let members = &cx.members;
-        let opened =
-            cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
-        let dead_ends = Self::older_dead_ends(cx);
-        let has_older = dead_ends.is_none();
-        if opened >= cx.config.topology.links && has_older {
-            // Fast path: usually no link is missing, so skip the scan of the members.
-            return 0;
-        }
-        let (links, max_links) = (cx.config.topology.links, cx.config.topology.max_links);
-        let older = older(members, &cx.me(), links.max(dead_ends.unwrap_or(0) + 1));
-        let others = members.size().saturating_sub(1);
-        let by_model = older.min(links).saturating_sub(opened);
-        let by_degree = links.min(others).saturating_sub(cx.neighbours.len());
-        // A peer without an older neighbour would be the root of a separate tree.
-        let by_tree = usize::from(dead_ends.is_some_and(|dead_ends| older > dead_ends));
-        let free = others.min(max_links).saturating_sub(cx.neighbours.len());
-        by_model
-            .max(by_degree)
-            .max(by_tree)
-            .min(free)
-            .saturating_sub(cx.connections.dialled_links())
-    }
-
-    /// Picks a member for which `may_link` holds: Zipf-distributed by rank, or uniformly if
-    /// `uniform`.
-    fn draw(
-        &self,
-        cx: &Context,
-        rng: &mut SmallRng,
-        uniform: bool,
-        may_link: impl Fn(&Addr) -> bool,
-    ) -> Option<Addr> {
-        let ranking = cx.members.ranking();
-        let mine = ranking.rank(&seniority(&cx.members, &cx.me()));
-        // A peer without an older neighbour links with an older member first, as a newcomer does.
-        // So does a peer that has all its links, and only dead ends among the older ones.
-        let has_links = cx.neighbours.len() >= cx.config.topology.links;
-        let needs_older = |rank: &usize| {
-            Self::older_dead_ends(cx).is_some_and(|ends| ends < *rank && (ends == 0 || has_links))
-        };
-        let older = mine.filter(needs_older);
-        let choice = older.unwrap_or(ranking.len());
-        let mine = mine.filter(|rank| *rank < choice);
-        let others = choice - usize::from(mine.is_some());
-        let other = |rank: usize| {
-            let rank = rank + usize::from(mine.is_some_and(|mine| mine <= rank));
-            ranking.get(rank).map(|(_, peer)| peer)
-        };
-        let beta = 1.0 / (cx.config.topology.exponent - 1.0);
-        let zipf = Zipf::new(others as f64, beta).ok()?;
-        let mut tried = SortedSet::new();
-        for _ in 0..RANK_DRAWS {
-            // Ranks count from 1. The cast saturates, so a rank that is too great does no harm.
-            let rank = if uniform {
-                rng.random_range(0..others)
-            } else {
-                (zipf.sample(rng) as usize).saturating_sub(1)
-            };
-            let Some(peer) = other(rank) else { continue };
-            if tried.insert(peer) && may_link(&peer) {
-                return Some(peer);
-            }
-        }
-        let left: Vec<Addr> = (0..others).filter_map(other).filter(|peer| may_link(peer)).collect();
-        let rank = rng.random_range(0..left.len().max(1));
-        left.get(rank).copied()
-    }
-
-    /// Dials one member for each missing link.
+    /// Dials one member for each missing link. It is called whenever the links or the members
+    /// change, and by a timer while links are missing.
     pub fn fill(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if cx.own.is_leaving() || !cx.own.is_registered() {
             return;
         }
         self.forget_avoided(cx.now());
+
+        // Hub and full overlays choose their neighbours by age, without chance.
         if !cx.is_scale_free() {
             self.fill_in_order(cx, detector);
             return;
         }
+
+        // A link to a near member comes in addition to those that are drawn.
         self.keep_near_link(cx, detector);
-        let mut wanted = self.wanted(cx);
-        if wanted == 0 {
+        let missing = missing_links(cx);
+        if missing == 0 {
             return;
         }
+
         // A peer that lost all its links may have had them in one region. Picking one link
         // uniformly at random keeps the overlay connected when hubs die.
         let mut uniform = self.had_links && cx.neighbours.is_empty();
-        while wanted > 0 {
+        for _ in 0..missing {
+            // The draw borrows all of `cx`, so it advances a copy of the generator.
             let mut rng = cx.rng.clone();
-            let may_link = |peer: &Addr| self.may_link(cx, detector, peer);
-            let drawn = self.draw(cx, &mut rng, uniform, may_link);
+            let drawn =
+                draw_neighbour(cx, &mut rng, uniform, |peer| self.may_link(cx, detector, peer));
             cx.rng = rng;
+
             let Some(peer) = drawn else { break };
-            uniform = false;
             cx.dial(peer, Purpose::Link, Dial::Link(peer));
-            wanted -= 1;
+            uniform = false;
         }
-        if self.wanted(cx) > 0 {
-            let again = cx.jitter(FILL_AGAIN);
-            self.timers.set_if_unset(Timer::FillLinks, cx.now() + again);
+
+        // Too few members could be dialled now.
+        if missing_links(cx) > 0 {
+            self.fill_again_later(cx);
         }
+    }
+
+    fn fill_again_later(&mut self, cx: &mut Context) {
+        let pause = cx.jitter(FILL_AGAIN);
+        self.timers.set_if_unset(Timer::FillLinks, cx.now() + pause);
     }
 
     /// Maintains the links of a hub overlay (to the oldest reachable member) or a full overlay (to
-    /// all).
+    /// all members).
     fn fill_in_order(&mut self, cx: &mut Context, detector: &FailureDetector) {
-        let is_hub = cx.config.topology.overlay == Shape::Hub;
-        let may_link = |cx: &Context, peer: &Addr| self.may_link(cx, detector, peer);
+        // Dial only older members, the oldest first. Younger members dial this peer.
         let ranking = cx.members.ranking();
-        // Dial only older members. Younger members dial this peer.
-        let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
+        let members =
+            (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|(_, member)| member);
         let mut older: Vec<Addr> = members.take_while(|member| *member != cx.me()).collect();
-        // The oldest member is tried first, alone. If it cannot be reached, several are tried at a
-        // time, because the extent of the failure is unknown.
+
+        let is_hub = cx.config.topology.overlay == Shape::Hub;
         let mut at_once = usize::MAX;
         if is_hub {
-            let first = older.first().copied();
-            let linked = |peer: &Addr| cx.neighbours.contains_key(peer);
-            let best = older.iter().position(linked).unwrap_or(older.len());
-            older.truncate(best);
-            let is_first = first.is_some_and(|first| may_link(cx, &first));
-            at_once = if is_first { 1 } else { cx.config.topology.links };
-            at_once = at_once.saturating_sub(cx.connections.dialled_links());
-        }
-        let wanted: Vec<Addr> = older.into_iter().filter(|peer| may_link(cx, peer)).collect();
-        for peer in wanted.into_iter().take(at_once) {
-            cx.dial(peer, Purpose::Link, Dial::Link(peer));
-        }
-        let oldest = cx.oldest_neighbour().map(|(peer, _)| peer);
-        if is_hub && let Some(oldest) = oldest {
-            let is_spare =
-                |(peer, neighbour): &(&Addr, &Neighbour)| neighbour.opened_here && **peer != oldest;
-            let spare: Vec<Addr> =
-                cx.neighbours.iter().filter(is_spare).map(|(peer, _)| *peer).collect();
-            for peer in spare {
-                self.unlink(cx, peer);
+            // The oldest member is tried first, alone. If it cannot be reached, several are tried
+            // at a time, because the extent of the failure is unknown.
+            let may_link_oldest =
+                older.first().is_some_and(|oldest| self.may_link(cx, detector, oldest));
+            let limit = if may_link_oldest { 1 } else { cx.config.topology.links };
+            at_once = limit.saturating_sub(cx.connections.dialled_links());
+
+            // Only a member that is older than all neighbours would be a better hub.
+            if let Some(linked) = older.iter().position(|peer| cx.neighbours.contains_key(peer)) {
+                older.truncate(linked);
             }
         }
+
+        older.retain(|peer| self.may_link(cx, detector, peer));
+        for peer in older.into_iter().take(at_once) {
+            cx.dial(peer, Purpose::Link, Dial::Link(peer));
+        }
+        if is_hub {
+            self.unlink_all_but_hub(cx);
+        }
+
         // An older member may come back, so the timer is set even while a link is up.
-        let again = cx.jitter(FILL_AGAIN);
-        self.timers.set_if_unset(Timer::FillLinks, cx.now() + again);
+        self.fill_again_later(cx);
     }
 
-    /// Handles the result of dialling a link.
+    /// Closes the links that this peer has opened, except the one to its oldest neighbour, which is
+    /// its hub.
+    fn unlink_all_but_hub(&mut self, cx: &mut Context) {
+        let Some((hub, _)) = cx.oldest_neighbour() else { return };
+        let spare = cx.neighbours.iter().filter(|(peer, link)| link.opened_here && **peer != hub);
+        let spare: Vec<Addr> = spare.map(|(peer, _)| *peer).collect();
+        for peer in spare {
+            self.unlink(cx, peer);
+        }
+    }
+
+    /// Handles the result of dialling a link. An open connection becomes a link, unless one side is
+    /// leaving or this peer has no room any more. It is then closed with `Unlink`, so that the
+    /// other side does not suspect this peer.
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: peer }: Remote,
         result: OpenResult,
     ) {
+        // The dial may be the one that has followed a search for a near member.
         let is_near_link = self.near.dial_ended(peer);
+
         match result {
             Ok(welcome) if cx.own.is_leaving() || welcome.leaving => {
                 if welcome.leaving {
@@ -705,17 +659,20 @@ impl Overlay {
                 }
             }
             Err(error) => {
+                // The peer is not dialled again for a while, unless it has opened a link itself
+                // meanwhile.
                 if !cx.neighbours.contains_key(&peer) {
                     self.avoid(cx.now(), peer);
                 }
                 cx.report(PeerEvent::LinkFailed { peer, error });
             }
         }
+
         cx.report(PeerEvent::LinkAttemptEnded);
     }
 
-    /// Dials one of the peers that a full one has named. Without seeds only a link brings the list of members, so a
-    /// peer that is not on it yet is dialled too.
+    /// Dials a random one of the `others` that the peer `full` has suggested when it refused a
+    /// link.
     fn follow_referral(
         &self,
         cx: &mut Context,
@@ -723,28 +680,39 @@ impl Overlay {
         full: Addr,
         mut others: Vec<Addr>,
     ) {
-        let is_open = cx.peers_decide();
         others.truncate(MAX_ALTERNATIVES);
-        others.retain(|other| match cx.members.alive(other) {
-            Some(_) => self.may_link(cx, detector, other),
-            None => {
-                is_open
-                    && other.is_for_peers()
-                    && *other != cx.me()
-                    && !self.is_avoided(cx.now(), other)
-            }
-        });
+        others.retain(|other| self.may_follow(cx, detector, other));
         let index = cx.rng.random_range(0..others.len().max(1));
         let Some(other) = others.get(index).copied() else { return };
-        if is_open && cx.lineage.is_invited(&full) && cx.members.alive(&other).is_none() {
-            // An operator has named the full peer, and so its network.
+
+        // If an operator has named the full peer, that also names its network. So a peer of that
+        // network, which this peer does not list yet, is requested to accept the link even if the
+        // two networks differ.
+        let is_of_named_network = cx.peers_decide() && cx.lineage.is_invited(&full);
+        if is_of_named_network && cx.members.alive(&other).is_none() {
             cx.call_to_join(other);
-        } else if self.wanted(cx) > 0 {
+        } else if missing_links(cx) > 0 {
             cx.call(other);
         }
     }
 
-    /// Reacts to a failed attempt to link, depending on the error.
+    /// Whether a peer that a full one has suggested may be dialled.
+    fn may_follow(&self, cx: &Context, detector: &FailureDetector, peer: &Addr) -> bool {
+        if cx.members.alive(peer).is_some() {
+            return self.may_link(cx, detector, peer);
+        }
+
+        // Without seeds only a link brings the list of members, so a peer that is not on it yet is
+        // dialled too.
+        cx.peers_decide()
+            && peer.is_for_peers()
+            && *peer != cx.me()
+            && !self.is_avoided(cx.now(), peer)
+    }
+
+    /// Reacts to a failed attempt to link. A refusal may reveal the state of either peer, and
+    /// suggest other peers to dial. If there was no valid answer, the failure detector gets a
+    /// report.
     pub fn dial_failed(
         &mut self,
         cx: &mut Context,
@@ -765,6 +733,7 @@ impl Overlay {
                 }
                 self.follow_referral(cx, detector, peer, refusal.others);
             }
+            // These errors prove nothing about the other peer.
             OpenError::Local | OpenError::Unresolved => {}
             OpenError::Unreachable | OpenError::TimedOut | OpenError::Garbage => {
                 cx.report(PeerEvent::NotLinked(peer));
@@ -773,17 +742,176 @@ impl Overlay {
     }
 }
 
+/// Number of links that this peer has to dial, in addition to those that are being opened. It is
+/// the most that any of three rules requires, as far as there is room.
+fn missing_links(cx: &Context) -> usize {
+    let links = cx.config.topology.links;
+    let opened =
+        cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
+    let dead_ends = older_dead_ends(cx);
+    let has_working_older = dead_ends.is_none();
+    if opened >= links && has_working_older {
+        // Fast path: usually no link is missing, so skip the scan of the members.
+        return 0;
+    }
+
+    // The older members are counted only as far as the rules below need it.
+    let older_members = older(&cx.members, &cx.me(), links.max(dead_ends.unwrap_or(0) + 1));
+    let others = cx.members.size().saturating_sub(1);
+
+    // In the scale-free model each peer opens `--links` links itself, if it has that many older
+    // members.
+    let by_model = older_members.min(links).saturating_sub(opened);
+    // Every peer has at least that many neighbours, also the oldest.
+    let by_degree = links.min(others).saturating_sub(cx.neighbours.len());
+    // A peer without a working older neighbour would be the root of a separate tree. It tries one
+    // more, if any is left.
+    let by_tree = usize::from(dead_ends.is_some_and(|dead_ends| older_members > dead_ends));
+    let required = by_model.max(by_degree).max(by_tree);
+
+    let room = others.min(cx.config.topology.max_links).saturating_sub(cx.neighbours.len());
+    required.min(room).saturating_sub(cx.connections.dialled_links())
+}
+
+/// Draws the member for a new link, among those for which `may_link` holds. Returns None if there
+/// is no such member.
+///
+/// Members are ranked by their time of joining. The rank is drawn from a Zipf distribution, which
+/// prefers older members and makes the overlay scale-free. With `uniform`, all ranks are equally
+/// likely instead.
+fn draw_neighbour(
+    cx: &Context,
+    rng: &mut SmallRng,
+    uniform: bool,
+    may_link: impl Fn(&Addr) -> bool,
+) -> Option<Addr> {
+    // The candidates are either the older members, or all members but this peer.
+    let ranking = cx.members.ranking();
+    let own_rank = ranking.rank(&seniority(&cx.members, &cx.me()));
+    let end = match own_rank {
+        Some(rank) if needs_older_neighbour(cx, rank) => rank,
+        _ => ranking.len(),
+    };
+
+    // The candidates are numbered without a gap, so this peer's own rank is skipped.
+    let skipped = own_rank.filter(|rank| *rank < end);
+    let candidates = end - usize::from(skipped.is_some());
+    let candidate = |index: usize| {
+        let is_past_own = skipped.is_some_and(|own| own <= index);
+        ranking.get(index + usize::from(is_past_own)).map(|(_, peer)| peer)
+    };
+
+    // The exponent γ of the degrees' power law gives the exponent β of the ranks.
+    let beta = 1.0 / (cx.config.topology.exponent - 1.0);
+    let zipf = Zipf::new(candidates as f64, beta).ok()?;
+    let mut tried = SortedSet::new();
+    for _ in 0..RANK_DRAWS {
+        let index = if uniform {
+            rng.random_range(0..candidates)
+        } else {
+            // Zipf ranks count from 1. The cast saturates, so a rank that is too great does no
+            // harm.
+            (zipf.sample(rng) as usize).saturating_sub(1)
+        };
+        let Some(peer) = candidate(index) else { continue };
+        if tried.insert(peer) && may_link(&peer) {
+            return Some(peer);
+        }
+    }
+
+    // No draw has fitted, as when nearly all members are linked already. Any member that fits will
+    // do.
+    let fitting: Vec<Addr> =
+        (0..candidates).filter_map(candidate).filter(|peer| may_link(peer)).collect();
+    let index = rng.random_range(0..fitting.len().max(1));
+    fitting.get(index).copied()
+}
+
+/// Whether the next link has to go to an older member. `own_rank` is the number of those.
+///
+/// A peer without an older neighbour links with an older member first, as a newcomer does. So does
+/// a peer that has all its links, and only dead ends among the older ones.
+fn needs_older_neighbour(cx: &Context, own_rank: usize) -> bool {
+    let Some(dead_ends) = older_dead_ends(cx) else { return false };
+    let is_older_left = dead_ends < own_rank;
+    let has_all_links = cx.neighbours.len() >= cx.config.topology.links;
+    is_older_left && (dead_ends == 0 || has_all_links)
+}
+
+/// Counts the older neighbours, if all of them are *dead ends*: they hang, limp or take no writes.
+/// Returns None if data arrives through one of them.
+///
+/// Each peer looks for such a working neighbour. So the healthy peers are connected among
+/// themselves, however many others are broken.
+fn older_dead_ends(cx: &Context) -> Option<usize> {
+    let mine = seniority(&cx.members, &cx.me());
+    let mut dead_ends = 0;
+    for (peer, neighbour) in cx.neighbours.iter() {
+        if seniority(&cx.members, peer) >= mine {
+            continue;
+        }
+
+        // A blocked disk counts only while this peer's own disk takes writes, and only up to a
+        // limit.
+        let is_blocked = neighbour.is_blocked && !cx.is_blocked && dead_ends < MAX_BLOCKED;
+        let is_dead_end =
+            neighbour.is_hanging || is_blocked || may_limp(cx, peer, neighbour, dead_ends);
+        if !is_dead_end {
+            return None;
+        }
+        dead_ends += 1;
+    }
+    Some(dead_ends)
+}
+
+/// Whether an older neighbour is taken to *limp*: it runs, but passes data on too slowly. This peer
+/// then looks for a further link. `dead_ends` is the number of older neighbours that were found
+/// broken before this one.
+fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) -> bool {
+    // This peer's own disk is slow. If all disks are slow, each peer would link to all others.
+    let own = cx.slow_members.of(cx.now(), &cx.me());
+    if !own.sync.is_zero() {
+        return false;
+    }
+
+    // A neighbour may limp without noticing it. The suspicion is worth one further link, for up to
+    // `--links` neighbours. One sign is that this peer lags while most others do not.
+    let may_suspect = dead_ends < cx.config.topology.links;
+    if !own.lag.is_zero() {
+        return may_suspect && cx.lags_alone();
+    }
+
+    // The neighbour has reported that it is slow.
+    if cx.is_slow(peer) {
+        return true;
+    }
+
+    // The other sign is that this neighbour answers late, while another one has reported that it is
+    // slow. A newcomer cannot tell a queue from a distance yet.
+    let answers_late = cx.is_starting || neighbour.measured.has_queue();
+    may_suspect && answers_late && has_exceptionally_slow_neighbour(cx)
+}
+
+/// Whether a neighbour has reported that it is slow, while most members do not lag.
+fn has_exceptionally_slow_neighbour(cx: &Context) -> bool {
+    cx.neighbours.keys().any(|peer| cx.is_slow(peer))
+        && !cx.slow_members.do_most_lag(cx.now(), cx.members.size())
+}
+
+/// Draws some neighbours, which a caller may try because this peer has no link free.
+fn draw_referrals(cx: &mut Context) -> Vec<Addr> {
+    let all: Vec<Addr> = cx.neighbours.keys().copied().collect();
+    let count = Bound::Referrals.applied_to(all.len(), MAX_ALTERNATIVES);
+    let drawn = sample(&mut cx.rng, all.len(), count);
+    drawn.into_iter().filter_map(|index| all.get(index).copied()).collect()
+}
+
 /// Logs a member that cannot be linked until one of the two peers is upgraded or reconfigured.
 /// Nothing else would show the cause.
 fn log_foreign(cx: &mut Context, peer: Addr, reason: Refused) {
     if reason.is_of_a_stranger() || reason.needs_operator() {
-        cx.log_reason(
-            Severity::Warn,
-            "peer refused the link",
-            "peer",
-            peer,
-            reason.words().to_owned(),
-        );
+        let reason = reason.words().to_owned();
+        cx.log_reason(Severity::Warn, "peer refused the link", "peer", peer, reason);
     }
 }
 
@@ -845,21 +973,21 @@ mod tests {
             for _ in 0..*being_opened {
                 cx.connections.dial(Dial::Link(addr(99)));
             }
-            assert_eq!(Overlay::default().wanted(&cx), *expected, "{what}");
+            assert_eq!(missing_links(&cx), *expected, "{what}");
         }
     }
 
     #[test]
     fn the_first_link_goes_to_an_older_member_and_all_go_to_eligible_ones() {
-        let (overlay, mut rng) = (Overlay::default(), SmallRng::seed_from_u64(1));
+        let mut rng = SmallRng::seed_from_u64(1);
         let (alone, linked) = (context(20, 5, &[]), context(20, 5, &[(1, true)]));
         for _ in 0..200 {
-            let drawn = overlay.draw(&alone, &mut rng, false, |_| true);
+            let drawn = draw_neighbour(&alone, &mut rng, false, |_| true);
             assert!(drawn.is_some_and(|drawn| drawn < addr(5)), "{drawn:?}");
             let fits = |peer: &Addr| *peer == addr(17);
-            let drawn = overlay.draw(&linked, &mut rng, false, fits);
+            let drawn = draw_neighbour(&linked, &mut rng, false, fits);
             assert_eq!(drawn, Some(addr(17)));
-            assert_eq!(overlay.draw(&alone, &mut rng, true, fits), None);
+            assert_eq!(draw_neighbour(&alone, &mut rng, true, fits), None);
         }
     }
 

@@ -19,7 +19,7 @@ pub fn is_far(round_trip: Duration, nearest: Duration) -> bool {
 pub struct Neighbour {
     pub conn: Conn,
     pub incarnation: Incarnation,
-    /// When the last message from it arrived.
+    /// When the neighbour's last message arrived.
     pub heard: Time,
     /// When the link came up, or when the neighbour ceased to be a member.
     pub unregistered_since: Time,
@@ -27,9 +27,11 @@ pub struct Neighbour {
     pub opened_here: bool,
     /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
     pub is_hanging: bool,
-    /// Whether it has reported that its disk takes no writes, so that none arrive through it.
+    /// Whether the neighbour has reported that its disk takes no writes, so that none arrive
+    /// through it.
     pub is_blocked: bool,
-    /// Whether this peer opened the link because the neighbour is near. It is none of the `--links`.
+    /// Whether this peer opened the link because the neighbour is near. It is none of the
+    /// `--links`.
     pub is_near_link: bool,
     pub(crate) measured: RoundTrip,
 }
