@@ -1,7 +1,9 @@
-//! The addresses that may have the data of a network without seeds, and from which no report has arrived.
+//! The addresses that may have the data of a network without seeds, and from which no report has
+//! arrived.
 //!
-//! Without seeds, silence is enough for a death. So the list of members does not show who may have the data, and a
-//! replica that finds no synced one needs a word from each of its contacts: a report, or a refused connection.
+//! Without seeds, silence is enough for a death. So the list of members does not show who may have
+//! the data, and a replica that finds no synced one needs an answer from each of its contacts: a
+//! report, or a refused connection. Until then it has a [`Doubt`] about that address.
 
 use std::time::Duration;
 
@@ -20,19 +22,22 @@ const CALL_AGAIN: Duration = Duration::from_secs(1);
 /// Why an address may still have the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// It has not been reached yet, or has not reported yet.
+    /// The address has not been reached yet, or has not reported yet.
     Untried,
+    /// A dial has timed out, or the member there has died by silence.
     Silent,
-    /// It runs with another key or protocol version.
+    /// The process there runs with another key or protocol version.
     Refuses(Refused),
 }
 
+/// The addresses for which a starting replica without seeds may have to wait.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     doubts: SortedMap<Addr, Doubt>,
     /// The members that had reported writes, and have died by silence.
     lost: SortedSet<Addr>,
-    /// Whether this peer is one of its own contacts. Then it may be the first of a network whose others never start.
+    /// Whether this peer is one of its own contacts. Then it may be the first of a network whose
+    /// others never start.
     names_itself: bool,
     /// Whether the replica is new. No time limit then ends its wait for a silent address.
     is_new: bool,
@@ -41,6 +46,7 @@ pub(super) struct Contacts {
     next_call: Time,
 }
 
+/// The contacts in this peer's settings.
 fn named(cx: &Context) -> &[Addr] {
     match &cx.config.membership {
         Membership::Open(contacts) => contacts,
@@ -62,23 +68,33 @@ impl Contacts {
         }
     }
 
-    /// Handles the result of any dial.
+    /// Handles the result of any dial, which may show whether a contact can still have the data. A
+    /// starting replica waits for the addresses in `doubts`.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let (to, _) = dial.to();
-        let is_name = matches!(dial, Dial::Name(_));
         let before = self.doubts.get(&to).copied();
-        // A process that has refused this peer does so again after its restart.
+        let is_awaited_or_name = before.is_some() || matches!(dial, Dial::Name(_));
+        if !is_awaited_or_name && !named(cx).contains(&to) {
+            return;
+        }
+
+        // A process that has refused this peer does so again after its restart. So a new replica
+        // keeps waiting for it.
         let keeps_refusal = self.is_new && matches!(before, Some(Doubt::Refuses(_)));
+
         match result {
-            _ if before.is_none() && !is_name && !named(cx).contains(&to) => {}
-            Ok(welcome) if before.is_some() || is_name => {
+            // A peer runs there, and its report is still needed. For a host name, its address takes
+            // the name's place.
+            Ok(welcome) if is_awaited_or_name => {
                 self.doubts.remove(&to);
                 self.doubts.insert(welcome.from, Doubt::Untried);
             }
+            // The process has another key or protocol version, and may well have the data.
             Err(OpenError::Refused(refusal)) if refusal.reason.needs_operator() => {
                 self.doubts.insert(to, Doubt::Refuses(refusal.reason));
             }
             Err(OpenError::Refused(refusal)) => match refusal.reason {
+                // The peer runs, and only takes no further link. Any other refusal ends the wait.
                 Refused::AlreadyLinked | Refused::Full => {}
                 reason => {
                     self.names_itself |= reason == Refused::Myself;
@@ -86,13 +102,18 @@ impl Contacts {
                 }
             },
             Err(_) if keeps_refusal => {}
-            Err(OpenError::TimedOut) => _ = self.doubts.insert(to, Doubt::Silent),
-            Err(OpenError::Unreachable | OpenError::Garbage) => _ = self.doubts.remove(&to),
+            Err(OpenError::TimedOut) => {
+                self.doubts.insert(to, Doubt::Silent);
+            }
+            // No peer of this network runs there.
+            Err(OpenError::Unreachable | OpenError::Garbage) => {
+                self.doubts.remove(&to);
+            }
             Ok(_) | Err(OpenError::Local | OpenError::Unresolved) => {}
         }
     }
 
-    /// Waits for a word from a member that had writes, and has fallen silent.
+    /// Lets a new replica wait for an answer from a member that had writes, and has fallen silent.
     pub fn await_lost(&mut self, peer: Addr) {
         if self.is_new {
             self.doubts.insert(peer, Doubt::Silent);
@@ -105,6 +126,7 @@ impl Contacts {
         self.doubts.remove(peer).is_some()
     }
 
+    /// A contact that refuses this peer for its key or protocol version, and that reason.
     pub fn refusal(&self) -> Option<(Addr, Refused)> {
         self.doubts.iter().find_map(|(peer, doubt)| match doubt {
             Doubt::Refuses(reason) => Some((*peer, *reason)),
@@ -127,20 +149,30 @@ impl Contacts {
         cx: &'a Context,
         skips_silent: bool,
     ) -> impl Iterator<Item = (Addr, Doubt)> + 'a {
-        let is_patient = cx.now() < self.patience;
-        let is_awaited = move |(peer, doubt): &(Addr, Doubt)| match doubt {
-            Doubt::Refuses(_) => true,
-            Doubt::Untried => {
-                is_patient || self.lost.contains(peer) || self.is_new && named(cx).contains(peer)
-            }
-            Doubt::Silent if self.lost.contains(peer) => true,
-            Doubt::Silent if self.names_itself || skips_silent => false,
-            Doubt::Silent => is_patient || self.is_new && named(cx).contains(peer),
-        };
-        self.doubts.iter().map(|(peer, doubt)| (*peer, *doubt)).filter(is_awaited)
+        let doubts = self.doubts.iter().map(|(peer, doubt)| (*peer, *doubt));
+        doubts.filter(move |(peer, doubt)| self.is_awaited(cx, peer, *doubt, skips_silent))
     }
 
-    /// Dials these addresses, unless that was done a moment ago. Returns the time of the next round.
+    /// Whether this replica waits for an address about which it has this doubt.
+    fn is_awaited(&self, cx: &Context, peer: &Addr, doubt: Doubt, skips_silent: bool) -> bool {
+        // No time limit ends the wait for a process that refuses this peer, or for a member that
+        // had reported writes.
+        if matches!(doubt, Doubt::Refuses(_)) || self.lost.contains(peer) {
+            return true;
+        }
+
+        // A peer that names itself may be the first of a network whose other members never start.
+        if doubt == Doubt::Silent && (self.names_itself || skips_silent) {
+            return false;
+        }
+
+        // After the time limit only a new replica still waits, and only for the contacts in its
+        // settings.
+        cx.now() < self.patience || (self.is_new && named(cx).contains(peer))
+    }
+
+    /// Dials these addresses, unless that was done a moment ago. Returns the time of the next
+    /// round.
     pub fn call(&mut self, cx: &mut Context, awaited: &[Addr]) -> Time {
         if cx.now() >= self.next_call {
             self.next_call = cx.now() + CALL_AGAIN;

@@ -2,13 +2,19 @@
 //!
 //! A replica is *starting* until it is *synced*. That state has two outputs:
 //!
-//! - It *serves* clients once it is synced, or once time limits have passed. The store stays available in a partition.
-//! - It is *ready* only while it is synced, and reported writes keep arriving. No time limit makes up for missing data.
+//! - It *serves* clients once it is synced, or once time limits have passed. The store stays
+//!   available in a partition.
+//! - It is *ready* only while it is synced, and reported writes keep arriving. No time limit makes
+//!   up for missing data.
 //!
-//! A starting replica needs the writes that each member has reported, and those of one synced replica. If there is
-//! none, as in a new network, the oldest members and the contacts have to answer instead. A report ends with the run
-//! of its member. Writes that only one member reports, and that do not arrive, hold up no replica that has other data
-//! to rely on.
+//! A starting replica needs the writes that each member has reported, and those of one synced
+//! replica. If there is none, as in a new network, the oldest members and the contacts have to
+//! answer instead. A report ends with the run of its member. Writes that only one member reports,
+//! and that do not arrive, hold up no replica that has other data to rely on.
+//!
+//! Writes are *stalled* if none of those that a member has reported has arrived for a while. A
+//! member is *blocked* if its disk takes no writes. A *question* is a request for the writes of a
+//! member that need not be a neighbour.
 
 mod contacts;
 mod reports;
@@ -16,11 +22,10 @@ mod reports;
 use std::time::Duration;
 
 use self::contacts::{Contacts, Doubt};
-use self::reports::{Report, ReportKind, Reports, STALL, share_missing_write};
+use self::reports::{Overdue, Report, ReportKind, Reports, STALL, share_missing_write};
 use super::connections::Dial;
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
-use super::overlay::neighbours::Neighbour;
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
@@ -33,46 +38,52 @@ use crate::proto::kv::store::StoreState;
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{OpenResult, Remote};
-use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::registry::Status;
 use crate::proto::message::Refused;
 use crate::proto::message::custody::ReplicaState;
 
-/// Time for which clients wait for the reports of other replicas. It is short, because programs that start several
-/// new peers write to them within a second.
+/// Time for which clients wait for the reports of other replicas. It is short, because programs
+/// that start several new peers write to them within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which an empty peer without seeds waits to be found by its old network. It is no longer than a request
-/// waits by default. A peer that is linked with one of its contacts waits half as long.
+/// Time for which an empty peer without seeds waits to be found by its old network. It is no longer
+/// than a request waits by default. A peer that is linked with one of its contacts waits half as
+/// long.
 const LOOK_TIME: Duration = Duration::from_secs(1);
-/// Time for which an empty peer waits for its contacts before a network that it does not name may take it in. Two more
-/// rounds of the search fit into the rest of [`LOOK_TIME`].
+/// Time for which an empty peer waits for its contacts before a network that it does not name may
+/// take it in. Two more rounds of the search fit into the rest of [`LOOK_TIME`].
 const CONTACTS_FIRST: Duration = Duration::from_millis(400);
-/// Number of the oldest members that have to answer if no replica is synced. They are the most likely to have the data.
+/// Number of the oldest members that have to answer if no replica is synced. They are the most
+/// likely to have the data.
 const MEMBERS_TO_ASK: usize = 16;
-/// Number of those members that are asked at a time, so that a fleet that starts does not flood them.
+/// Number of those members that are asked at a time, so that a fleet that starts does not flood
+/// them.
 const ASKED_AT_ONCE: usize = 4;
 /// Pause before a member is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Time for stalled writes to arrive after their member has reported again, as it does at the end of a partition.
+/// Time for stalled writes to arrive after their member has reported again, as it does at the end
+/// of a partition.
 const GRACE: Duration = Duration::from_secs(2);
-/// Time for which the stalled writes of the only other member count. A report also counts for this long after it was
-/// last renewed. Longer silence is a partition, in which the store stays available.
+/// Time for which the stalled writes of the only other member count. A report also counts for this
+/// long after it was last renewed. Longer silence is a partition, in which the store stays
+/// available.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Why a replica is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
-    /// It lacks this many writes of a member, and some of these further members.
+    /// The replica lacks this many writes of a member, and some of these further members.
     Writes(u64, Addr, Vec<Addr>),
     /// This address may have the data, and is silent.
     Silent(Addr),
-    /// No synced replica has answered. It waits for these addresses.
+    /// No synced replica has answered. This one waits for these addresses.
     Answer(Vec<Addr>),
 }
 
 /// What the other parts know about the members, as far as a starting replica needs it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Surroundings {
-    /// Whether the seeds have sent the members. Without seeds: whether the host names of contacts were tried.
+    /// Whether the seeds have sent the members. Without seeds: whether the host names of contacts
+    /// were tried.
     pub knows_others: bool,
     /// Whether this peer has no seeds, and names other peers.
     pub has_contacts: bool,
@@ -81,12 +92,15 @@ pub(super) struct Surroundings {
 /// A question about the writes of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
+    /// The question was sent at this time.
     Open(Time),
+    /// The question ended at this time. It is repeated unless its answer has given a report.
     Failed(Time),
     /// No process runs at the member's address, so it has no data to wait for.
     Absent,
 }
 
+/// What a starting replica does with the requests of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clients {
     Wait,
@@ -121,6 +135,15 @@ struct Starting {
 }
 
 impl Starting {
+    /// Number of the questions that have no answer, and whose members do not count as silent yet.
+    fn count_open_questions(&self, cx: &Context) -> usize {
+        let open = self.questions.iter().filter(|(peer, question)| match question {
+            Question::Open(asked) => cx.now() < silent_from(cx, peer, *asked),
+            Question::Failed(_) | Question::Absent => false,
+        });
+        open.count()
+    }
+
     fn set_unsynced(&mut self, peer: Addr, is_unsynced: bool) {
         if is_unsynced {
             self.unsynced.insert(peer);
@@ -130,6 +153,7 @@ impl Starting {
     }
 }
 
+/// Whether this replica is synced and ready, and the reports from which that follows.
 #[derive(Debug, Default)]
 pub(super) struct DataState {
     /// None before the start of the peer, and once the replica is synced.
@@ -189,26 +213,31 @@ impl DataState {
         self.starting.as_ref().is_some_and(|starting| !store.covers(&starting.abandoned))
     }
 
-    /// Why this replica is not ready. None if it is.
+    /// Why this replica is not ready, for an operator. None if it is ready. Of several causes, the
+    /// most definite one is given.
     pub fn lack(&self, cx: &Context) -> Option<Lack> {
         if self.is_ready() {
             return None;
         }
-        if let Some((missing, peer)) =
-            self.reports.lacking().map(|(peer, report)| (report.missing, *peer)).max()
-        {
-            let others = self.reports.lacking().map(|(other, _)| *other);
-            return Some(Lack::Writes(
-                missing,
-                peer,
-                others.filter(|other| *other != peer).collect(),
-            ));
+
+        // Reported writes are missing. The member of which most are missing is named first.
+        let most_missing =
+            self.reports.lacking().map(|(peer, report)| (report.missing, *peer)).max();
+        if let Some((missing, peer)) = most_missing {
+            let lacking = self.reports.lacking().map(|(other, _)| *other);
+            let others = lacking.filter(|other| *other != peer).collect();
+            return Some(Lack::Writes(missing, peer, others));
         }
+
+        // A contact that may have the data is silent.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
         let contacts = || starting.contacts.awaited(cx, false);
         if let Some((peer, _)) = contacts().find(|(_, doubt)| *doubt == Doubt::Silent) {
             return Some(Lack::Silent(peer));
         }
+
+        // Answers of members or contacts are due. If none is, this peer waits for an older
+        // neighbour to get synced.
         let asked = starting.questions.iter().filter(|(peer, question)| {
             **question != Question::Absent && cx.has_peer(peer) && !self.has_answered(peer)
         });
@@ -220,37 +249,52 @@ impl DataState {
         Some(Lack::Answer(awaited.into_iter().collect()))
     }
 
+    /// Whether a member has reported which writes it has.
     fn has_answered(&self, peer: &Addr) -> bool {
         self.reports.get(peer).is_some_and(|report| report.kind > ReportKind::Unanswered)
     }
 
-    /// A contact that may have the data which this replica waits for, and its reason to refuse this peer.
+    /// Whether any member has reported which writes it has.
+    fn has_any_answer(&self) -> bool {
+        self.reports.iter().any(|(_, report)| report.kind > ReportKind::Unanswered)
+    }
+
+    /// The reports of the members that were synced.
+    fn synced_reports(&self) -> impl Iterator<Item = &Report> {
+        self.reports
+            .iter()
+            .map(|(_, report)| report)
+            .filter(|report| report.kind == ReportKind::Synced)
+    }
+
+    /// A contact that may have the data which this replica waits for, and its reason to refuse this
+    /// peer.
     pub fn refusal(&self) -> Option<(Addr, Refused)> {
         self.starting.as_ref()?.contacts.refusal()
     }
 
     /// Whether this peer has just started, and the answer of a contact is due.
     pub fn awaits_contacts(&self, now: Time, are_names_tried: bool) -> bool {
-        self.starting.as_ref().is_some_and(|starting| {
-            (starting.contacts.has_untried() || !are_names_tried)
-                && now < starting.started + CONTACTS_FIRST
-        })
+        let Some(starting) = &self.starting else { return false };
+        let is_answer_due = starting.contacts.has_untried() || !are_names_tried;
+        is_answer_due && now < starting.started + CONTACTS_FIRST
     }
 
     /// The writes of synced members that a starting replica fetches.
     pub fn synced_writes(&self) -> impl Iterator<Item = &VersionVector> {
-        let synced = self.reports.iter().filter(|(_, report)| report.kind == ReportKind::Synced);
-        synced.map(|(_, report)| &report.writes)
+        self.synced_reports().map(|report| &report.writes)
     }
 }
 
 /// The inputs.
 impl DataState {
-    /// Begins with the store from the disk. Only a replica that was synced has its name there.
+    /// Begins as a starting replica, with the store from the disk. Clients wait at first.
     pub fn start(&mut self, cx: &Context, store: &StoreState) {
+        // Only a replica that was synced has its name on the disk.
         let was_synced = !store.name().is_empty();
         self.had_writes = !store.context().is_empty();
         let is_new = cx.config.store.replicates && !was_synced && !self.had_writes;
+
         self.starting = Some(Box::new(Starting {
             started: cx.now(),
             since: cx.now(),
@@ -267,14 +311,16 @@ impl DataState {
         }));
     }
 
-    /// Notes that the seeds have accepted this peer. Returns whether its clients have to wait again.
+    /// Notes that the seeds have accepted this peer. Returns whether its clients have to wait
+    /// again.
     pub fn registered(&mut self, now: Time) -> bool {
-        let Some(starting) =
-            self.starting.as_mut().filter(|starting| starting.clients != Clients::Served)
-        else {
+        let Some(starting) = &mut self.starting else { return false };
+        if starting.clients == Clients::Served {
             return false;
-        };
-        (starting.since, starting.clients) = (now, Clients::Wait);
+        }
+
+        starting.since = now;
+        starting.clients = Clients::Wait;
         true
     }
 
@@ -286,13 +332,14 @@ impl DataState {
         }
     }
 
+    /// Notes that a process has probed this peer.
     pub fn mark_probed(&mut self) {
         if let Some(starting) = &mut self.starting {
             starting.was_probed = true;
         }
     }
 
-    /// Stops waiting for a word from an address. Returns whether one was awaited.
+    /// Stops waiting for an answer from an address. Returns whether one was awaited.
     pub fn dismiss(&mut self, peer: &Addr) -> bool {
         self.starting.as_mut().is_some_and(|starting| starting.contacts.dismiss(peer))
     }
@@ -303,14 +350,17 @@ impl DataState {
         if cx.peers_decide() {
             starting.contacts.dial_ended(cx, dial, result);
         }
-        if let (Dial::Question { to, .. }, Err(error)) = (dial, result)
+
+        if let Dial::Question { to, .. } = dial
+            && let Err(error) = result
             && error.shows_absence()
         {
             starting.questions.insert(to, Question::Absent);
         }
     }
 
-    /// Handles the state that a member has reported.
+    /// Handles the state that a member has reported of its replica: synced with certain writes,
+    /// absent, or still fetching. Only a starting replica needs it.
     pub fn state_reported(
         &mut self,
         cx: &Context,
@@ -320,6 +370,8 @@ impl DataState {
     ) {
         let Some(starting) = &mut self.starting else { return };
         starting.set_unsynced(peer, *state == ReplicaState::Fetching);
+
+        // A member without a replica has answered in full, since it has no writes.
         let nothing = VersionVector::new();
         match state {
             ReplicaState::Synced(writes) => self.add(cx, store, peer, ReportKind::Synced, writes),
@@ -330,15 +382,17 @@ impl DataState {
 
     /// Notes whether the disk of a member takes no writes.
     pub fn set_blocked(&mut self, peer: Addr, is_blocked: bool) {
-        match &mut self.starting {
-            Some(starting) if is_blocked => _ = starting.blocked.insert(peer),
-            Some(starting) => _ = starting.blocked.remove(&peer),
-            None => {}
+        let Some(starting) = &mut self.starting else { return };
+        if is_blocked {
+            starting.blocked.insert(peer);
+        } else {
+            starting.blocked.remove(&peer);
         }
     }
 
-    /// Handles the answer of a member that was asked for its writes, over a connection of this version. None if there
-    /// was no answer.
+    /// Handles the end of a question with which this starting replica has requested a member's
+    /// writes. `answer` has those writes and the protocol version of the connection. It is None if
+    /// there was no answer.
     pub fn answered(
         &mut self,
         cx: &Context,
@@ -347,24 +401,23 @@ impl DataState {
         answer: Option<(VersionVector, ProtocolVersion)>,
     ) {
         let Some(starting) = &mut self.starting else { return };
+
+        // Even an answered question counts as failed. So the member is asked again if the answer
+        // gives no report, or once that report has ended.
         if starting.questions.get(&peer) != Some(&Question::Absent) {
-            // It is asked again if the answer gives no report, or once that has ended.
             starting.questions.insert(peer, Question::Failed(cx.now()));
         }
-        if let Some((writes, version)) = answer {
-            // Before version 12 a member reports no state. Without seeds it says that with its list.
-            let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
-            self.add(
-                cx,
-                store,
-                peer,
-                if is_synced { ReportKind::Synced } else { ReportKind::Answered },
-                &writes,
-            );
-        }
+
+        // Before version 12 a member reports no state. With seeds its answer then counts as that of
+        // a synced replica. Without seeds it reports that with its list of members.
+        let Some((writes, version)) = answer else { return };
+        let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
+        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
+        self.add(cx, store, peer, kind, &writes);
     }
 
     /// Handles the writes that a neighbour without seeds has sent with its list of members.
+    /// `has_caught_up` is set if that neighbour is synced. Its list is then that of the network.
     pub fn list_received(
         &mut self,
         cx: &Context,
@@ -375,21 +428,20 @@ impl DataState {
     ) {
         let Some(starting) = &mut self.starting else { return };
         starting.has_list |= has_caught_up;
-        // From version 12 on, a member reports its state.
-        let is_state = !cx.connections.has(link.conn, Ability::ReportsState);
-        if is_state {
+
+        // From version 12 on, a member reports its state in a message of its own. For an earlier
+        // version the list stands for that.
+        let stands_for_state = !cx.connections.has(link.conn, Ability::ReportsState);
+        if stands_for_state {
             starting.set_unsynced(link.addr, !has_caught_up);
         }
-        let is_synced = is_state && has_caught_up;
-        self.add(
-            cx,
-            store,
-            link.addr,
-            if is_synced { ReportKind::Synced } else { ReportKind::Answered },
-            writes,
-        );
+
+        let is_synced = stands_for_state && has_caught_up;
+        let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
+        self.add(cx, store, link.addr, kind, writes);
     }
 
+    /// Adds a member's report, if this replica is starting.
     fn add(
         &mut self,
         cx: &Context,
@@ -403,8 +455,11 @@ impl DataState {
         }
     }
 
-    /// Handles writes that a neighbour has announced: its whole context, or the entries that have changed since the
-    /// `earlier` one.
+    /// Handles writes that a neighbour has announced: its whole context, or the entries that have
+    /// changed since the `earlier` one.
+    ///
+    /// A starting replica takes a whole context as that neighbour's report. A synced replica
+    /// watches whether the announced writes arrive, because it may not stay ready if they do not.
     pub fn announced(
         &mut self,
         cx: &Context,
@@ -414,15 +469,20 @@ impl DataState {
         is_whole: bool,
         earlier: Option<&VersionVector>,
     ) {
-        let (now, store) = (cx.now(), replica.store());
+        let now = cx.now();
+        let store = replica.store();
         if !self.is_synced {
             if is_whole {
                 self.add(cx, store, peer, ReportKind::Answered, writes);
             }
             return;
         }
+
         self.reports.take_ended(cx);
         self.reports.track(now, store, replica.last_part());
+
+        // A report stays until its writes have arrived. Only then do newly announced writes start
+        // the next one.
         if self.reports.get(&peer).is_none_or(|report| report.missing == 0) {
             self.reports.remove(&peer);
             if !store.covers(writes) {
@@ -430,34 +490,44 @@ impl DataState {
             }
         }
         let Some(report) = self.reports.get_mut(&peer) else { return };
+
+        // Remember all that the neighbour has. It shows later whether two members have the same
+        // missing write. Only a liar names more than a context can hold.
         let is_stalled = now.since(report.progress) >= STALL;
-        // Only a liar names more than a context can hold.
         if report.latest.is_sane() {
             report.latest.merge(writes);
             if is_stalled && let Some(earlier) = earlier {
                 report.latest.merge(earlier);
             }
         }
+
+        // The neighbour's announcements arrive, but its writes do not. `check_progress` acts on
+        // that.
         if is_stalled {
-            let first = report.overdue.map_or(now, |(first, _)| first);
-            report.overdue = Some((first, now));
+            let first = report.overdue.map_or(now, |overdue| overdue.first);
+            report.overdue = Some(Overdue { first, last: now });
         }
     }
 
-    /// Forgets the report of a neighbour that stops. It passes its writes to one member only, and warns if it cannot.
+    /// Forgets the report of a neighbour that stops. It passes its writes to one member only, and
+    /// warns if it cannot.
     pub fn neighbour_stops(&mut self, peer: &Addr) {
         if self.is_synced {
             self.reports.remove(peer);
         }
     }
 
-    /// Ends a turn.
+    /// Decides at the end of each turn whether this replica is synced, serves its clients, and is
+    /// ready.
     pub fn check(&mut self, cx: &mut Context, replica: &Replication, around: Surroundings) {
-        let is_overdue = || self.reports.iter().any(|(_, report)| report.overdue.is_some());
-        if self.is_synced && !self.is_behind && !is_overdue() {
-            return self.next_check.cancel();
-        }
+        // Each wait that still lasts sets the timer again.
         self.next_check.cancel();
+
+        // A replica that is ready stays so while no report is overdue.
+        if self.is_ready() && self.reports.iter().all(|(_, report)| report.overdue.is_none()) {
+            return;
+        }
+
         let ended = self.reports.take_ended(cx);
         self.reports.track(cx.now(), replica.store(), replica.last_part());
         match self.starting.take() {
@@ -482,37 +552,51 @@ impl DataState {
 
 /// A synced replica.
 impl DataState {
-    /// Finds out whether reported writes fail to arrive. If only one member reports a write, the fault may be that
-    /// member's. It then counts only if there is no other one, and only for a while.
+    /// Decides whether this synced replica is *behind*: writes that members have reported fail to
+    /// arrive, and the fault may be its own. It is not ready then.
     fn check_progress(&mut self, cx: &mut Context, store: &StoreState) {
         let now = cx.now();
-        let overdue: Vec<(Addr, (Time, Time))> = self
+        let overdue: Vec<(Addr, Overdue)> = self
             .reports
             .lacking()
             .filter_map(|(peer, report)| Some((*peer, report.overdue?)))
             .collect();
-        let (mut stalled, mut since) = (Vec::new(), now);
-        for (peer, (first, last)) in overdue {
+
+        // Stalled writes get a moment to arrive after their member has reported again, as at the
+        // end of a partition. They cease to count once that member has long been silent, because
+        // the store stays available in a partition.
+        let mut stalled = Vec::new();
+        let mut stalled_since = now;
+        for (peer, Overdue { first, last }) in overdue {
             if !self.waits_until(now, first + GRACE) && self.waits_until(now, last + PATIENCE) {
                 stalled.push(peer);
-                since = since.min(first);
+                stalled_since = stalled_since.min(first);
             }
         }
-        // A slow disk does not keep a member from sending.
-        let of_healthy = stalled.iter().filter(|peer| !cx.slow_members.of(now, peer).is_late());
-        let of_healthy: Vec<&Report> =
-            of_healthy.filter_map(|peer| self.reports.get(peer)).collect();
+
         // A replica that stops takes no more writes.
-        self.is_behind = if stalled.is_empty() || cx.own.is_stopping() {
-            false
-        } else if share_missing_write(cx, store, &of_healthy) {
-            true
-        } else if self.waits_until(now, since + PATIENCE) {
-            cx.members.size() <= 2
+        if stalled.is_empty() || cx.own.is_stopping() {
+            self.is_behind = false;
+            return;
+        }
+
+        // A member whose data is held up shows no fault of this peer. A slow disk does not keep a
+        // member from sending.
+        let healthy = stalled.iter().filter(|peer| !cx.slow_members.of(now, peer).is_late());
+        let of_healthy: Vec<&Report> = healthy.filter_map(|peer| self.reports.get(peer)).collect();
+
+        // A write that two members have can cross a link, so the fault is probably here. If only
+        // one member reports a write, the fault may be that member's. It then counts only if there
+        // is no other member, and only for a while.
+        if share_missing_write(cx, store, &of_healthy) {
+            self.is_behind = true;
+        } else if self.waits_until(now, stalled_since + PATIENCE) {
+            self.is_behind = cx.members.size() <= 2;
         } else {
+            self.is_behind = false;
             warn_of_lack(cx);
-            false
-        };
+        }
+
         if self.is_behind {
             warn_of_lack(cx);
         }
@@ -521,6 +605,11 @@ impl DataState {
 
 /// A starting replica.
 impl DataState {
+    /// Decides whether this starting replica is synced now, or else whether it begins to serve
+    /// clients without all the data.
+    ///
+    /// The caller has taken `starting` out of `self`. It is put back unless the replica is synced.
+    /// `ended` are the reports of members whose runs have just ended.
     fn check_start(
         &mut self,
         cx: &mut Context,
@@ -532,27 +621,38 @@ impl DataState {
         for (peer, report) in ended {
             self.report_ended(cx, store, &mut starting, peer, &report);
         }
-        for (peer, _) in
-            self.reports.iter().filter(|(_, report)| report.kind > ReportKind::Unanswered)
-        {
-            starting.contacts.dismiss(peer);
+
+        // A contact that has reported its writes is no longer awaited.
+        for (peer, report) in self.reports.iter() {
+            if report.kind > ReportKind::Unanswered {
+                starting.contacts.dismiss(peer);
+            }
         }
+
         if self.has_data(cx, store, &mut starting, around) {
-            return self.finish(cx, store, &starting);
+            self.finish(cx, store, &starting);
+            return;
         }
+
+        // The store has to stay available in a partition, so the wait of the clients has time
+        // limits.
         if starting.clients == Clients::Wait && !self.holds_clients(cx, &starting, around) {
             if self.reports.lacking().next().is_some() {
                 cx.turn().timed_out("data of other replicas");
                 warn_of_lack(cx);
             }
+            // Clients that are served before the registration wait again after it.
             starting.clients =
                 if cx.own.is_registered() { Clients::Served } else { Clients::ServedForNow };
             cx.report(PeerEvent::StoreWaitEnded);
         }
+
         self.starting = Some(starting);
     }
 
-    /// Handles the end of a member's run. It may have handed its writes to a member that has answered before.
+    /// Handles the end of the run in which a member has sent `report`: it has left, died or
+    /// restarted. This starting replica no longer waits for that report, but looks for its writes
+    /// elsewhere.
     fn report_ended(
         &mut self,
         cx: &Context,
@@ -562,14 +662,24 @@ impl DataState {
         report: &Report,
     ) {
         let status = cx.members.get(&peer).map(|record| record.status);
+        let has_left = status == Some(Status::Left);
         let is_lacking = !store.covers(&report.writes);
-        // A member that leaves may have handed its data to one that has answered before, so those are asked again.
-        if is_lacking || status == Some(Status::Left) && report.kind != ReportKind::Synced {
+
+        // The member may have handed its data to one that has answered before. So those are asked
+        // again if its writes are missing here, or if it has left without a report that it was
+        // synced.
+        if is_lacking || (has_left && report.kind != ReportKind::Synced) {
             self.reports.outdate();
         }
-        if is_lacking && status != Some(Status::Left) {
+
+        // Without a leave there was no hand-over. The writes are remembered, for a warning if they
+        // never arrive.
+        if is_lacking && !has_left {
             starting.abandoned.merge(&report.writes);
-            // A member that the list shows running is asked again. A peer that has no list yet knows no such member.
+
+            // A member that the list shows running is asked again. A peer that has no list yet
+            // knows no such member. Without seeds, silence is enough for a death, so any other
+            // member may still run and have the data.
             let is_listed = status == Some(Status::Alive) && cx.has_seen(&peer);
             if !is_listed && cx.peers_decide() {
                 starting.contacts.await_lost(peer);
@@ -577,7 +687,11 @@ impl DataState {
         }
     }
 
-    /// Whether this replica has the data of the network now. Asks other members if it has to.
+    /// Whether this starting replica has the data of the network now. Asks other members if it has
+    /// to.
+    ///
+    /// It needs the writes of one synced replica, or else answers from all members that may have
+    /// the data. And it needs the writes that any other member has reported.
     fn has_data(
         &mut self,
         cx: &mut Context,
@@ -585,251 +699,394 @@ impl DataState {
         starting: &mut Starting,
         around: Surroundings,
     ) -> bool {
-        let now = cx.now();
-        let is_of_no_replica = !cx.config.store.replicates;
+        let replicates = cx.config.store.replicates;
         match cx.config.membership {
             // A fixed member may never start, and is never declared dead.
             Membership::Fixed(_) => return true,
-            Membership::Voted if is_of_no_replica => return true,
-            Membership::Open(_) if is_of_no_replica && starting.has_list => return true,
+            // A peer without a replica needs no data. Without seeds it still needs the list of
+            // members.
+            Membership::Voted if !replicates => return true,
+            Membership::Open(_) if !replicates && starting.has_list => return true,
+            // The seeds have not sent the members yet.
             Membership::Voted if !around.knows_others => return false,
             Membership::Voted | Membership::Open(_) => {}
         }
+
         if self.awaits_founding(cx) || self.awaits_first_links(cx, starting) {
             return false;
         }
-        let synced = || self.reports.iter().filter(|(_, report)| report.kind == ReportKind::Synced);
-        // A member that has started after this peer knows no more about a contact that refuses it.
-        let has_proof = synced().any(|(_, report)| report.missing == 0)
-            && (starting.contacts.refusal().is_none() || older(&cx.members, &cx.me(), 1) > 0);
-        let fetching = synced()
-            .filter(|(_, report)| report.missing > 0)
-            .map(|(_, report)| report.progress)
-            .max();
-        if !has_proof {
-            let is_fetching =
-                fetching.is_some_and(|progress| self.waits_until(now, progress + STALL));
-            if is_fetching || !self.have_all_answered(cx, starting, around) {
-                return false;
-            }
+
+        // No member is asked while the writes of a synced replica are still arriving.
+        let has_synced_data = self.has_data_of_synced(cx, starting);
+        if !has_synced_data
+            && (self.fetches_from_synced(cx.now()) || !self.have_all_answered(cx, starting, around))
+        {
+            return false;
         }
-        // A member whose disk takes no writes shows no fault of this peer. One of them counts if there is no other report.
-        let lacking_of = |of_blocked| {
-            let is_blocked = |peer| starting.blocked.contains(peer) && !cx.is_blocked;
-            let reports = self.reports.lacking().filter(|(peer, _)| is_blocked(peer) == of_blocked);
-            // A replica that has the data of another one does not wait for a limping member.
-            let reports = reports.filter(|(peer, _)| !(has_proof && cx.is_slow(peer)));
-            reports.map(|(_, report)| report).collect::<Vec<_>>()
+
+        !self.awaits_reported_writes(cx, store, starting, has_synced_data)
+    }
+
+    /// Whether this replica has all writes that a synced member has reported, and may rely on that
+    /// member.
+    fn has_data_of_synced(&self, cx: &Context, starting: &Starting) -> bool {
+        if !self.synced_reports().any(|report| report.missing == 0) {
+            return false;
+        }
+
+        // A contact that refuses this peer may have the data. A member that has started after this
+        // peer knows no more about that contact, so there has to be an older member.
+        starting.contacts.refusal().is_none() || older(&cx.members, &cx.me(), 1) > 0
+    }
+
+    /// Whether writes of a synced member are missing, and are not stalled yet.
+    fn fetches_from_synced(&mut self, now: Time) -> bool {
+        let lacking = self.synced_reports().filter(|report| report.missing > 0);
+        let progress = lacking.map(|report| report.progress).max();
+        progress.is_some_and(|progress| self.waits_until(now, progress + STALL))
+    }
+
+    /// Whether this starting replica still waits for writes that members have reported.
+    /// `has_synced_data` is set if it has all writes of a synced member.
+    fn awaits_reported_writes(
+        &mut self,
+        cx: &Context,
+        store: &StoreState,
+        starting: &Starting,
+        has_synced_data: bool,
+    ) -> bool {
+        let awaited = self.awaited_reports(cx, starting, has_synced_data);
+        let Some(progress) = awaited.iter().map(|report| report.progress).max() else {
+            return false;
         };
-        let mut lacking = lacking_of(false);
-        if lacking.is_empty() {
-            lacking.extend(lacking_of(true).into_iter().max_by_key(|report| report.progress));
+
+        // No time limit ends the wait of a replica that has no other data to rely on. Nor does one
+        // if two members have the same missing write, because the fault is then probably here.
+        let has_other_data = has_synced_data || starting.was_synced;
+        if !has_other_data || share_missing_write(cx, store, &awaited) {
+            return true;
         }
-        match lacking.iter().map(|report| report.progress).max() {
-            None => true,
-            Some(progress)
-                if (has_proof || starting.was_synced)
-                    && !share_missing_write(cx, store, &lacking) =>
-            {
-                let limit = if cx.members.size() <= 2 { PATIENCE } else { STALL };
-                !self.waits_until(now, progress + limit)
-            }
-            _ => false,
-        }
+
+        // Writes that only one member has are set aside once they stall, after a longer wait if
+        // there is no other member.
+        let limit = if cx.members.size() <= 2 { PATIENCE } else { STALL };
+        self.waits_until(cx.now(), progress + limit)
     }
 
-    /// Whether a synced neighbour has not named its network yet, as it does with its list. No time limit ends this
-    /// wait, because this peer would found a second network.
+    /// The reports with missing writes for which a starting replica waits.
+    fn awaited_reports(
+        &self,
+        cx: &Context,
+        starting: &Starting,
+        has_synced_data: bool,
+    ) -> Vec<&Report> {
+        // A replica that has the data of another one does not wait for a slow member.
+        let lacking =
+            self.reports.lacking().filter(|(peer, _)| !(has_synced_data && cx.is_slow(peer)));
+
+        // A member whose disk takes no writes shows no fault of this peer, unless this peer's disk
+        // takes none either.
+        let is_blocked = |peer: &Addr| starting.blocked.contains(peer) && !cx.is_blocked;
+        let of_working = lacking.clone().filter(|(peer, _)| !is_blocked(peer));
+        let mut awaited: Vec<&Report> = of_working.map(|(_, report)| report).collect();
+
+        // If only such members remain, the one with the latest progress counts.
+        if awaited.is_empty() {
+            awaited.extend(lacking.map(|(_, report)| report).max_by_key(|report| report.progress));
+        }
+        awaited
+    }
+
+    /// Whether this peer without seeds belongs to no network yet, although a neighbour is synced.
+    /// That neighbour names its network with its list of members. No time limit ends this wait,
+    /// because this peer would found a second network.
     fn awaits_founding(&self, cx: &Context) -> bool {
-        cx.peers_decide()
-            && cx.lineage.foundings().next().is_none()
-            && cx.neighbours.iter().any(|(peer, link)| {
-                cx.connections.has(link.conn, Ability::ReportsState)
-                    && self
-                        .reports
-                        .get(peer)
-                        .is_some_and(|report| report.kind == ReportKind::Synced)
-            })
+        let has_network = cx.lineage.foundings().next().is_some();
+        if !cx.peers_decide() || has_network {
+            return false;
+        }
+
+        cx.neighbours.iter().any(|(peer, link)| {
+            let is_synced =
+                self.reports.get(peer).is_some_and(|report| report.kind == ReportKind::Synced);
+            is_synced && cx.connections.has(link.conn, Ability::ReportsState)
+        })
     }
 
-    /// Whether the first links are still being opened, or their reports are due. They make questions needless.
+    /// Whether the first links are still being opened, or their reports are due. They make
+    /// questions needless.
     fn awaits_first_links(&mut self, cx: &Context, starting: &Starting) -> bool {
         let is_due = cx.connections.dialled_links() > 0
-            || cx.neighbours.iter().any(|(peer, link)| {
-                let reports =
-                    cx.peers_decide() || cx.connections.has(link.conn, Ability::ReportsState);
-                reports && self.reports.get(peer).is_none()
-            })
-            || cx.peers_decide() && !starting.has_list && self.synced_writes().next().is_some();
+            || self.lacks_report_of_neighbour(cx)
+            || self.lacks_list_of_synced(cx, starting);
         is_due && self.waits_until(cx.now(), answers_due(cx, starting))
     }
 
-    /// Asks all that may have the data, because no synced replica has it. Returns whether all have answered.
+    /// Whether a neighbour that will send a report has not done so yet. Without seeds, each
+    /// neighbour sends one with its list.
+    fn lacks_report_of_neighbour(&self, cx: &Context) -> bool {
+        cx.neighbours.iter().any(|(peer, link)| {
+            let will_report =
+                cx.peers_decide() || cx.connections.has(link.conn, Ability::ReportsState);
+            will_report && self.reports.get(peer).is_none()
+        })
+    }
+
+    /// Whether a member without seeds has reported that it is synced, but no such member has sent
+    /// its list of members yet.
+    fn lacks_list_of_synced(&self, cx: &Context, starting: &Starting) -> bool {
+        cx.peers_decide() && !starting.has_list && self.synced_reports().next().is_some()
+    }
+
+    /// Asks all that may have the data: the oldest members, and without seeds this peer's contacts.
+    /// It is called while this replica has the data of no synced one, as in a new network. Returns
+    /// whether no further answer is awaited.
     fn have_all_answered(
         &mut self,
         cx: &mut Context,
         starting: &mut Starting,
         around: Surroundings,
     ) -> bool {
+        // If a whole fleet asked, the oldest members would be too busy to get synced.
         if self.waits_for_older(cx, starting) {
             return false;
         }
-        // After a power cut some machines may stay away. The disk of this replica has all that it had before.
-        let skips_silent = starting.was_synced
-            && self.reports.iter().any(|(_, report)| report.kind > ReportKind::Unanswered);
+
+        // After a power cut some machines may stay away. The disk of this replica has all that it
+        // had before, so one answer is enough.
+        let skips_silent = starting.was_synced && self.has_any_answer();
         let have_members_answered = self.ask_oldest(cx, starting, skips_silent);
-        let awaited: Vec<(Addr, Doubt)> = starting.contacts.awaited(cx, skips_silent).collect();
         let are_all_tried = have_members_answered
             && around.knows_others
-            && !self.looks_around(cx, starting, around);
+            && !self.waits_to_be_found(cx, starting, around);
+
+        let awaited: Vec<(Addr, Doubt)> = starting.contacts.awaited(cx, skips_silent).collect();
         if awaited.is_empty() {
             return are_all_tried;
         }
+
+        // The contacts that are still awaited are dialled again and again.
         let addresses: Vec<Addr> = awaited.iter().map(|(peer, _)| *peer).collect();
-        self.next_check.set_earlier(starting.contacts.call(cx, &addresses));
-        // The members are known although the data may be elsewhere.
-        starting.has_list |= are_all_tried
-            && awaited.iter().all(|(_, doubt)| *doubt == Doubt::Silent)
-            && !self.waits_until(cx.now(), starting.contacts.patience());
+        let next_call = starting.contacts.call(cx, &addresses);
+        self.next_check.set_earlier(next_call);
+
+        // If only silent contacts remain after the time limit, the members count as known, although
+        // the data may be elsewhere.
+        let are_all_silent = awaited.iter().all(|(_, doubt)| *doubt == Doubt::Silent);
+        if are_all_tried
+            && are_all_silent
+            && !self.waits_until(cx.now(), starting.contacts.patience())
+        {
+            starting.has_list = true;
+        }
         false
     }
 
-    /// Whether this peer still leaves the questions to older members. If a whole fleet asked, the oldest members would
-    /// be too busy to get synced. But any number of them may never get synced, so ever more members ask.
+    /// Whether this peer still leaves the questions to older members. If a whole fleet asked, the
+    /// oldest members would be too busy to get synced. But any number of them may never get synced,
+    /// so ever more members ask.
     fn waits_for_older(&mut self, cx: &Context, starting: &mut Starting) -> bool {
-        let awaits_links = cx.oldest_neighbour().is_none()
-            && older(&cx.members, &cx.me(), MEMBERS_TO_ASK) == MEMBERS_TO_ASK;
-        if !awaits_links && self.older_starting(cx, starting).next().is_none() {
+        // This peer waits for an older neighbour that is not synced yet. A young peer also waits
+        // for its first older neighbour.
+        let awaits_link = cx.oldest_neighbour().is_none() && !is_among_oldest(cx, MEMBERS_TO_ASK);
+        if !awaits_link && self.older_starting(cx, starting).next().is_none() {
             return false;
         }
+
+        // The number of members that ask grows with each second of the wait.
         let since = *starting.waits_since.get_or_insert(cx.now());
         let seconds = cx.now().since(since).as_secs();
-        let askers = askers_after(seconds);
-        older(&cx.members, &cx.me(), askers) == askers
-            && self.waits_until(cx.now(), since + Duration::from_secs(seconds + 1))
+        if is_among_oldest(cx, askers_after(seconds)) {
+            return false;
+        }
+        self.waits_until(cx.now(), since + Duration::from_secs(seconds + 1))
     }
 
-    /// The older neighbours that are not synced either, or have not said so yet.
+    /// The older neighbours that are not synced either, or have not reported their state yet.
     fn older_starting<'a>(
         &'a self,
         cx: &'a Context,
         starting: &'a Starting,
     ) -> impl Iterator<Item = Addr> + 'a {
         let mine = seniority(&cx.members, &cx.me());
-        let is_older_and_starting = move |(peer, link): &(&Addr, &Neighbour)| {
+        let older =
+            cx.neighbours.iter().filter(move |(peer, _)| seniority(&cx.members, peer) < mine);
+        let unsynced = older.filter(move |(peer, link)| {
             let is_report_due = cx.connections.has(link.conn, Ability::ReportsState)
                 && self.reports.get(peer).is_none();
-            seniority(&cx.members, peer) < mine
-                && (is_report_due || starting.unsynced.contains(peer))
-        };
-        cx.neighbours.iter().filter(is_older_and_starting).map(|(peer, _)| *peer)
+            is_report_due || starting.unsynced.contains(peer)
+        });
+        unsynced.map(|(peer, _)| *peer)
     }
 
-    /// Asks the oldest members that have not answered. Returns whether all have, or are silent and may be skipped.
+    /// Asks the oldest members which writes they have, because they are the most likely to have the
+    /// data. Returns whether all of them have answered or do not run. With `skips_silent`, silent
+    /// members are not waited for either.
     fn ask_oldest(
         &mut self,
         cx: &mut Context,
         starting: &mut Starting,
         skips_silent: bool,
     ) -> bool {
-        let (now, ranking) = (cx.now(), cx.members.ranking());
-        let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
-        let others = members.filter(|peer| *peer != cx.me() && cx.has_seen(peer));
-        let oldest: Vec<Addr> = others.take(MEMBERS_TO_ASK).collect();
-        let silent_from =
-            |peer: &Addr, asked: Time| asked + ANSWER_TIMEOUT + 2 * cx.limits.allowance(peer);
-        let is_recent = |(peer, question): (&Addr, &Question)| matches!(question, Question::Open(asked) if now < silent_from(peer, *asked));
-        let mut recent = starting.questions.iter().filter(|entry| is_recent(*entry)).count();
-        let (mut have_answered, mut chosen) = (true, Vec::new());
-        for peer in oldest {
+        // Only a few questions are open at a time, so that a fleet that starts does not flood those
+        // members. A question to a silent member does not count.
+        let now = cx.now();
+        let mut open = starting.count_open_questions(cx);
+
+        let mut have_all_answered = true;
+        for peer in oldest_members(cx) {
+            if self.has_answered(&peer) {
+                continue;
+            }
+
             let question = starting.questions.get(&peer).copied();
             let is_silent = match question {
-                _ if self.has_answered(&peer) => continue,
                 Some(Question::Absent) => continue,
-                Some(Question::Open(asked)) => !self.waits_until(now, silent_from(&peer, asked)),
+                Some(Question::Open(asked)) => {
+                    !self.waits_until(now, silent_from(cx, &peer, asked))
+                }
                 Some(Question::Failed(_)) => true,
                 None => false,
             };
-            have_answered &= is_silent && skips_silent;
+            have_all_answered &= is_silent && skips_silent;
+
+            // A member is asked if it never was, and again after a pause if its question has
+            // failed.
             let is_due = match question {
+                None => true,
                 Some(Question::Failed(at)) => !self.waits_until(now, at + ASK_AGAIN),
-                other => other.is_none(),
+                Some(Question::Open(_) | Question::Absent) => false,
             };
-            if is_due && !Bound::Asked.is_reached(recent, ASKED_AT_ONCE) {
+            if is_due && !Bound::Asked.is_reached(open, ASKED_AT_ONCE) {
                 starting.questions.insert(peer, Question::Open(now));
-                self.next_check.set_earlier(silent_from(&peer, now));
-                recent += 1;
-                chosen.push(peer);
+                self.next_check.set_earlier(silent_from(cx, &peer, now));
+                open += 1;
+                // Another part sends the question.
+                cx.report(PeerEvent::ReplicaChosen(peer));
             }
         }
-        chosen.into_iter().for_each(|peer| cx.report(PeerEvent::ReplicaChosen(peer)));
-        have_answered
+        have_all_answered
     }
 
-    /// Whether this peer still waits to be found. Without seeds, it may have lost its disk and with it all members.
-    fn looks_around(&mut self, cx: &Context, starting: &Starting, around: Surroundings) -> bool {
-        let time = match (!cx.neighbours.is_empty(), around.has_contacts) {
-            (true, true) => LOOK_TIME / 2,
-            (false, _) if starting.was_probed => LOOK_TIME * 2,
-            _ => LOOK_TIME,
+    /// Whether this empty peer still waits to be found by its old network. Without seeds, it may
+    /// have lost its disk and with it all members.
+    fn waits_to_be_found(
+        &mut self,
+        cx: &Context,
+        starting: &Starting,
+        around: Surroundings,
+    ) -> bool {
+        if !cx.peers_decide() || self.had_writes {
+            return false;
+        }
+
+        let is_linked = !cx.neighbours.is_empty();
+        let time = if is_linked && around.has_contacts {
+            LOOK_TIME / 2
+        } else if !is_linked && starting.was_probed {
+            // The process that has probed this peer may be about to open a link.
+            LOOK_TIME * 2
+        } else {
+            LOOK_TIME
         };
-        cx.peers_decide() && !self.had_writes && self.waits_until(cx.now(), starting.started + time)
+        self.waits_until(cx.now(), starting.started + time)
     }
 
-    /// Whether the clients of a replica that is not synced still have to wait.
+    /// Whether the clients of a replica that is not synced still have to wait. Mostly a time limit
+    /// ends that wait, because the store has to stay available in a partition.
     fn holds_clients(&mut self, cx: &Context, starting: &Starting, around: Surroundings) -> bool {
-        let now = cx.now();
+        // The last time at which missing writes have arrived. None if no reported write is missing.
         let progress = self.reports.lacking().map(|(_, report)| report.progress).max();
+
+        // Without seeds, no time limit lets an empty replica serve while a peer that runs may have
+        // the data.
         if cx.peers_decide() && !self.had_writes {
-            // No time limit lets an empty replica serve while a peer that runs may have the data.
-            let has_fetched = progress.is_none()
-                && self.reports.iter().any(|(_, report)| report.kind > ReportKind::Unanswered);
-            let runs =
-                |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
-            let has_others = !cx.neighbours.is_empty()
-                || cx.members.members().any(runs)
-                || starting.contacts.refusal().is_some();
-            if self.looks_around(cx, starting, around)
-                || has_others && !has_fetched && cx.own.is_registered()
-            {
+            if self.waits_to_be_found(cx, starting, around) {
+                return true;
+            }
+            let has_fetched = progress.is_none() && self.has_any_answer();
+            if !has_fetched && cx.own.is_registered() && knows_running_peer(cx, starting) {
                 return true;
             }
         }
+
+        // Clients wait while missing writes keep arriving, or the seeds' list of members is due.
+        // Otherwise they wait only for the first reports.
         let is_list_due = cx.seeds_decide() && cx.own.is_registered() && !around.knows_others;
         let end = match progress {
             Some(progress) => progress + STALL,
             None if is_list_due => starting.since + STALL,
             None => answers_due(cx, starting),
         };
-        self.waits_until(now, end)
+        self.waits_until(cx.now(), end)
     }
 
+    /// Ends the start: this replica is synced from now on, and serves its clients.
     fn finish(&mut self, cx: &mut Context, store: &StoreState, starting: &Starting) {
-        let mut unfetched = starting.abandoned.clone();
-        self.reports.lacking().for_each(|(_, report)| unfetched.merge(&report.writes));
-        let count = store.count_missing(&unfetched);
-        if count > 0 {
-            let advice = match self.reports.lacking().next() {
-                Some((peer, _)) => {
-                    format!("only {peer} has reported them, and they do not arrive; see its log")
-                }
-                None => "the members that had them are gone; start one of them again to get them"
-                    .to_owned(),
-            };
-            cx.turn().note(
-                Severity::Warn,
-                "writes not fetched",
-                vec![("count", count.to_string()), ("advice", advice)],
-            );
-        }
+        self.warn_of_unfetched(cx, store, starting);
+
+        // The reports of the start are dropped. A synced replica collects new ones from
+        // announcements.
         *self = Self { is_synced: true, had_writes: self.had_writes, ..Self::default() };
         cx.report(PeerEvent::StoreWaitEnded);
         cx.report(PeerEvent::Synced);
     }
+
+    /// Warns if this replica gets synced without some reported writes. Their member is gone, or
+    /// they have stalled.
+    fn warn_of_unfetched(&self, cx: &mut Context, store: &StoreState, starting: &Starting) {
+        let mut unfetched = starting.abandoned.clone();
+        for (_, report) in self.reports.lacking() {
+            unfetched.merge(&report.writes);
+        }
+        let count = store.count_missing(&unfetched);
+        if count == 0 {
+            return;
+        }
+
+        let advice = match self.reports.lacking().next() {
+            Some((peer, _)) => {
+                format!("only {peer} has reported them, and they do not arrive; see its log")
+            }
+            None => {
+                "the members that had them are gone; start one of them again to get them".to_owned()
+            }
+        };
+        let keys = vec![("count", count.to_string()), ("advice", advice)];
+        cx.turn().note(Severity::Warn, "writes not fetched", keys);
+    }
 }
 
-/// Number of the oldest members that ask for themselves after this many seconds without a synced neighbour: 2 at once,
-/// 3 after 2 s, 27 after 10 s, and 902 after a minute. A fleet on busy machines gets synced before most of it asks.
+/// Whether fewer than `count` members have joined before this peer.
+fn is_among_oldest(cx: &Context, count: usize) -> bool {
+    older(&cx.members, &cx.me(), count) < count
+}
+
+/// The [`MEMBERS_TO_ASK`] oldest other members that have been seen to run.
+fn oldest_members(cx: &Context) -> Vec<Addr> {
+    let ranking = cx.members.ranking();
+    let members = (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|(_, peer)| peer);
+    let others = members.filter(|peer| *peer != cx.me() && cx.has_seen(peer));
+    others.take(MEMBERS_TO_ASK).collect()
+}
+
+/// The time from which a member counts as silent, if it has not answered a question that was
+/// `asked` at this time.
+fn silent_from(cx: &Context, peer: &Addr, asked: Time) -> Time {
+    asked + ANSWER_TIMEOUT + 2 * cx.limits.allowance(peer)
+}
+
+/// Whether another peer is known to run: a neighbour, a member that has started, or a contact that
+/// refuses this peer.
+fn knows_running_peer(cx: &Context, starting: &Starting) -> bool {
+    !cx.neighbours.is_empty()
+        || cx.members.members().any(|(peer, record)| *peer != cx.me() && record.incarnation > 0)
+        || starting.contacts.refusal().is_some()
+}
+
+/// Number of the oldest members that ask for themselves after this many seconds without a synced
+/// neighbour: 2 at once, 3 after 2 s, 27 after 10 s, and 902 after a minute. A fleet on busy
+/// machines gets synced before most of it asks.
 fn askers_after(seconds: u64) -> usize {
     usize::try_from(2 + seconds.saturating_pow(2) / 4).unwrap_or(usize::MAX)
 }
