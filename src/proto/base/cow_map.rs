@@ -15,6 +15,7 @@ const CHUNK: usize = 64;
 /// chunks would waste memory.
 const GROWTH: usize = 8;
 
+/// Consecutive entries, which the copies of a map share until one of them changes these entries.
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 #[derive(Clone, Debug)]
@@ -60,13 +61,18 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         chunk.get(index).map(|(_, value)| value)
     }
 
-    /// The position of the first key for which `is_before` is false.
+    /// The position of the first key for which `is_before` is false. `is_before` has to be true for
+    /// all keys up to some point, and false from there on.
     pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> Cursor {
         let chunk = self.firsts.partition_point(&is_before).saturating_sub(1);
         let entries = self.chunks.get(chunk).map_or(&[][..], |entries| entries);
-        match entries.partition_point(|(key, _)| is_before(key)) {
-            index if index < entries.len() => Cursor { chunk, index },
-            _ => Cursor { chunk: chunk + 1, index: 0 },
+        let index = entries.partition_point(|(key, _)| is_before(key));
+
+        // If all keys of this chunk are before the position, it is the start of the next chunk.
+        if index < entries.len() {
+            Cursor { chunk, index }
+        } else {
+            Cursor { chunk: chunk + 1, index: 0 }
         }
     }
 
@@ -79,15 +85,17 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     pub fn advance(&self, cursor: &mut Cursor) -> Option<(&K, &V)> {
         let entries = self.chunks.get(cursor.chunk)?;
         let (key, value) = entries.get(cursor.index)?;
+
         cursor.index += 1;
         if cursor.index == entries.len() {
             *cursor = Cursor { chunk: cursor.chunk + 1, index: 0 };
         }
+
         Some((key, value))
     }
 
-    /// Removes the last chunk. Returns the number of entries that this has freed, which is zero if a
-    /// copy shares the chunk. None if the map is empty.
+    /// Removes the last chunk. Returns the number of entries that this has freed, which is zero if
+    /// a copy shares the chunk. None if the map is empty.
     pub fn drop_chunk(&mut self) -> Option<usize> {
         self.firsts.pop();
         let chunk = self.chunks.pop()?;
@@ -99,77 +107,99 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Inserts a value. Returns the one that it replaces.
+    /// Inserts a value. Returns the one that it replaces. Only the chunk that changes is copied,
+    /// and only if another map shares it.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let at = self.chunk_of(&key);
-        let is_last = at + 1 >= self.chunks.len();
+        let is_last_chunk = at + 1 >= self.chunks.len();
         let Some(shared) = self.chunks.get_mut(at) else {
+            // The map is empty, so this entry begins its first chunk.
             self.firsts.push(key.clone());
             self.chunks.push(Arc::new(vec![(key, value)]));
             self.len = 1;
             return None;
         };
+
         let index = match index_in(shared, &key) {
             Ok(index) => {
-                let entry = Arc::make_mut(shared).get_mut(index)?;
-                return Some(std::mem::replace(&mut entry.1, value));
+                let (_, stored) = Arc::make_mut(shared).get_mut(index)?;
+                return Some(std::mem::replace(stored, value));
             }
             Err(index) => index,
         };
+
+        // The key is new. If its chunk is full, that chunk is split in two.
         self.len += 1;
-        if shared.len() >= CHUNK {
+        let chunk = Arc::make_mut(shared);
+        if chunk.len() >= CHUNK {
             // When appending, start a new chunk instead of halving, so sorted inserts fill chunks.
-            let middle = if is_last && index == CHUNK { CHUNK } else { CHUNK / 2 };
-            let mut upper = Arc::make_mut(shared).split_off(middle);
-            Arc::make_mut(shared).shrink_to_fit();
+            let is_append = is_last_chunk && index == CHUNK;
+            let middle = if is_append { CHUNK } else { CHUNK / 2 };
+            let mut upper = chunk.split_off(middle);
+            chunk.shrink_to_fit();
+
             if index < middle {
-                put(Arc::make_mut(shared), index, (key, value));
+                put(chunk, index, (key, value));
             } else {
                 put(&mut upper, index - middle, (key, value));
             }
-            self.firsts.extend(upper.first().map(|(first, _)| first.clone()));
-            self.chunks.push(Arc::new(upper));
-            if let (Some(firsts), Some(chunks)) =
-                (self.firsts.get_mut(at + 1..), self.chunks.get_mut(at + 1..))
-            {
-                firsts.rotate_right(1);
-                chunks.rotate_right(1);
-            }
+            self.insert_chunk(at + 1, upper);
         } else {
-            put(Arc::make_mut(shared), index, (key, value));
+            put(chunk, index, (key, value));
         }
+
         if index == 0 {
-            self.note_first(at);
+            self.update_first_key(at);
         }
         None
     }
 
+    /// Inserts a chunk that is not empty, so that it has the index `at`.
+    fn insert_chunk(&mut self, at: usize, entries: Vec<(K, V)>) {
+        self.firsts.extend(entries.first().map(|(first, _)| first.clone()));
+        self.chunks.push(Arc::new(entries));
+
+        // The rotation moves the chunk and its first key from the end to `at`.
+        if let Some(firsts) = self.firsts.get_mut(at..)
+            && let Some(chunks) = self.chunks.get_mut(at..)
+        {
+            firsts.rotate_right(1);
+            chunks.rotate_right(1);
+        }
+    }
+
+    /// Removes a key, and returns its value. No chunk is copied if the key is missing.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let at = self.chunk_of(key);
         let shared = self.chunks.get_mut(at)?;
         let index = index_in(shared, key).ok()?;
+
         let chunk = Arc::make_mut(shared);
         let (_, value) = chunk.remove(index);
         self.len -= 1;
+
+        // No chunk may be empty, because each one is found by its first key.
         if chunk.is_empty() {
             self.chunks.remove(at);
             self.firsts.remove(at);
             return Some(value);
         }
+
+        // Spare capacity in thousands of chunks would waste memory.
         if chunk.capacity() > 2 * chunk.len() + GROWTH {
             chunk.shrink_to_fit();
         }
         if index == 0 {
-            self.note_first(at);
+            self.update_first_key(at);
         }
         Some(value)
     }
 
-    fn note_first(&mut self, at: usize) {
-        let first =
-            self.chunks.get(at).and_then(|chunk| chunk.first()).map(|(first, _)| first.clone());
-        if let (Some(index), Some(first)) = (self.firsts.get_mut(at), first) {
-            *index = first;
+    /// Copies the first key of the chunk `at` into `firsts`, after that key has changed.
+    fn update_first_key(&mut self, at: usize) {
+        let Some((first, _)) = self.chunks.get(at).and_then(|chunk| chunk.first()) else { return };
+        if let Some(copy) = self.firsts.get_mut(at) {
+            *copy = first.clone();
         }
     }
 
@@ -177,34 +207,49 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
-    /// The entries that differ from those of an `earlier` copy, in ascending order: each key with its earlier and its
-    /// present value. The chunks that both still share are skipped.
+    /// The entries that differ from those of an `earlier` copy, in ascending order: each key with
+    /// its earlier and its present value. A value is None if that map lacks the key.
+    ///
+    /// Two cursors walk through the maps side by side. The chunks that both maps still share are
+    /// skipped without reading their entries.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(K, Option<&'a V>, Option<&'a V>)>
     where
         V: Eq,
     {
-        let (mut old, mut new, mut changes) = (Cursor::default(), Cursor::default(), Vec::new());
+        let mut old = Cursor::default();
+        let mut new = Cursor::default();
+        let mut changes = Vec::new();
+
         loop {
-            if let (Some(one), Some(other)) =
-                (earlier.chunks.get(old.chunk), self.chunks.get(new.chunk))
-                && (old.index, new.index) == (0, 0)
-                && Arc::ptr_eq(one, other)
+            if old.index == 0
+                && new.index == 0
+                && let Some(old_chunk) = earlier.chunks.get(old.chunk)
+                && let Some(new_chunk) = self.chunks.get(new.chunk)
+                && Arc::ptr_eq(old_chunk, new_chunk)
             {
-                (old.chunk, new.chunk) = (old.chunk + 1, new.chunk + 1);
+                old.chunk += 1;
+                new.chunk += 1;
                 continue;
             }
+
+            // The lower of the two keys is next. `Less` means that only the earlier map has it,
+            // `Greater` that only this map has it, and `Equal` that both have it.
             let (key, order) = match (earlier.at(old), self.at(new)) {
                 (None, None) => return changes,
-                (Some((key, _)), None) => (key, Ordering::Less),
-                (None, Some((key, _))) => (key, Ordering::Greater),
-                (Some((one, _)), Some((other, _))) => match one.cmp(other) {
-                    Ordering::Less => (one, Ordering::Less),
-                    order => (other, order),
+                (Some((old_key, _)), None) => (old_key, Ordering::Less),
+                (None, Some((new_key, _))) => (new_key, Ordering::Greater),
+                (Some((old_key, _)), Some((new_key, _))) => match old_key.cmp(new_key) {
+                    Ordering::Less => (old_key, Ordering::Less),
+                    order => (new_key, order),
                 },
             };
-            let before = if order.is_le() { earlier.advance(&mut old) } else { None };
-            let after = if order.is_ge() { self.advance(&mut new) } else { None };
-            let (before, after) = (before.map(|(_, value)| value), after.map(|(_, value)| value));
+
+            // Only a map that has this key moves its cursor.
+            let old_entry = if order.is_le() { earlier.advance(&mut old) } else { None };
+            let new_entry = if order.is_ge() { self.advance(&mut new) } else { None };
+
+            let before = old_entry.map(|(_, value)| value);
+            let after = new_entry.map(|(_, value)| value);
             if before != after {
                 changes.push((key.clone(), before, after));
             }
@@ -227,8 +272,9 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     /// The entry at `index` in key order. `ends` must come from `self.ends()`.
     pub fn nth(&self, ends: &[usize], index: usize) -> Option<(&K, &V)> {
         let at = ends.partition_point(|end| *end <= index);
-        let before = at.checked_sub(1).and_then(|before| ends.get(before)).copied().unwrap_or(0);
-        self.chunks.get(at)?.get(index - before).map(|(key, value)| (key, value))
+        let previous_end = at.checked_sub(1).and_then(|previous| ends.get(previous));
+        let start = previous_end.copied().unwrap_or(0);
+        self.chunks.get(at)?.get(index - start).map(|(key, value)| (key, value))
     }
 
     pub fn len(&self) -> usize {
@@ -246,6 +292,7 @@ fn index_in<K: Ord, V>(chunk: &[(K, V)], key: &K) -> Result<usize, usize> {
     }
 }
 
+/// Inserts an entry into a chunk. Its capacity grows by [`GROWTH`], where `Vec` would double it.
 fn put<T>(chunk: &mut Vec<T>, index: usize, entry: T) {
     if chunk.len() == chunk.capacity() {
         chunk.reserve_exact(GROWTH);
@@ -255,10 +302,14 @@ fn put<T>(chunk: &mut Vec<T>, index: usize, entry: T) {
 
 impl<K: Clone + Ord, V: Clone + Eq> PartialEq for CowMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        let is_same = |(one, other): (&Chunk<K, V>, &Chunk<K, V>)| one == other;
-        self.len == other.len
-            && (self.firsts == other.firsts && self.chunks.iter().zip(&other.chunks).all(is_same)
-                || self.iter().eq(other.iter()))
+        if self.len != other.len {
+            return false;
+        }
+
+        // Equal maps may be cut into different chunks. Then their entries are compared one by one.
+        let has_equal_chunks = self.firsts == other.firsts
+            && self.chunks.iter().zip(&other.chunks).all(|(own, theirs)| own == theirs);
+        has_equal_chunks || self.iter().eq(other.iter())
     }
 }
 
@@ -267,7 +318,9 @@ impl<K: Clone + Ord, V: Clone + Eq> Eq for CowMap<K, V> {}
 impl<K: Clone + Ord + Hash, V: Clone + Hash> Hash for CowMap<K, V> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.len.hash(state);
-        self.iter().for_each(|entry| entry.hash(state));
+        for entry in self.iter() {
+            entry.hash(state);
+        }
     }
 }
 

@@ -15,11 +15,20 @@ pub(super) struct Position {
     index: usize,
 }
 
+/// A list of items in chunks.
+///
 /// No chunk is empty. The lengths of the chunks follow from the positions of the changes alone, so
 /// two columns that get the same changes have their items at the same positions.
 #[derive(Clone)]
 pub(super) struct Column<T> {
     chunks: Vec<Vec<T>>,
+}
+
+/// The positions of consecutive items, from `start` up to `end`, without the item at `end`.
+#[derive(Clone, Copy)]
+pub(super) struct Span {
+    start: Position,
+    end: Position,
 }
 
 impl<T> Column<T> {
@@ -44,8 +53,8 @@ impl<T> Column<T> {
         }
     }
 
-    /// The position of the first item at or behind `at`. Unlike all other methods it takes a position
-    /// at which an item was just removed, and [`Position::next`].
+    /// The position of the first item at or behind `at`. Unlike all other methods it takes a
+    /// position at which an item was just removed, and [`Position::next`].
     pub fn occupied(&self, mut at: Position) -> Option<Position> {
         while at.index >= self.chunks.get(at.chunk)?.len() {
             at = Position { chunk: at.chunk + 1, index: 0 };
@@ -60,14 +69,17 @@ impl<T> Column<T> {
             self.chunks.reserve_exact(1);
             self.chunks.insert(0, Vec::new());
         } else if self.chunks[at.chunk].len() == CHUNK {
-            // Items that arrive in order fill their chunks.
+            // A full chunk is halved. But at the end of the column a new chunk begins, so that
+            // items that arrive in order fill their chunks.
             let middle = if at == self.end() { CHUNK } else { CHUNK / 2 };
             let upper = self.chunks[at.chunk].split_off(middle);
             self.chunks.insert(at.chunk + 1, upper);
+
             if at.index >= middle {
                 at = Position { chunk: at.chunk + 1, index: at.index - middle };
             }
         }
+
         self.chunks[at.chunk].insert(at.index, item);
         at
     }
@@ -75,6 +87,7 @@ impl<T> Column<T> {
     pub fn remove(&mut self, at: Position) -> T {
         let chunk = &mut self.chunks[at.chunk];
         let item = chunk.remove(at.index);
+
         if chunk.is_empty() {
             self.chunks.remove(at.chunk);
         } else if chunk.len() < chunk.capacity() / 8 {
@@ -88,12 +101,16 @@ impl<T> Column<T> {
         Iter { front: [].iter(), middle: self.chunks.iter(), back: [].iter() }
     }
 
-    /// The items from `start` up to `end`, without the one at `end`.
-    pub fn between(&self, start: Position, end: Position) -> Iter<'_, T> {
+    /// The items of a span. There are none if it ends before its start.
+    pub fn between(&self, Span { start, end }: Span) -> Iter<'_, T> {
         let mut items = Iter { front: [].iter(), middle: [].iter(), back: [].iter() };
-        if start < end && start.chunk == end.chunk {
+        if start >= end {
+            return items;
+        }
+
+        if start.chunk == end.chunk {
             items.front = self.chunks[start.chunk][start.index..end.index].iter();
-        } else if start < end {
+        } else {
             items.front = self.chunks[start.chunk][start.index..].iter();
             items.middle = self.chunks[start.chunk + 1..end.chunk].iter();
             items.back = self.chunks[end.chunk][..end.index].iter();
@@ -115,16 +132,21 @@ impl<T> Column<T> {
     where
         T: Borrow<Q>,
     {
-        // The last chunk that does not begin behind the key, or else the first one.
-        let (mut chunk, mut behind) = (0, self.chunks.len());
-        while behind - chunk > 1 {
-            let middle = chunk + (behind - chunk) / 2;
-            if self.chunks[middle][0].borrow().cmp(key).is_le() {
+        // A binary search over the first items finds the last chunk that does not begin after the
+        // key, or else the first chunk. All chunks from `too_far` on begin after the key.
+        let mut chunk = 0;
+        let mut too_far = self.chunks.len();
+        while too_far - chunk > 1 {
+            let middle = chunk + (too_far - chunk) / 2;
+            let first_item = &self.chunks[middle][0];
+            if first_item.borrow().cmp(key).is_le() {
                 chunk = middle;
             } else {
-                behind = middle;
+                too_far = middle;
             }
         }
+
+        // A second one finds the place in that chunk. Only an empty column has no chunk.
         let Some(items) = self.chunks.get(chunk) else { return Err(Position::default()) };
         match items.binary_search_by(|item| item.borrow().cmp(key)) {
             Ok(index) => Ok(Position { chunk, index }),
@@ -132,26 +154,43 @@ impl<T> Column<T> {
         }
     }
 
-    /// In a sorted column, the arguments of [`Column::between`] for a range of keys.
-    pub fn span<Q: Ord + ?Sized>(&self, start: Bound<&Q>, end: Bound<&Q>) -> (Position, Position)
+    /// In a sorted column, the positions of the items in a range of keys, for [`Column::between`].
+    pub fn span<Q: Ord + ?Sized>(&self, start: Bound<&Q>, end: Bound<&Q>) -> Span
     where
         T: Borrow<Q>,
     {
-        let edge = |key, is_behind| match self.search(key) {
-            Ok(at) if is_behind => at.next(),
-            Ok(at) | Err(at) => at,
-        };
         let start = match start {
-            Bound::Included(key) => edge(key, false),
-            Bound::Excluded(key) => edge(key, true),
+            Bound::Included(key) => self.position_before(key),
+            Bound::Excluded(key) => self.position_after(key),
             Bound::Unbounded => Position::default(),
         };
         let end = match end {
-            Bound::Included(key) => edge(key, true),
-            Bound::Excluded(key) => edge(key, false),
+            Bound::Included(key) => self.position_after(key),
+            Bound::Excluded(key) => self.position_before(key),
             Bound::Unbounded => self.end(),
         };
-        (start, end)
+        Span { start, end }
+    }
+
+    /// In a sorted column, the position at which the items below `key` end.
+    fn position_before<Q: Ord + ?Sized>(&self, key: &Q) -> Position
+    where
+        T: Borrow<Q>,
+    {
+        match self.search(key) {
+            Ok(at) | Err(at) => at,
+        }
+    }
+
+    /// In a sorted column, the position at which the items above `key` begin.
+    fn position_after<Q: Ord + ?Sized>(&self, key: &Q) -> Position
+    where
+        T: Borrow<Q>,
+    {
+        match self.search(key) {
+            Ok(at) => at.next(),
+            Err(at) => at,
+        }
     }
 }
 
@@ -178,6 +217,7 @@ impl<T> IndexMut<Position> for Column<T> {
 
 // `Iterator::flatten` would do for the three iterators, but it is compiled anew for each loop.
 
+/// Iterates over the rest of the chunk `front`, the whole chunks `middle`, and the rest of `back`.
 #[derive(Debug)]
 pub struct Iter<'a, T> {
     front: slice::Iter<'a, T>,
@@ -236,6 +276,7 @@ impl<'a, T> Iterator for IterMut<'a, T> {
 
 #[derive(Debug)]
 pub struct IntoIter<T> {
+    /// Number of items that are still to come.
     left: usize,
     front: vec::IntoIter<T>,
     rest: vec::IntoIter<Vec<T>>,

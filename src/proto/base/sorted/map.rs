@@ -8,7 +8,7 @@ use std::{fmt, mem};
 use super::column::{Column, IntoIter, Iter, IterMut, Position};
 use super::set::SortedSet;
 
-/// Each value has the position of its key.
+/// A map as two columns. Each value has the same position in its column as its key.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     keys: SortedSet<K>,
@@ -17,21 +17,33 @@ pub struct SortedMap<K, V> {
 
 impl<V> SortedMap<std::sync::Arc<str>, V> {
     /// The values of the keys with which a text begins, the longest key first.
+    ///
+    /// A prefix never sorts after its text. So the search goes backwards from the text, and skips
+    /// the keys that cannot be prefixes. For `jobs/eu` and the keys `j`, `jobs/` and `jobs/asia`,
+    /// it finds `jobs/asia`, continues at `jobs/`, and yields the values of `jobs/` and `j`.
     pub fn at_prefixes_of<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a V> {
-        let mut last = Bound::Included(text);
+        let mut upper_bound = Bound::Included(text);
         std::iter::from_fn(move || {
             loop {
-                let (key, value) = self.range::<str>((Bound::Unbounded, last)).next_back()?;
+                let (key, value) =
+                    self.range::<str>((Bound::Unbounded, upper_bound)).next_back()?;
                 if text.starts_with(&**key) {
-                    last = Bound::Excluded(key);
+                    upper_bound = Bound::Excluded(key);
                     return Some(value);
                 }
+
                 // No key between this one and the part that it shares with the text is a prefix.
-                let shared = text.chars().zip(key.chars()).take_while(|(one, other)| one == other);
-                last = Bound::Included(&text[..shared.map(|(c, _)| c.len_utf8()).sum()]);
+                upper_bound = Bound::Included(common_prefix(text, key));
             }
         })
     }
+}
+
+/// The longest beginning of `text` with which `other` begins too.
+fn common_prefix<'a>(text: &'a str, other: &str) -> &'a str {
+    let shared = text.chars().zip(other.chars()).take_while(|(one, other)| one == other);
+    let bytes: usize = shared.map(|(character, _)| character.len_utf8()).sum();
+    &text[..bytes]
 }
 
 impl<K, V> SortedMap<K, V> {
@@ -72,11 +84,11 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub fn iter(&self) -> Pairs<Iter<'_, K>, Iter<'_, V>> {
-        Pairs(self.keys(), self.values())
+        Pairs { keys: self.keys(), values: self.values() }
     }
 
     pub fn iter_mut(&mut self) -> Pairs<Iter<'_, K>, IterMut<'_, V>> {
-        Pairs(self.keys.iter(), self.values.iter_mut())
+        Pairs { keys: self.keys.iter(), values: self.values.iter_mut() }
     }
 
     pub fn first_key_value(&self) -> Option<(&K, &V)> {
@@ -99,14 +111,16 @@ impl<K, V> SortedMap<K, V> {
         self.retain_where(&mut keep);
     }
 
+    /// Takes `keep` as a trait object, so that the loop is not compiled anew for each caller.
     fn retain_where(&mut self, keep: &mut dyn FnMut(&K, &mut V) -> bool) {
         let mut next = Position::default();
         while let Some(at) = self.keys.items.occupied(next) {
-            next = at;
             if keep(&self.keys.items[at], &mut self.values[at]) {
                 next = at.next();
             } else {
+                // The following entry moves up to this position.
                 self.remove_at(at);
+                next = at;
             }
         }
     }
@@ -156,8 +170,8 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (start, end) = self.keys.items.span(range.start_bound(), range.end_bound());
-        Pairs(self.keys.items.between(start, end), self.values.between(start, end))
+        let span = self.keys.items.span(range.start_bound(), range.end_bound());
+        Pairs { keys: self.keys.items.between(span), values: self.values.between(span) }
     }
 
     fn entry_at(&self, at: Position) -> (&K, &V) {
@@ -194,6 +208,7 @@ impl<K: Ord, V> SortedMap<K, V> {
 pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
+    /// The position of the key, or else the position at which to insert it.
     found: Result<Position, Position>,
 }
 
@@ -227,13 +242,16 @@ impl<'a, K, V> Entry<'a, K, V> {
 
 /// The keys of a map, each with its value.
 #[derive(Clone, Debug)]
-pub struct Pairs<K, V>(K, V);
+pub struct Pairs<K, V> {
+    keys: K,
+    values: V,
+}
 
 impl<K: Iterator, V: Iterator> Iterator for Pairs<K, V> {
     type Item = (K::Item, V::Item);
 
     fn next(&mut self) -> Option<Self::Item> {
-        match (self.0.next(), self.1.next()) {
+        match (self.keys.next(), self.values.next()) {
             (Some(key), Some(value)) => Some((key, value)),
             _ => None,
         }
@@ -242,7 +260,9 @@ impl<K: Iterator, V: Iterator> Iterator for Pairs<K, V> {
 
 impl<K: DoubleEndedIterator, V: DoubleEndedIterator> DoubleEndedIterator for Pairs<K, V> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.0.next_back().zip(self.1.next_back())
+        let key = self.keys.next_back();
+        let value = self.values.next_back();
+        Some((key?, value?))
     }
 }
 
@@ -312,7 +332,7 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
     type IntoIter = Pairs<IntoIter<K>, IntoIter<V>>;
 
     fn into_iter(self) -> Self::IntoIter {
-        Pairs(self.keys.into_iter(), self.values.into_iter())
+        Pairs { keys: self.keys.into_iter(), values: self.values.into_iter() }
     }
 }
 

@@ -55,14 +55,16 @@ impl<T> SortedSet<T> {
         self.retain_where(&mut keep);
     }
 
+    /// Takes `keep` as a trait object, so that the loop is not compiled anew for each caller.
     fn retain_where(&mut self, keep: &mut dyn FnMut(&T) -> bool) {
         let mut next = Position::default();
         while let Some(at) = self.items.occupied(next) {
-            next = at;
             if keep(&self.items[at]) {
                 next = at.next();
             } else {
+                // The following item moves up to this position.
                 self.remove_at(at);
+                next = at;
             }
         }
     }
@@ -88,8 +90,8 @@ impl<T> SortedSet<T> {
     where
         T: Borrow<Q>,
     {
-        let (start, end) = self.items.span(range.start_bound(), range.end_bound());
-        self.items.between(start, end)
+        let span = self.items.span(range.start_bound(), range.end_bound());
+        self.items.between(span)
     }
 
     pub(super) fn insert_at(&mut self, at: Position, item: T) {

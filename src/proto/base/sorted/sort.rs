@@ -24,20 +24,28 @@ fn sorted_indices(len: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec
     if (1..len).all(|index| compare(index - 1, index).is_le()) {
         return Vec::new();
     }
+
     let mut indices: Vec<usize> = (0..len).collect();
     indices.sort_by(|one, other| compare(*one, *other));
     indices
 }
 
-/// Moves each item to its place, one cycle of the permutation after another.
+/// Moves each item to its place, one cycle of the permutation after another. `sources` has, for
+/// each place, the index of the item that belongs there.
 fn permute(mut sources: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
     for start in 0..sources.len() {
         let mut place = start;
         loop {
-            let source = std::mem::replace(&mut sources[place], place);
+            // A place that names itself is finished, so no cycle is followed twice.
+            let source = sources[place];
+            sources[place] = place;
+
+            // Each swap carries the item from `start` along, so the last place of the cycle has it
+            // already.
             if source == start || source == place {
                 break;
             }
+
             swap(place, source);
             place = source;
         }
