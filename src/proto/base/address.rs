@@ -35,7 +35,7 @@ pub(crate) struct MemberId {
 }
 
 /// First 64 bits of the synthetic address of a host name.
-const OF_NAMES: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
+const NAME_PREFIX: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
 
 /// Maximum number of host names that a process remembers. It is twice `MAX_SEEDS`, to leave room
 /// for replaced seeds. Names come only from the process's settings or from trusted seeds.
@@ -62,13 +62,17 @@ pub struct Addr(SocketAddr);
 impl Ord for Addr {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let number =
-            |addr: &SocketAddrV4| u64::from(addr.ip().to_bits()) << 16 | u64::from(addr.port());
         match (&self.0, &other.0) {
-            (SocketAddr::V4(one), SocketAddr::V4(other)) => number(one).cmp(&number(other)),
+            (SocketAddr::V4(one), SocketAddr::V4(other)) => as_number(one).cmp(&as_number(other)),
             (one, other) => one.cmp(other),
         }
     }
+}
+
+/// An IPv4 address and its port as one number, which sorts by IP and then by port.
+#[inline]
+fn as_number(addr: &SocketAddrV4) -> u64 {
+    u64::from(addr.ip().to_bits()) << 16 | u64::from(addr.port())
 }
 
 impl PartialOrd for Addr {
@@ -112,18 +116,24 @@ impl Addr {
         if port == 0 {
             return Err(BadAddr("has port 0; name the port that it listens on"));
         }
+
+        // The synthetic address is a fixed prefix and a hash of the name. So every process computes
+        // the same one, without a DNS lookup.
         let name = name.to_ascii_lowercase();
         let hash: [u8; 32] = Sha256::digest(&name).into();
         let mut ip = [0; 16];
-        ip[..8].copy_from_slice(&OF_NAMES);
+        ip[..8].copy_from_slice(&NAME_PREFIX);
         ip[8..].copy_from_slice(&hash[..8]);
         let addr = Self(SocketAddr::new(Ipv6Addr::from(ip).into(), port));
+
+        // The hash cannot be reversed, so the process remembers the name under it.
         let mut names = NAMES.write().unwrap_or_else(PoisonError::into_inner);
         let key = addr.key().unwrap_or_default();
         if names.len() >= MAX_NAMES && !names.contains_key(&key) {
             return Err(BadAddr("is one name more than a process can remember; start it again"));
         }
         names.entry(key).or_insert_with(|| name.into());
+
         Ok(addr)
     }
 
@@ -134,26 +144,17 @@ impl Addr {
     ///
     /// If `text` is malformed, or is an address that other processes cannot dial.
     pub fn listed(text: &str) -> Result<Self, BadAddr> {
-        const HOW: &str =
-            "has no port; write ip:port or name:port, such as 127.0.0.1:5000 or [::1]:5000";
         let Ok(addr) = text.parse::<SocketAddr>() else {
-            if text.parse::<IpAddr>().is_ok() {
-                return Err(BadAddr(HOW));
-            }
-            let Some((host, port)) = text.rsplit_once(':') else {
-                return Err(check_name(text).err().unwrap_or(BadAddr(HOW)));
-            };
-            if host.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
-                check_name(host.strip_suffix('.').unwrap_or(host))?;
-            }
-            let port = port.parse().map_err(|_| BadAddr("has no port from 1 to 65535"))?;
-            return Self::named(host, port);
+            return Self::listed_by_name(text);
         };
+
         // Each address has one spelling only: `::ffff:127.0.0.1` is `127.0.0.1`.
         let addr = match addr.ip().to_canonical() {
             IpAddr::V4(ip) => Self(SocketAddr::new(ip.into(), addr.port())),
             IpAddr::V6(_) => Self(addr),
         };
+
+        // Other processes have to be able to dial the address.
         if addr.port() == 0 {
             return Err(BadAddr("has port 0; name the port that it listens on"));
         }
@@ -166,7 +167,36 @@ impl Addr {
         if addr.is_of_name() {
             return Err(BadAddr("is in 100::/64, where nobody can be reached; name its own IP"));
         }
+
         Ok(addr)
+    }
+
+    /// Reads `NAME:PORT` for [`Addr::listed`], which has found that `text` is no valid `IP:PORT`.
+    /// The text may be a mistyped IP address as well, so the checks pick the error that names the
+    /// mistake.
+    fn listed_by_name(text: &str) -> Result<Self, BadAddr> {
+        const NO_PORT: BadAddr = BadAddr(
+            "has no port; write ip:port or name:port, such as 127.0.0.1:5000 or [::1]:5000",
+        );
+
+        // A bare IPv6 address has colons too, so it is recognised before the text is split.
+        if text.parse::<IpAddr>().is_ok() {
+            return Err(NO_PORT);
+        }
+        let Some((host, port)) = text.rsplit_once(':') else {
+            check_name(text)?;
+            return Err(NO_PORT);
+        };
+
+        // A wrong name is reported before a wrong port. An IP address is not checked as a name
+        // here, so that the error for `127.0.0.1:65536` is about its port.
+        let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        if !is_ip {
+            check_name(host.strip_suffix('.').unwrap_or(host))?;
+        }
+
+        let port = port.parse().map_err(|_| BadAddr("has no port from 1 to 65535"))?;
+        Self::named(host, port)
     }
 
     /// The host name that this address represents. None for an IP address, or if this process was
@@ -190,8 +220,9 @@ impl Addr {
     /// The hash of the host name, which is the key into `NAMES`. None for a real IP address.
     fn key(&self) -> Option<[u8; 8]> {
         let IpAddr::V6(ip) = self.0.ip() else { return None };
-        let (prefix, key) = ip.octets().split_first_chunk().map(|(p, k)| (*p, k.try_into()))?;
-        if prefix == OF_NAMES { key.ok() } else { None }
+        let octets = ip.octets();
+        let key = octets.strip_prefix(&NAME_PREFIX)?;
+        key.try_into().ok()
     }
 
     /// The address to connect to. None if a host name has to be resolved first.
@@ -209,32 +240,43 @@ impl Addr {
     }
 }
 
-/// Checks the name of a host.
+/// Checks that `name` is a valid host name, without a port or a trailing dot. The error is the
+/// reason that an operator gets.
 fn check_name(name: &str) -> Result<(), BadAddr> {
-    const NONE: BadAddr = BadAddr(
+    const NO_ADDRESS: BadAddr = BadAddr(
         "is no address; write ip:port or name:port, such as 127.0.0.1:5000 or db1.example:5000",
     );
-    let is_part = |part: &str| {
-        let letters =
-            part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-        letters && !part.is_empty() && !part.starts_with('-') && !part.ends_with('-')
-    };
+
+    // The next check would refuse these letters too, but this error names the way out.
     if name.chars().any(|letter| letter.is_alphabetic() && !letter.is_ascii()) {
         return Err(BadAddr(
             "has letters beyond ASCII; write the name as DNS has it, such as xn--bcher-kva.example:5000",
         ));
     }
-    if !name.split('.').all(is_part) {
-        return Err(NONE);
+    if !name.split('.').all(is_label) {
+        return Err(NO_ADDRESS);
     }
     if name.len() > LONGEST_NAME || name.split('.').any(|part| part.len() > LONGEST_PART) {
         return Err(BadAddr(
             "is longer than the name of a host may be: 253 characters, 63 between two dots",
         ));
     }
+
     // No top-level domain is a number, so this is a mistyped IP address.
     let last = name.rsplit('.').next().unwrap_or_default();
-    if last.bytes().all(|byte| byte.is_ascii_digit()) { Err(NONE) } else { Ok(()) }
+    if last.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(NO_ADDRESS);
+    }
+
+    Ok(())
+}
+
+/// Whether `part` may stand between two dots of a host name, apart from its length. RFC 1123 has no
+/// underscores, but container names do.
+fn is_label(part: &str) -> bool {
+    let has_valid_characters =
+        part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    has_valid_characters && !part.is_empty() && !part.starts_with('-') && !part.ends_with('-')
 }
 
 impl fmt::Display for Addr {

@@ -1,8 +1,10 @@
-//! Each piece of advice that names a setting or a command, with its words for the programs and for the library.
+//! Each piece of advice that names a setting or a command, with its words for the programs and for
+//! the library.
 //!
-//! An operator of the programs has CONFIG, signals, options and routes. An application has methods in their place. Log lines and
-//! reasons are released as text, and some reasons arrive from other nodes. So a machine writes the words for the programs, and
-//! [`for_library`] recognises the whole piece. `tests/api/architecture.rs` checks that no advice is written elsewhere.
+//! An operator of the programs has CONFIG, signals, options and routes. An application has methods
+//! in their place. Log lines and reasons are released as text, and some reasons arrive from other
+//! nodes. So a machine writes the words for the programs, and [`for_library`] recognises the whole
+//! piece. `tests/api/architecture.rs` checks that no advice is written elsewhere.
 
 /// Defines a constant with the words for the programs, and lists both forms.
 macro_rules! advice {
@@ -156,10 +158,15 @@ pub(crate) fn or_begin_afresh(advice: &str) -> String {
     format!("{advice}; {BEGIN_AFRESH}")
 }
 
-/// A text with each piece of advice in the words for the library.
+/// Returns `text` with each piece of advice for the programs replaced by its words for the library.
 pub(crate) fn for_library(text: &str) -> String {
-    let found = BOTH_FORMS.iter().filter(|(for_programs, _)| text.contains(for_programs));
-    found.fold(text.to_owned(), |text, (for_programs, own)| text.replace(for_programs, own))
+    let mut reworded = text.to_owned();
+    for (program_words, library_words) in BOTH_FORMS {
+        if text.contains(program_words) {
+            reworded = reworded.replace(program_words, library_words);
+        }
+    }
+    reworded
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! Bounds that a simulation may lower: sizes of lists, batches and windows (docs/testing.md).
 //!
-//! A small network never reaches the usual bounds, so the code behind them would never run. A random run therefore
-//! draws its own, often tiny ones, as the simulator of FoundationDB does. No promise may depend on their values.
+//! A small network never reaches the usual bounds, so the code behind them would never run. A
+//! random run therefore draws its own, often tiny ones, as the simulator of FoundationDB does. No
+//! promise may depend on their values.
 //!
-//! The usual value stays a constant beside the code that uses it. Only a build with the feature `planted` can draw
-//! another one, and it holds for the calling thread. In any other build these functions are plain comparisons.
+//! The usual value stays a constant beside the code that uses it. Only a build with the feature
+//! `planted` can draw another one, and it holds for the calling thread. In any other build these
+//! functions are plain comparisons.
 
 macro_rules! bounds {
     ($($name:ident, $least:literal, $words:literal;)*) => {
@@ -71,7 +73,8 @@ bounds! {
 }
 
 impl Bound {
-    /// The value in force, where `usual` is that of the product.
+    /// The value in force. It is `usual`, the product's constant, unless a simulation has drawn a
+    /// lower one.
     #[inline]
     pub(crate) fn of(self, usual: usize) -> usize {
         #[cfg(feature = "planted")]
@@ -80,7 +83,8 @@ impl Bound {
         usual
     }
 
-    /// The value in force, for code that cuts or splits `count` things by it.
+    /// The value in force, for code that cuts or splits `count` things by it. Notes whether they
+    /// are more than that.
     #[inline]
     pub(crate) fn applied_to(self, count: usize, usual: usize) -> usize {
         self.note(count > self.of(usual));
@@ -99,7 +103,8 @@ impl Bound {
         self.note(count > self.of(usual))
     }
 
-    /// Notes for the tally whether the bound has had an effect, and returns that.
+    /// Notes that the bound has had an effect, if `is_reached`, and returns `is_reached`. A
+    /// simulation counts in its tally which bounds its runs have reached.
     #[inline]
     pub(crate) fn note(self, is_reached: bool) -> bool {
         #[cfg(feature = "planted")]
@@ -123,9 +128,11 @@ mod drawn {
     const COUNT: usize = Bound::ALL.len();
 
     thread_local! {
-        static VALUES: [Cell<usize>; COUNT] = const { [const { Cell::new(usize::MAX) }; COUNT] };
-        static REACHED: [Cell<bool>; COUNT] = const { [const { Cell::new(false) }; COUNT] };
-    }
+    /// The drawn value of each bound. `usize::MAX` leaves the usual value in force.
+    static VALUES: [Cell<usize>; COUNT] = const { [const { Cell::new(usize::MAX) }; COUNT] };
+    /// Whether each bound has had an effect since the last draw.
+    static REACHED: [Cell<bool>; COUNT] = const { [const { Cell::new(false) }; COUNT] };
+        }
 
     pub(super) fn value(bound: Bound) -> usize {
         VALUES.with(|values| values[bound as usize].get())
@@ -153,7 +160,11 @@ mod drawn {
 
     impl Drop for Drawn {
         fn drop(&mut self) {
-            VALUES.with(|values| values.iter().for_each(|value| value.set(usize::MAX)));
+            VALUES.with(|values| {
+                for value in values {
+                    value.set(usize::MAX);
+                }
+            });
         }
     }
 

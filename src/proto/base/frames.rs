@@ -12,6 +12,7 @@ pub fn frames<T, F: FromIterator<T>>(
 ) -> impl Iterator<Item = F> {
     let mut rest = all.into_iter().peekable();
     std::iter::from_fn(move || {
+        // A frame takes its first item whatever its size, and then further ones while they fit.
         let first = rest.next()?;
         let mut used = size(&first);
         let others = std::iter::from_fn(|| {
@@ -20,6 +21,7 @@ pub fn frames<T, F: FromIterator<T>>(
                 used <= limit
             })
         });
+
         Some(std::iter::once(first).chain(others).collect())
     })
 }
@@ -27,10 +29,11 @@ pub fn frames<T, F: FromIterator<T>>(
 /// Pairs each frame with a "more follow" flag. An empty input yields one empty frame.
 pub fn with_more<F: Default>(frames: impl Iterator<Item = F>) -> impl Iterator<Item = (F, bool)> {
     let mut rest = frames.peekable();
-    let mut empty = Some(F::default());
+    let mut fallback = Some(F::default());
     std::iter::from_fn(move || {
-        let frame = rest.next().or_else(|| empty.take())?;
-        empty = None;
+        let frame = rest.next().or_else(|| fallback.take())?;
+        // Only the first frame may be the empty fallback.
+        fallback = None;
         Some((frame, rest.peek().is_some()))
     })
 }

@@ -8,31 +8,43 @@ pub struct Hex<'a>(pub &'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Streams write the id of each message, so that takes only one call of the formatter.
-        self.0.chunks(32).try_for_each(|bytes| {
-            let mut digits = [[0; 2]; 32];
-            for (pair, byte) in digits.iter_mut().zip(bytes) {
-                *pair =
-                    [byte >> 4, byte & 15].map(|nibble| b"0123456789abcdef"[usize::from(nibble)]);
+        // Streams write the id of each message. So 32 bytes, the length of an id, take only one
+        // call of the formatter.
+        for bytes in self.0.chunks(32) {
+            let mut pairs = [[0; 2]; 32];
+            for (pair, byte) in pairs.iter_mut().zip(bytes) {
+                *pair = [digit_of(byte >> 4), digit_of(byte & 15)];
             }
-            f.write_str(
-                str::from_utf8(digits[..bytes.len()].as_flattened()).map_err(|_| fmt::Error)?,
-            )
-        })
+
+            let digits = pairs[..bytes.len()].as_flattened();
+            f.write_str(str::from_utf8(digits).map_err(|_| fmt::Error)?)?;
+        }
+        Ok(())
     }
+}
+
+/// The ASCII digit for a number below 16.
+fn digit_of(nibble: u8) -> u8 {
+    b"0123456789abcdef"[usize::from(nibble)]
+}
+
+/// The number that an ASCII digit stands for. None if it is no hexadecimal digit.
+fn nibble_of(digit: u8) -> Option<u8> {
+    let nibble = char::from(digit).to_digit(16)?;
+    u8::try_from(nibble).ok()
 }
 
 /// Reads hexadecimal digits. None if there is any other character, or an odd number of digits.
 pub fn parse(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|d| u8::try_from(d).ok());
     if !digits.len().is_multiple_of(2) {
         return None;
     }
+
     digits
         .as_bytes()
         .chunks_exact(2)
         .map(|pair| match pair {
-            [high, low] => Some(digit(high)? << 4 | digit(low)?),
+            [high, low] => Some(nibble_of(*high)? << 4 | nibble_of(*low)?),
             _ => None,
         })
         .collect()

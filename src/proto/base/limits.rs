@@ -2,9 +2,9 @@
 //! an hour.
 //!
 //! Each table and each queue has a limit, which is a constant beside the code that uses it.
-//! docs/reference/limits.md has those that users can meet. Code that reaches its limit reports that with
-//! [`Event::OverLimit`], and the host of the machine counts it. So everything that is dropped is
-//! counted, and a flood costs one line an hour for each kind.
+//! docs/reference/limits.md has those that users can meet. Code that reaches its limit reports that
+//! with [`Event::OverLimit`], and the host of the machine counts it. So everything that is dropped
+//! is counted, and a flood costs one line an hour for each kind.
 //!
 //! [`Event::OverLimit`]: crate::proto::machine::event::Event::OverLimit
 
@@ -107,9 +107,13 @@ impl Drops {
         let tally = self.0.entry(limit).or_default();
         tally.all = tally.all.saturating_add(times);
         tally.unlogged = tally.unlogged.saturating_add(times);
-        if tally.last_logged.is_some_and(|logged| now.since(logged) < REPEAT_AFTER) {
+
+        let is_logged_recently =
+            tally.last_logged.is_some_and(|logged| now.since(logged) < REPEAT_AFTER);
+        if is_logged_recently {
             return None;
         }
+
         tally.last_logged = Some(now);
         Some(std::mem::take(&mut tally.unlogged))
     }

@@ -1,11 +1,13 @@
-//! The versions of the protocol. Each connection has one, which its host gives to the machine when it opens.
+//! The versions of the protocol. Each connection has one, which its host gives to the machine when
+//! it opens.
 
 use std::fmt;
 
 pub const VERSION_9: ProtocolVersion = ProtocolVersion(9);
 /// Adds claims, direct requests, tags and times to live.
 pub const VERSION_10: ProtocolVersion = ProtocolVersion(10);
-/// Sends an `Envelope`, a `Greeting` and a `Response` as they are. Earlier versions need a conversion.
+/// Sends an `Envelope`, a `Greeting` and a `Response` as they are. Earlier versions need a
+/// conversion.
 pub const VERSION_11: ProtocolVersion = ProtocolVersion(11);
 /// Adds the hand-over at a stop, copies of writes, and the state of a node.
 pub const VERSION_12: ProtocolVersion = ProtocolVersion(12);
@@ -23,15 +25,16 @@ pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
 pub const HIGHEST: ProtocolVersion = VERSION_16;
 
-/// A feature that the other end of a connection has from some protocol version on. The machines check abilities, and
-/// compare no versions.
+/// A feature that the other end of a connection has from some protocol version on. The machines
+/// check abilities, and compare no versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ability {
     /// Accepts or declines offers of messages and writes.
     TakesOffers,
     /// Checks one signature for a burst of messages.
     TakesBursts,
-    /// Understands that a pong is late because its sender is busy, and takes a longer round trip from the other end.
+    /// Understands that a pong is late because its sender is busy, and takes a longer round trip
+    /// from the other end.
     TakesDelayHints,
     /// Sends and takes `NotReached` after a failed `ProbeMe`.
     ReportsNotReached,
@@ -41,7 +44,7 @@ pub(crate) enum Ability {
     ReportsState,
     /// Compares tags by their sums, announces changes, and marks the end of its table.
     SyncsTags,
-    /// Keeps its links during a stop, and says which data it has.
+    /// Keeps its links during a stop, and reports which data it has.
     AnswersHandOver,
     /// Takes the messages of the store in their short form.
     ReadsNumberedReplicas,
@@ -51,11 +54,12 @@ pub(crate) enum Ability {
     ReportsNeeds,
     /// Passes the pasts of deliveries on, and answers questions about their order.
     KeepsOrder,
-    /// Tells a member the seed list in force.
+    /// Sends the seed list in force to a member that requests it.
     AnswersListLookup,
     /// Offers new messages before a history, if it is asked to.
     OffersNewFirst,
-    /// Says where the messages of an origin start also over a connection for one comparison.
+    /// Reports where the messages of an origin start, also to a *guest*: a peer that is connected
+    /// for one comparison only.
     AnswersGuests,
     /// Accepts offers of up to `MAX_OFFERED` messages.
     TakesLongOffers,
@@ -69,7 +73,8 @@ impl ProtocolVersion {
     /// Whether a process with this version has an ability.
     pub(crate) fn has(self, ability: Ability) -> bool {
         use Ability::*;
-        self >= match ability {
+
+        let first_version = match ability {
             TakesOffers => VERSION_11,
             TakesBursts
             | TakesDelayHints
@@ -84,7 +89,8 @@ impl ProtocolVersion {
             OffersNewFirst => VERSION_14,
             AnswersGuests => VERSION_15,
             TakesLongOffers => VERSION_16,
-        }
+        };
+        self >= first_version
     }
 
     /// The version number, as sent in the answer to a hello.

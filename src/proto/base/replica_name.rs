@@ -15,8 +15,9 @@ pub type Replica = Arc<str>;
 /// seals, and every write that they cover.
 pub(crate) const SEAL_SIGN: char = '!';
 
-/// A replica numbers its anchors under its own name with this added to the time, for the same reason. The result
-/// still has the usual form, so processes of every release can seal it.
+/// A replica numbers its anchors under its own name with this added to the time. Anchors need a
+/// counter of their own, for the same reason as seals. The result still has the usual form, so
+/// processes of every release can seal it.
 const ANCHOR_OFFSET: u64 = 1_000_000_000_000_000_000;
 
 /// A name on the wire.
@@ -37,11 +38,14 @@ pub(crate) fn parse(name: &str) -> Option<(SocketAddr, u64)> {
     if !is_plain(port) || !is_plain(incarnation) {
         return None;
     }
-    let (addr, incarnation) = (addr.parse().ok()?, incarnation.parse().ok()?);
+
+    let addr: SocketAddr = addr.parse().ok()?;
+    let incarnation = incarnation.parse().ok()?;
+
     // An IPv4 address has only one spelling, so the check is skipped for it. That saves time,
     // because names are parsed with each write.
-    let is_same = || format_name(addr, incarnation) == name;
-    (matches!(addr, SocketAddr::V4(_)) || is_same()).then_some((addr, incarnation))
+    let is_canonical = addr.is_ipv4() || format_name(addr, incarnation) == name;
+    is_canonical.then_some((addr, incarnation))
 }
 
 /// Whether `number` has only digits and no leading zeros.
@@ -61,14 +65,18 @@ pub fn is_seal_name(name: &str) -> bool {
 
 /// The name under which a replica makes anchors. None if its own name is not of the usual form.
 pub(crate) fn anchor_name(replica: &str) -> Option<Replica> {
-    let (addr, incarnation) = parse(replica).filter(|(_, time)| *time < ANCHOR_OFFSET)?;
+    let (addr, incarnation) = parse(replica)?;
+    if incarnation >= ANCHOR_OFFSET {
+        return None;
+    }
     Some(format_name(addr, incarnation + ANCHOR_OFFSET).into())
 }
 
 /// Whether a replica makes anchors under this name.
 #[doc(hidden)]
 pub fn is_anchor_name(name: &str) -> bool {
-    // This runs for each entry of a client's metadata, so it only looks at the place of the `@`.
+    // The time in such a name has as many digits as `ANCHOR_OFFSET`. This runs for each entry of a
+    // client's metadata, so it checks the place of the `@` before it parses the name.
     let digits = ANCHOR_OFFSET.ilog10() as usize + 1;
     let sign = name.len().checked_sub(digits + 1).and_then(|at| name.as_bytes().get(at));
     sign == Some(&b'@') && is_usual(name)
@@ -80,37 +88,50 @@ pub fn run_of(name: &str) -> Option<(SocketAddr, u64)> {
     parse(name).map(|(addr, time)| (addr, time % ANCHOR_OFFSET))
 }
 
-/// A short form of a name. With 10,000 writers, one in 10^10 of a client's entries is taken for another's.
+/// A short hash of a name. With 10,000 writers, one in 10^10 of a client's entries is mistaken for
+/// that of another writer.
 pub(crate) type Fingerprint = [u8; 6];
 
-/// FNV-1a, with its high bits folded in. Clients keep it, so it must not change.
+/// The fingerprint of a name: FNV-1a, with its high bits folded in. Clients keep it, so it must not
+/// change.
 pub(crate) fn fingerprint(replica: &str) -> Fingerprint {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = replica.bytes().fold(0xcbf2_9ce4_8422_2325, step);
-    let [bytes @ .., _, _] = (hash ^ hash >> 32).to_le_bytes();
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in replica.bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    }
+
+    let folded = hash ^ hash >> 32;
+    let [bytes @ .., _, _] = folded.to_le_bytes();
     bytes
 }
 
+/// The usual name of a replica: `IP:PORT@MILLISECONDS`.
 pub(crate) fn format_name(addr: SocketAddr, incarnation: u64) -> String {
     format!("{addr}@{incarnation}")
 }
 
+/// Serializes a name, for `#[serde(with = "replica_name")]`. A text format gets the text. A binary
+/// format gets an address and a time if the name has that form, because these are shorter.
 pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error> {
     if to.is_human_readable() {
         return name.serialize(to);
     }
-    let (replica, seals) = name.strip_suffix(SEAL_SIGN).map_or((&**name, false), |of| (of, true));
-    match (parse(replica), seals) {
-        (Some((addr, incarnation)), false) => WireName::Usual(addr, incarnation).serialize(to),
-        (Some((addr, incarnation)), true) => WireName::Sealer(addr, incarnation).serialize(to),
-        (None, _) => WireName::Text(name.clone()).serialize(to),
-    }
+
+    let sealer = name.strip_suffix(SEAL_SIGN);
+    let wire_name = match parse(sealer.unwrap_or(name)) {
+        Some((addr, incarnation)) if sealer.is_some() => WireName::Sealer(addr, incarnation),
+        Some((addr, incarnation)) => WireName::Usual(addr, incarnation),
+        None => WireName::Text(name.clone()),
+    };
+    wire_name.serialize(to)
 }
 
+/// Reads a name in the form that [`serialize`] writes.
 pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Error> {
     if from.is_human_readable() {
         return Replica::deserialize(from);
     }
+
     Ok(match WireName::deserialize(from)? {
         WireName::Usual(addr, incarnation) => format_name(addr, incarnation).into(),
         WireName::Text(name) => name,
@@ -118,6 +139,8 @@ pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Err
     })
 }
 
+/// A name that is serialized in its short form also inside a list, where no field has the
+/// attribute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Name(#[serde(with = "self")] pub Replica);

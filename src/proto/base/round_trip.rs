@@ -1,13 +1,15 @@
 //! The round trip of one link (docs/design/distance.md).
 //!
-//! Its least value is the distance. A route can get longer, but a queue delays answers too. So the least value
-//! rises only after all answers have been late for a while, and some of them were given while no payloads moved.
+//! Its least value is the distance. A route can get longer, but a queue delays answers too. So the
+//! least value rises only after all answers have been late for a while, and some of them were given
+//! while no payloads moved.
 
 use std::time::Duration;
 
 use super::time::Time;
 
-/// Round trip below which a process counts as local. Shorter ones mostly show how busy the two machines are.
+/// Round trip below which a process counts as local. Shorter ones mostly show how busy the two
+/// machines are.
 pub(crate) const LOCAL: Duration = Duration::from_millis(10);
 /// Number of slow answers that show a distance. A single one may come from a busy machine.
 const SAMPLES: u8 = 4;
@@ -16,13 +18,27 @@ const LATE_FOR: Duration = Duration::from_secs(9);
 /// Number of those late answers that must have been given while no payloads moved.
 const QUIET_ANSWERS: u8 = 2;
 
+/// The estimate of one link's round trip, from the answers to its pings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoundTrip {
+    /// The quickest answer since the last change of the route.
     least: Option<Duration>,
+    /// The moving average of the answers.
     smoothed: Option<Duration>,
+    /// Number of answers so far.
     samples: u8,
-    /// Set while all answers are late: since when, the quickest one, and the number of quiet ones.
-    doubt: Option<(Time, Duration, u8)>,
+    /// Set while all answers are late, so that the least value is in doubt.
+    doubt: Option<LateAnswers>,
+}
+
+/// Consecutive answers that all took clearly longer than the least round trip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LateAnswers {
+    /// Time of the first one.
+    since: Time,
+    quickest: Duration,
+    /// Number of those that cannot have waited behind payloads.
+    quiet: u8,
 }
 
 /// Whether a round trip is longer than another one by more than noise.
@@ -31,20 +47,37 @@ pub(crate) fn is_longer(one: Duration, other: Duration) -> bool {
 }
 
 impl RoundTrip {
-    /// Adds an answer. It `is_quiet` if it cannot have waited behind payloads at either end. Returns the new
-    /// least value if that has risen.
+    /// Adds the round trip `sample` of one answer. It `is_quiet` if it cannot have waited behind
+    /// payloads at either end. Returns the new least value if that has risen.
+    ///
+    /// The least value falls at once. It rises only on evidence of a longer route, because a queue
+    /// delays answers too.
     pub fn add(&mut self, now: Time, sample: Duration, is_quiet: bool) -> Option<Duration> {
-        // As in RFC 6298, section 2.
+        // The moving average is that of RFC 6298, section 2.
         self.smoothed = Some(self.smoothed.map_or(sample, |old| (old * 7 + sample) / 8));
         self.samples = self.samples.saturating_add(1);
-        let least = *self.least.insert(self.least.map_or(sample, |least| least.min(sample)));
-        let (since, quickest, quiet) = self.doubt.take().unwrap_or((now, sample, 0));
-        let (quickest, quiet) = (quickest.min(sample), quiet.saturating_add(is_quiet.into()));
-        if now.since(since) >= LATE_FOR && quiet >= QUIET_ANSWERS && is_longer(quickest, least) {
-            self.set(quickest);
-            return Some(quickest);
+        let least = self.least.map_or(sample, |least| least.min(sample));
+        self.least = Some(least);
+
+        // This answer begins or continues a series of late ones. One answer in time ends the
+        // series.
+        let mut late =
+            self.doubt.take().unwrap_or(LateAnswers { since: now, quickest: sample, quiet: 0 });
+        late.quickest = late.quickest.min(sample);
+        late.quiet = late.quiet.saturating_add(is_quiet.into());
+        if !is_longer(late.quickest, least) {
+            return None;
         }
-        self.doubt = is_longer(quickest, least).then_some((since, quickest, quiet));
+
+        // Payloads cannot explain quiet answers that are late. If that lasts, the route has become
+        // longer.
+        let has_lasted = now.since(late.since) >= LATE_FOR;
+        if has_lasted && late.quiet >= QUIET_ANSWERS {
+            self.set(late.quickest);
+            return Some(late.quickest);
+        }
+
+        self.doubt = Some(late);
         None
     }
 
@@ -57,7 +90,8 @@ impl RoundTrip {
         self.least
     }
 
-    /// The least value, once it can be relied on.
+    /// The least value, once it can be relied on: at once if it is local, and otherwise after
+    /// several answers.
     pub fn distance(&self) -> Option<Duration> {
         self.least.filter(|least| *least < LOCAL || self.samples >= SAMPLES)
     }
@@ -69,12 +103,14 @@ impl RoundTrip {
 
     /// Whether answers usually take longer than the distance and busy machines explain.
     pub fn has_queue(&self) -> bool {
-        self.smoothed.zip(self.least).is_some_and(|(usual, least)| is_longer(usual, least + LOCAL))
+        let Some(usual) = self.smoothed else { return false };
+        self.least.is_some_and(|least| is_longer(usual, least + LOCAL))
     }
 
-    /// The quickest of the last answers, if all were late. Quiet ones are needed then.
+    /// The quickest of the last answers, if all were late. Quiet answers are needed then, to decide
+    /// between a longer route and a queue.
     pub fn doubt(&self) -> Option<Duration> {
-        self.doubt.map(|(_, quickest, _)| quickest)
+        self.doubt.map(|late| late.quickest)
     }
 }
 

@@ -54,16 +54,17 @@ impl fmt::Debug for Signature {
 pub struct Statement(pub [u8; 32]);
 
 impl Statement {
-    /// Makes a statement of this kind for the network of this name. `say` adds the content to the
-    /// hash. The content needs a fixed length, or a length in front of each part. Otherwise two
-    /// different statements could have the same bytes.
-    pub(crate) fn new(kind: &str, network: &str, say: impl FnOnce(&mut Sha256)) -> Self {
+    /// Makes a statement of this kind for the network of this name. `add_content` adds the content
+    /// to the hash. The content needs a fixed length, or a length in front of each part. Otherwise
+    /// two different statements could have the same bytes.
+    pub(crate) fn new(kind: &str, network: &str, add_content: impl FnOnce(&mut Sha256)) -> Self {
         let mut hash = Sha256::new();
-        for words in [kind, network] {
-            hash.update((words.len() as u64).to_le_bytes());
-            hash.update(words);
+        for text in [kind, network] {
+            hash.update((text.len() as u64).to_le_bytes());
+            hash.update(text);
         }
-        say(&mut hash);
+
+        add_content(&mut hash);
         Self(hash.finalize().into())
     }
 }

@@ -7,7 +7,9 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 /// A set of named timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Timers<T> {
+    /// The timers in the order in which they fire.
     order: SortedSet<(Time, T)>,
+    /// The deadline of each timer, by which its entry in `order` is found.
     at: SortedMap<T, Time>,
 }
 
@@ -63,6 +65,7 @@ impl<T: Ord + Clone> Timers<T> {
         if *at > now {
             return None;
         }
+
         let (at, timer) = self.order.pop_first()?;
         self.at.remove(&timer);
         Some((at, timer))

@@ -26,6 +26,8 @@ pub struct Dot {
 }
 
 /// For each replica, the number of its writes that were seen.
+///
+/// The entries are sorted by name. A replica without an entry has the count 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "Vec<(Name, u64)>", from = "Vec<(Name, u64)>")]
 pub struct VersionVector(Vec<(Replica, u64)>);
@@ -47,10 +49,23 @@ impl VersionVector {
         Self::default()
     }
 
+    /// The number of writes of this replica that were seen. 0 if it has no entry.
     pub fn get(&self, replica: &str) -> u64 {
-        self.index_of(replica).map_or(0, |index| self.0[index].1)
+        self.index_of(replica).map_or(0, |index| self.count_at(index))
     }
 
+    /// The count of the entry that [`Self::index_of`] has found.
+    fn count_at(&self, index: usize) -> u64 {
+        let (_, count) = self.0[index];
+        count
+    }
+
+    fn set_count_at(&mut self, index: usize, count: u64) {
+        let (_, stored) = &mut self.0[index];
+        *stored = count;
+    }
+
+    /// The index of a replica's entry, or else the index at which to insert it.
     fn index_of(&self, replica: &str) -> Result<usize, usize> {
         self.0.binary_search_by(|(name, _)| name.as_ref().cmp(replica))
     }
@@ -64,8 +79,9 @@ impl VersionVector {
         if count == 0 {
             return;
         }
+
         match self.index_of(replica) {
-            Ok(index) => self.0[index].1 = self.0[index].1.max(count),
+            Ok(index) => self.set_count_at(index, self.count_at(index).max(count)),
             Err(index) => {
                 // Grow by exactly one entry. Every version holds a version vector, and doubling
                 // would waste up to half of that memory.
@@ -79,6 +95,7 @@ impl VersionVector {
         self.0.retain(|(replica, count)| is_kept(replica, *count));
     }
 
+    /// A copy without the entry of this replica.
     #[must_use]
     pub fn without(&self, replica: &str) -> Self {
         Self(self.0.iter().filter(|(name, _)| **name != *replica).cloned().collect())
@@ -88,13 +105,16 @@ impl VersionVector {
     /// carries replica names, and separate copies would take more memory than the values.
     pub(crate) fn intern(&self, replica: &mut Replica) {
         if let Ok(index) = self.index_of(replica) {
-            *replica = self.0[index].0.clone();
+            let (name, _) = &self.0[index];
+            *replica = name.clone();
         }
     }
 
     /// Interns every replica name in `clock` against this vector.
     pub(crate) fn intern_all(&self, clock: &mut VersionVector) {
-        clock.0.iter_mut().for_each(|(replica, _)| self.intern(replica));
+        for (replica, _) in &mut clock.0 {
+            self.intern(replica);
+        }
     }
 
     /// Adds a write, and the earlier ones of its replica.
@@ -104,10 +124,15 @@ impl VersionVector {
 
     /// Adds everything that the other version vector has seen.
     pub fn merge(&mut self, other: &VersionVector) {
-        let beyond = self.zip_counts(other).filter(|(_, count, here)| count > here);
-        let beyond: Vec<(Replica, u64)> =
-            beyond.map(|(replica, count, _)| (replica.clone(), count)).collect();
-        beyond.iter().for_each(|(replica, count)| self.raise(replica, *count));
+        let higher: Vec<(Replica, u64)> = self
+            .zip_counts(other)
+            .filter(|(_, other_count, own_count)| other_count > own_count)
+            .map(|(replica, other_count, _)| (replica.clone(), other_count))
+            .collect();
+
+        for (replica, count) in &higher {
+            self.raise(replica, *count);
+        }
     }
 
     /// This version vector with further entries. Their replicas must not be in it yet.
@@ -117,20 +142,30 @@ impl VersionVector {
         Self(all)
     }
 
-    /// Yields `(replica, count in other, count in self)` for each entry of `other`.
+    /// Yields `(replica, count in other, count in self)` for each entry of `other`. Both vectors
+    /// are sorted by name, so each search continues where the last one has ended.
     pub(crate) fn zip_counts<'a>(
         &'a self,
         other: &'a VersionVector,
     ) -> impl Iterator<Item = (&'a Replica, u64, u64)> {
-        let mut mine = &self.0[..];
-        other.0.iter().map(move |(replica, count)| {
-            // Both vectors often have the same entries. Otherwise a short one costs little against a long one.
-            if mine.first().is_some_and(|(name, _)| !is_same(name, replica)) {
-                mine = &mine[mine.partition_point(|(name, _)| name < replica)..];
+        let mut unread = &self.0[..];
+        other.0.iter().map(move |(replica, other_count)| {
+            // Both vectors often have the same entries, so the next own entry is tried first.
+            // Otherwise a binary search skips ahead, so that a short vector costs little against a
+            // long one.
+            if unread.first().is_some_and(|(name, _)| !is_same(name, replica)) {
+                let skipped = unread.partition_point(|(name, _)| name < replica);
+                unread = &unread[skipped..];
             }
-            let found = mine.split_first().filter(|((name, _), _)| is_same(name, replica));
-            mine = found.map_or(mine, |(_, rest)| rest);
-            (replica, *count, found.map_or(0, |((_, here), _)| *here))
+
+            let own_count = match unread.split_first() {
+                Some(((name, count), rest)) if is_same(name, replica) => {
+                    unread = rest;
+                    *count
+                }
+                _ => 0,
+            };
+            (replica, *other_count, own_count)
         })
     }
 
@@ -139,27 +174,33 @@ impl VersionVector {
         let mut new = Vec::new();
         for Dot { replica, count } in counts {
             match self.index_of(&replica) {
-                Ok(index) => self.0[index].1 = count,
+                Ok(index) => self.set_count_at(index, count),
                 Err(_) => new.push((replica, count)),
             }
         }
+
+        // The new entries are sorted in together. If `counts` names a new replica twice, one entry
+        // stays.
         if !new.is_empty() {
             *self = self.with_entries(new.into_iter());
-            self.0.dedup_by(|one, other| one.0 == other.0);
+            self.0.dedup_by(|(one, _), (other, _)| one == other);
         }
+
         self.0.retain(|(_, count)| *count > 0);
     }
 
     /// Removes the entry of a replica if its count is at most `count`.
     pub(crate) fn remove_up_to(&mut self, replica: &str, count: u64) {
-        if let Some(index) = self.index_of(replica).ok().filter(|index| self.0[*index].1 <= count) {
+        if let Ok(index) = self.index_of(replica)
+            && self.count_at(index) <= count
+        {
             self.0.remove(index);
         }
     }
 
     /// Whether this version vector has seen everything that the other one has.
     pub fn covers(&self, other: &VersionVector) -> bool {
-        self.zip_counts(other).all(|(_, count, here)| here >= count)
+        self.zip_counts(other).all(|(_, other_count, own_count)| own_count >= other_count)
     }
 
     /// Replicas and counts, ordered by name.
@@ -182,11 +223,9 @@ impl VersionVector {
 
     /// Whether this vector is well-formed and within limits. Check every received vector.
     pub fn is_sane(&self) -> bool {
-        self.0.windows(2).all(|pair| pair[0].0 < pair[1].0)
-            && self
-                .0
-                .iter()
-                .all(|(name, count)| is_sane_name(name) && (1..=MAX_COUNT).contains(count))
+        let is_sorted = self.0.is_sorted_by(|(one, _), (next, _)| one < next);
+        is_sorted
+            && self.iter().all(|(name, count)| is_sane_entry(name, count))
             && self.size() <= MAX_CLOCK
     }
 
@@ -198,17 +237,20 @@ impl VersionVector {
     /// Whether there is room for an entry of this replica. An existing entry always has room. With
     /// a version vector beyond [`MAX_CLOCK`], no message that carries it would fit a frame.
     pub fn has_room_for(&self, replica: &str) -> bool {
-        is_sane_name(replica)
-            && (self.get(replica) > 0 || self.size() + replica.len() + ENTRY_OVERHEAD <= MAX_CLOCK)
+        is_sane_name(replica) && self.fits_entry(replica, MAX_CLOCK)
     }
-}
 
-impl VersionVector {
     /// Whether replica `me`, which has seen this version vector, may write. Its first write adds an
     /// entry to every version vector. If other replicas had no room for that entry, the write would
     /// be acknowledged and then lost.
     pub(crate) fn has_room_to_begin(&self, me: &str) -> bool {
-        self.get(me) > 0 || self.size() + me.len() + ENTRY_OVERHEAD <= MAX_CLOCK_TO_BEGIN
+        self.fits_entry(me, MAX_CLOCK_TO_BEGIN)
+    }
+
+    /// Whether this replica has an entry, or a new one would keep the size within `limit` bytes.
+    fn fits_entry(&self, replica: &str, limit: usize) -> bool {
+        let has_entry = self.get(replica) > 0;
+        has_entry || self.size() + replica.len() + ENTRY_OVERHEAD <= limit
     }
 }
 
@@ -230,8 +272,8 @@ impl FromIterator<(Replica, u64)> for VersionVector {
 pub struct Seen {
     /// The writes seen in order.
     pub clock: VersionVector,
-    /// Single writes beyond the version vector. In long metadata they are in the order of their last use,
-    /// and an entry of `clock` may be repeated here to give it a place in that order.
+    /// Single writes beyond the version vector. In long metadata they are in the order of their
+    /// last use, and an entry of `clock` may be repeated here to give it a place in that order.
     pub extra: Vec<Dot>,
     /// Further writes that a replica must have before it may serve this client. For example, a
     /// client that found a key deleted must not read from a replica that lacks the delete. The
@@ -294,21 +336,38 @@ pub fn is_name(name: &str) -> bool {
         || name.parse::<SocketAddr>().is_ok()
 }
 
+/// Whether two names are equal. Interned names share their memory, so the pointers are compared
+/// first.
 fn is_same(one: &Replica, other: &Replica) -> bool {
     Arc::ptr_eq(one, other) || one == other
 }
 
+/// Whether a dot or a version vector may have this name and count.
+fn is_sane_entry(name: &str, count: u64) -> bool {
+    is_sane_name(name) && (1..=MAX_COUNT).contains(&count)
+}
+
+/// Whether a name has a valid length, and cannot be confused with another key in a client's
+/// metadata.
 fn is_sane_name(name: &str) -> bool {
+    if name.is_empty() || name.len() > MAX_NAME {
+        return false;
+    }
+
     // These characters are separators in client metadata. Two single-character searches are much
     // faster than one search for both, and each version vector has many names.
-    let is_free_of = |sign: char| !name.contains(sign);
-    !name.is_empty() && name.len() <= MAX_NAME && is_free_of(SINGLE_SIGN) && is_free_of(FLOOR_SIGN)
+    !name.contains(SINGLE_SIGN) && !name.contains(FLOOR_SIGN)
 }
 
 impl Dot {
     /// Whether the name and count are valid. Check every received dot.
     pub fn is_sane(&self) -> bool {
-        is_sane_name(&self.replica) && (1..=MAX_COUNT).contains(&self.count)
+        is_sane_entry(&self.replica, self.count)
+    }
+
+    /// Whether `next` is the write that this replica has made directly after this one.
+    fn is_followed_by(&self, next: &Dot) -> bool {
+        self.replica == next.replica && self.count.checked_add(1) == Some(next.count)
     }
 }
 
@@ -347,7 +406,9 @@ impl Seen {
     pub(crate) fn intern(&mut self, names: &VersionVector) {
         names.intern_all(&mut self.clock);
         names.intern_all(&mut self.floor);
-        self.extra.iter_mut().for_each(|single| names.intern(&mut single.replica));
+        for single in &mut self.extra {
+            names.intern(&mut single.replica);
+        }
     }
 
     /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
@@ -358,17 +419,20 @@ impl Seen {
         self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
     }
 
-    /// Moves the single writes for which `goes_in` returns true into the version vector, the lowest
+    /// Moves the single writes that `should_absorb` selects into the version vector, the lowest
     /// first. All earlier writes of their replica then count as seen, too.
-    pub(crate) fn absorb(&mut self, goes_in: impl Fn(&VersionVector, &Dot) -> bool) {
+    pub(crate) fn absorb(&mut self, should_absorb: impl Fn(&VersionVector, &Dot) -> bool) {
         let Self { clock, extra, floor } = self;
         extra.retain(|single| {
-            let goes_in = goes_in(clock, single);
-            if goes_in {
+            let is_absorbed = should_absorb(clock, single);
+            if is_absorbed {
                 clock.add(single);
             }
-            !goes_in
+            !is_absorbed
         });
+
+        // An entry of the floor that the version vector covers requires nothing further of a
+        // replica.
         floor.0.retain(|(replica, count)| clock.get(replica) < *count);
     }
 
@@ -377,32 +441,43 @@ impl Seen {
     pub fn bound(&self) -> VersionVector {
         let mut clock = self.clock.clone();
         clock.merge(&self.floor);
-        self.extra.iter().for_each(|dot| clock.add(dot));
+        for single in &self.extra {
+            clock.add(single);
+        }
         clock
     }
 
-    /// The metadata that a client is given.
+    /// The metadata that a client is given: a JSON object with three kinds of entries.
+    ///
+    /// - `"NAME": 3` is an entry of `clock`: the client has seen writes 1 to 3 of that replica.
+    /// - `"NAME#7": 7` is a single write, and `"NAME#7-9": 9` a run of consecutive ones.
+    /// - `"NAME^": 12` is an entry of `floor`: a replica needs these writes to serve the client.
     pub fn to_json(&self) -> serde_json::Value {
         let mut object = serde_json::Map::new();
         for (replica, count) in self.clock.iter() {
             object.insert(replica.to_string(), count.into());
         }
-        let follows = |one: &Dot, next: &Dot| {
-            one.replica == next.replica && one.count.checked_add(1) == Some(next.count)
-        };
-        for run in self.extra.chunk_by(follows) {
+
+        for run in self.extra.chunk_by(Dot::is_followed_by) {
             let [Dot { replica, count: first }, ..] = run else { continue };
             let last = run.last().map_or(*first, |dot| dot.count);
-            let to = if last > *first { format!("{RANGE_SIGN}{last}") } else { String::new() };
-            object.insert(format!("{replica}{SINGLE_SIGN}{first}{to}"), last.into());
+            let key = if last > *first {
+                format!("{replica}{SINGLE_SIGN}{first}{RANGE_SIGN}{last}")
+            } else {
+                format!("{replica}{SINGLE_SIGN}{first}")
+            };
+            object.insert(key, last.into());
         }
+
         for (replica, count) in self.floor.iter() {
             object.insert(format!("{replica}{FLOOR_SIGN}"), count.into());
         }
+
         serde_json::Value::Object(object)
     }
 
-    /// Reads the metadata that a client has returned. None if it is null.
+    /// Reads the metadata that a client has returned, in the form of [`Seen::to_json`]. None if it
+    /// is null.
     ///
     /// # Errors
     ///
@@ -416,43 +491,79 @@ impl Seen {
             serde_json::Value::Object(object) => object,
             _ => return Err(MetadataError::NoObject),
         };
+
         let mut seen = Self::default();
-        for (name, count) in object {
-            let no_count = || MetadataError::NoCount(name.clone());
-            let count = count.as_u64().filter(|count| *count <= MAX_COUNT).ok_or_else(no_count)?;
-            let floor = name.strip_suffix(FLOOR_SIGN);
-            let (replica, single) = match (floor, name.rsplit_once(SINGLE_SIGN)) {
-                (Some(replica), _) => (replica, None),
-                (None, Some((replica, number))) => (replica, Some(number)),
-                (None, None) => (name.as_str(), None),
+        for (key, count) in object {
+            let Some(count) = count.as_u64().filter(|count| *count <= MAX_COUNT) else {
+                return Err(MetadataError::NoCount(key.clone()));
             };
+
+            let (replica, kind) = split_key(key);
             if !is_replica(replica) {
-                return Err(MetadataError::UnknownReplica(name.clone()));
+                return Err(MetadataError::UnknownReplica(key.clone()));
             }
-            match single {
-                None if floor.is_some() => seen.floor.raise(&replica.into(), count),
-                None => seen.clock.raise(&replica.into(), count),
-                Some(run) => {
-                    let (first, last) = run.split_once(RANGE_SIGN).unwrap_or((run, run));
-                    let first =
-                        first.parse::<u64>().ok().filter(|first| (1..=count).contains(first));
-                    let first = first.ok_or_else(no_count)?;
-                    if last.parse() != Ok(count) {
-                        return Err(no_count());
-                    }
-                    let room = (MAX_SHOWN - seen.extra.len()) as u64;
-                    if count - first >= room {
-                        return Err(MetadataError::TooMany);
-                    }
-                    let replica: Replica = replica.into();
-                    let of = |count| Dot { replica: replica.clone(), count };
-                    seen.extra.extend((first..=count).map(of));
+
+            match kind {
+                EntryKind::Clock => seen.clock.raise(&replica.into(), count),
+                EntryKind::Floor => seen.floor.raise(&replica.into(), count),
+                EntryKind::Singles { run } => {
+                    let Some(first) = first_of_run(run, count) else {
+                        return Err(MetadataError::NoCount(key.clone()));
+                    };
+                    seen.add_singles(replica, first, count)?;
                 }
             }
         }
+
+        // A client may send the entries in any order, and they may overlap.
         seen.normalize();
         Ok(Some(seen))
     }
+
+    /// Adds the single writes `first` to `last` of a replica, from a client's metadata. A short key
+    /// can name a huge run, so the limit is checked before any dot is made.
+    fn add_singles(&mut self, replica: &str, first: u64, last: u64) -> Result<(), MetadataError> {
+        let room = (MAX_SHOWN - self.extra.len()) as u64;
+        if last - first >= room {
+            return Err(MetadataError::TooMany);
+        }
+
+        let replica: Replica = replica.into();
+        self.extra.extend((first..=last).map(|count| Dot { replica: replica.clone(), count }));
+        Ok(())
+    }
+}
+
+/// The part of [`Seen`] to which an entry of a client's metadata belongs.
+enum EntryKind<'a> {
+    /// The key is `NAME`.
+    Clock,
+    /// The key is `NAME^`.
+    Floor,
+    /// The key is `NAME#7` or `NAME#7-9`, and `run` is its text after the `#`.
+    Singles { run: &'a str },
+}
+
+/// Splits a key of a client's metadata into the name of its replica, and the kind of its entry.
+fn split_key(key: &str) -> (&str, EntryKind<'_>) {
+    if let Some(replica) = key.strip_suffix(FLOOR_SIGN) {
+        (replica, EntryKind::Floor)
+    } else if let Some((replica, run)) = key.rsplit_once(SINGLE_SIGN) {
+        (replica, EntryKind::Singles { run })
+    } else {
+        (key, EntryKind::Clock)
+    }
+}
+
+/// The first number of a run of single writes, such as `7` or `7-9`. None if the run is malformed,
+/// or does not end with `count`, the value of its entry.
+fn first_of_run(run: &str, count: u64) -> Option<u64> {
+    let (first, last) = run.split_once(RANGE_SIGN).unwrap_or((run, run));
+    let first: u64 = first.parse().ok()?;
+    let last: u64 = last.parse().ok()?;
+
+    let is_valid = last == count && (1..=last).contains(&first);
+    is_valid.then_some(first)
 }
 
 impl fmt::Display for VersionVector {
