@@ -71,25 +71,25 @@ pub type SeedIndices = SmallVec<[u16; 8]>;
 /// Deserializes indexes one by one. By default, `SmallVec` would preallocate whatever length an
 /// untrusted frame claims.
 fn read_indices<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SeedIndices, D::Error> {
-    struct Read;
+    struct IndicesVisitor;
 
-    impl<'de> Visitor<'de> for Read {
+    impl<'de> Visitor<'de> for IndicesVisitor {
         type Value = SeedIndices;
 
         fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
             formatter.write_str("places in a list of seeds")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut told: A) -> Result<SeedIndices, A::Error> {
+        fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<SeedIndices, A::Error> {
             let mut indices = SeedIndices::new();
-            while let Some(index) = told.next_element()? {
+            while let Some(index) = sequence.next_element()? {
                 indices.push(index);
             }
             Ok(indices)
         }
     }
 
-    deserializer.deserialize_seq(Read)
+    deserializer.deserialize_seq(IndicesVisitor)
 }
 
 /// The content of a record.
@@ -129,8 +129,8 @@ impl Deref for Record {
 }
 
 impl Record {
-    /// How long ago the run of this record may have ended, at most. A silent member is found dead only after
-    /// the suspect timeout.
+    /// How long before `wall`, the present time by the wall clock, the run of this record may have
+    /// ended, at most. A silent member is found dead only after the suspect timeout.
     pub(crate) fn ended_before(&self, wall: Time, suspect_timeout: Duration) -> Duration {
         let since = wall.since(Time::from_millis(self.at));
         match self.status {
@@ -155,15 +155,22 @@ impl Record {
         at: u64,
         voters: impl AsRef<[u16]>,
     ) -> Self {
-        let (identity, signatures) = (None, Box::default());
-        let voters = SeedIndices::from_slice(voters.as_ref());
-        Facts { incarnation, status, at, list: 1, voters, identity, signatures }.into()
+        Self::from(Facts {
+            incarnation,
+            status,
+            at,
+            list: 1,
+            voters: SeedIndices::from_slice(voters.as_ref()),
+            identity: None,
+            signatures: Box::default(),
+        })
     }
 
     /// Compares two records of one peer. The later incarnation takes precedence, then the later
     /// status. Two seeds may commit the same change with different voters or times. Then the rest
-    /// of the record breaks the tie, so that all seeds end up with the same record. The later seed list
-    /// comes first, because the earlier one may belong to a history that was given up.
+    /// of the record breaks the tie, so that all seeds end up with the same record. The later seed
+    /// list comes first, because the earlier one may belong to a history that was given up. After
+    /// that, the earlier time takes precedence.
     pub(crate) fn precedence(&self, other: &Self) -> Ordering {
         (self.incarnation, self.status)
             .cmp(&(other.incarnation, other.status))
@@ -199,6 +206,8 @@ impl Record {
         self.identity.is_none() || self.identity == identity
     }
 
+    /// Feeds the address `peer` into `hash`, with the incarnation, status and identity of this
+    /// record. The voters and the time are left out.
     fn hash_status(&self, hash: &mut Sha256, peer: &Addr) {
         hash_addr(hash, peer);
         hash.update(self.incarnation.to_le_bytes());
@@ -219,13 +228,15 @@ impl Record {
             IpAddr::V4(ip) => (4, u64::from(ip.to_bits())),
             IpAddr::V6(ip) => ((ip.to_bits() >> 64) as u64, ip.to_bits() as u64),
         };
-        let rest = u64::from(peer.port()) << 8 | self.status as u64;
-        [high, low, rest, self.incarnation].into_iter().fold(1, |sum, word| mix_bits(sum ^ word))
+        let port_and_status = u64::from(peer.port()) << 8 | self.status as u64;
+
+        let words = [high, low, port_and_status, self.incarnation];
+        words.into_iter().fold(1, |hash, word| mix_bits(hash ^ word))
     }
 
     /// Whether both records have the same incarnation and status, even if voters or times differ.
     pub fn same_transition(&self, other: &Self) -> bool {
-        (self.incarnation, self.status) == (other.incarnation, other.status)
+        self.incarnation == other.incarnation && self.status == other.status
     }
 }
 
@@ -246,11 +257,12 @@ pub struct Registry(Arc<Contents>);
 struct Contents {
     /// Sum of the record hashes. Different sums prove that two registries differ, without a scan.
     sum: u64,
+    /// Number of records with the status `Alive`.
     alive: usize,
     all: CowMap<Addr, Record>,
     /// Index from identity to address. A member that moved has two entries until its old record is
     /// no longer alive.
-    homes: SortedSet<(Identity, Addr)>,
+    by_identity: SortedSet<(Identity, Addr)>,
     derived: IgnoredInEq<Derived>,
 }
 
@@ -260,6 +272,7 @@ struct Derived {
     status_digest: OnceLock<[u8; 32]>,
     /// Members in join order, as indexes into the address-sorted records.
     ranking: OnceLock<Box<[u32]>>,
+    /// The cumulative lengths of the records' chunks, by which [`Registry::nth`] finds an index.
     ends: OnceLock<Box<[usize]>>,
 }
 
@@ -289,7 +302,7 @@ impl Registry {
     /// Whether both share the same storage or are both empty. Returns false for equal registries
     /// that were built separately.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.is_empty() && other.is_empty()
+        Arc::ptr_eq(&self.0, &other.0) || (self.is_empty() && other.is_empty())
     }
 
     /// Adds a record if it takes precedence over the present one of the peer.
@@ -301,6 +314,7 @@ impl Registry {
             Some(known) if record.same_transition(known) => Merge::Detail,
             Some(_) => Merge::Transition,
         };
+
         if outcome != Merge::Nothing {
             self.replace(peer, record);
         }
@@ -316,21 +330,31 @@ impl Registry {
 
     /// Stores a record, even if the present one would take precedence. Returns the replaced record.
     pub(crate) fn replace(&mut self, peer: Addr, record: Record) -> Option<Record> {
-        let (is_alive, identity) = (record.status == Status::Alive, record.identity);
+        let is_alive = record.status == Status::Alive;
+        let identity = record.identity;
+
         let contents = self.change();
         contents.sum = contents.sum.wrapping_add(record.summand(&peer));
         let old = contents.all.insert(peer, record);
+
+        // The old record is subtracted first, because both may have the same entry in
+        // `by_identity`.
         contents.uncount(&peer, old.as_ref());
         if is_alive {
             contents.alive += 1;
-            contents.homes.extend(identity.map(|identity| (identity, peer)));
+            if let Some(identity) = identity {
+                contents.by_identity.insert((identity, peer));
+            }
         }
+
         old
     }
 
     /// Drops the record of a peer, and returns it.
     pub(crate) fn remove(&mut self, peer: &Addr) -> Option<Record> {
+        // Without a record nothing changes, so the contents are not copied and the cache stays.
         self.get(peer)?;
+
         let contents = self.change();
         let old = contents.all.remove(peer);
         contents.uncount(peer, old.as_ref());
@@ -349,26 +373,34 @@ impl Registry {
 
     /// The members that have this identity: their addresses and incarnations.
     pub fn lives_of(&self, who: Identity) -> impl Iterator<Item = (Addr, Incarnation)> {
-        let first = Addr::from(([0, 0, 0, 0], 0));
-        let homes = self.0.homes.range((who, first)..).take_while(move |(of, _)| *of == who);
-        homes.filter_map(|(_, home)| Some((*home, self.alive(home)?.incarnation)))
+        // The index is sorted by identity and then by address, so the entries of one identity are
+        // adjacent.
+        let lowest_address = Addr::from(([0, 0, 0, 0], 0));
+        self.0
+            .by_identity
+            .range((who, lowest_address)..)
+            .take_while(move |(identity, _)| *identity == who)
+            .filter_map(|(_, address)| Some((*address, self.alive(address)?.incarnation)))
     }
 
     /// The new address of the member at `peer`, if it rejoined elsewhere in a later incarnation.
     pub fn moved_to(&self, peer: &Addr) -> Option<Addr> {
         let record = self.alive(peer)?;
-        let later = self
-            .lives_of(record.identity?)
-            .filter(|(_, incarnation)| *incarnation > record.incarnation);
-        later.max_by_key(|(_, incarnation)| *incarnation).map(|(home, _)| home)
+        let lives = self.lives_of(record.identity?);
+
+        let later_lives = lives.filter(|(_, incarnation)| *incarnation > record.incarnation);
+        let (address, _) = later_lives.max_by_key(|(_, incarnation)| *incarnation)?;
+        Some(address)
     }
 
     /// Whether the last owner of this address is still a member, perhaps at another address. If so,
     /// a store replica named after this address may still exist.
     pub fn lives_on(&self, peer: &Addr) -> bool {
         let Some(record) = self.get(peer) else { return false };
-        let elsewhere = || record.identity.is_some_and(|who| self.lives_of(who).next().is_some());
-        record.status == Status::Alive || elsewhere()
+        if record.status == Status::Alive {
+            return true;
+        }
+        record.identity.is_some_and(|identity| self.lives_of(identity).next().is_some())
     }
 
     /// The records in order of address.
@@ -390,14 +422,22 @@ impl Registry {
     /// The members in join order. The first call after a change sorts them all, so use this only to
     /// select a member by rank.
     pub(crate) fn ranking(&self) -> Ranking<'_> {
-        let sorted = || {
-            let members = (0..).zip(self.iter()).filter(|(_, (_, r))| r.status == Status::Alive);
-            let mut order: Vec<(u64, u32)> =
-                members.map(|(index, (_, record))| (record.at, index)).collect();
-            order.sort_unstable();
-            order.into_iter().map(|(_, index)| index).collect()
-        };
-        Ranking { of: self, indices: self.0.derived.ranking.get_or_init(sorted) }
+        let indices = self.0.derived.ranking.get_or_init(|| self.indices_in_join_order());
+        Ranking { registry: self, indices }
+    }
+
+    /// The members as indexes into the address-sorted records, the oldest member first. Members
+    /// with the same time of joining stay in order of address.
+    fn indices_in_join_order(&self) -> Box<[u32]> {
+        let mut members: Vec<(u64, u32)> = Vec::new();
+        for (index, (_, record)) in (0..).zip(self.iter()) {
+            if record.status == Status::Alive {
+                members.push((record.at, index));
+            }
+        }
+
+        members.sort_unstable();
+        members.into_iter().map(|(_, index)| index).collect()
     }
 
     /// The records, as a map that is cheap to copy and to compare with a copy.
@@ -431,7 +471,9 @@ impl Registry {
     pub fn status_digest(&self) -> [u8; 32] {
         *self.0.derived.status_digest.get_or_init(|| {
             let mut hash = Sha256::new();
-            self.iter().for_each(|(addr, record)| record.hash_status(&mut hash, addr));
+            for (addr, record) in self.iter() {
+                record.hash_status(&mut hash, addr);
+            }
             hash.finalize().into()
         })
     }
@@ -440,7 +482,8 @@ impl Registry {
 /// The members sorted by join time, then by address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranking<'a> {
-    of: &'a Registry,
+    registry: &'a Registry,
+    /// For each rank, the member's index among the address-sorted records.
     indices: &'a [u32],
 }
 
@@ -451,7 +494,13 @@ impl Ranking<'_> {
 
     /// Time of joining and address of the member with this rank. Ranks begin with 0.
     pub fn get(&self, rank: usize) -> Option<(u64, Addr)> {
-        self.of.nth(self.index(rank)?).map(|(peer, record)| (record.at, *peer))
+        self.member_at(*self.indices.get(rank)?)
+    }
+
+    /// Time of joining and address of the record with this index in address order.
+    fn member_at(&self, index: u32) -> Option<(u64, Addr)> {
+        let (peer, record) = self.registry.nth(usize::try_from(index).ok()?)?;
+        Some((record.at, *peer))
     }
 
     /// The index in address order of the member with this rank.
@@ -459,14 +508,15 @@ impl Ranking<'_> {
         usize::try_from(*self.indices.get(rank)?).ok()
     }
 
-    /// The rank of a member that joined at this time.
+    /// The rank of a member, given by its time of joining and its address. None if there is no such
+    /// member.
     pub fn rank(&self, member: &(u64, Addr)) -> Option<usize> {
-        let before = |index: &u32| {
-            let index = usize::try_from(*index).unwrap_or(usize::MAX);
-            self.of.nth(index).is_some_and(|(peer, record)| (record.at, *peer) < *member)
-        };
-        let rank = self.indices.partition_point(before);
-        (self.get(rank).as_ref() == Some(member)).then_some(rank)
+        let rank = self
+            .indices
+            .partition_point(|index| self.member_at(*index).is_some_and(|other| other < *member));
+
+        let is_found = self.get(rank) == Some(*member);
+        is_found.then_some(rank)
     }
 }
 
@@ -475,22 +525,26 @@ impl Contents {
     fn uncount(&mut self, peer: &Addr, old: Option<&Record>) {
         let Some(old) = old else { return };
         self.sum = self.sum.wrapping_sub(old.summand(peer));
+
+        // Only living members are counted and indexed.
         if old.status != Status::Alive {
             return;
         }
         self.alive -= 1;
-        old.identity.map(|identity| self.homes.remove(&(identity, *peer)));
+        if let Some(identity) = old.identity {
+            self.by_identity.remove(&(identity, *peer));
+        }
     }
 }
 
 /// Adds an address to a hash: family, address, port.
 pub(crate) fn hash_addr(hash: &mut Sha256, addr: &Addr) {
     match addr.ip() {
-        std::net::IpAddr::V4(ip) => {
+        IpAddr::V4(ip) => {
             hash.update([4]);
             hash.update(ip.octets());
         }
-        std::net::IpAddr::V6(ip) => {
+        IpAddr::V6(ip) => {
             hash.update([6]);
             hash.update(ip.octets());
         }
@@ -567,7 +621,7 @@ mod tests {
         registry.merge(addr(3), record(one, 7, Status::Dead));
         assert!(!registry.lives_on(&addr(1)) && registry.lives_on(&addr(2)));
         registry.remove(&addr(2));
-        assert!(registry.0.homes.is_empty() && registry.size() == 0);
+        assert!(registry.0.by_identity.is_empty() && registry.size() == 0);
     }
 
     #[test]

@@ -67,11 +67,19 @@ impl Difference {
 impl SeedList {
     /// The first list of a network.
     pub fn first(seeds: impl IntoIterator<Item = Addr>) -> Self {
-        let seeds: SortedSet<Addr> = seeds.into_iter().collect();
-        let (identities, accepts) = (BTreeMap::new(), BTreeMap::new());
-        let seeds: Vec<Addr> = seeds.into_iter().collect();
+        let distinct: SortedSet<Addr> = seeds.into_iter().collect();
+        let seeds: Vec<Addr> = distinct.into_iter().collect();
         let names = names_of(&seeds);
-        Self { number: 1, since: 0, before: [0; 32], seeds, names, identities, accepts }
+
+        Self {
+            number: 1,
+            since: 0,
+            before: [0; 32],
+            seeds,
+            names,
+            identities: BTreeMap::new(),
+            accepts: BTreeMap::new(),
+        }
     }
 
     /// ⌊n/2⌋+1 of its n seeds, reachable or not.
@@ -85,7 +93,7 @@ impl SeedList {
 
     /// Whether both have the same number and the same seeds, even if signatures differ.
     pub fn is_same(&self, other: &SeedList) -> bool {
-        (self.number, &self.seeds) == (other.number, &other.seeds)
+        self.number == other.number && self.seeds == other.seeds
     }
 
     /// The index of a seed, which identifies it in votes.
@@ -118,7 +126,8 @@ impl SeedList {
     /// common seed belong to two networks.
     pub fn is_near(&self, other: &[Addr]) -> bool {
         let Difference { added, removed } = self.difference(other);
-        added.len() <= 1 && removed.len() <= 1 && removed.len() < self.seeds.len()
+        let has_common_seed = removed.len() < self.seeds.len();
+        added.len() <= 1 && removed.len() <= 1 && has_common_seed
     }
 
     /// Whether a process that starts from `config` belongs to this network. It does if `is_near`
@@ -132,29 +141,39 @@ impl SeedList {
     /// remove exactly one seed.
     pub fn follows(&self, before: &SeedList) -> bool {
         let Difference { added, removed } = before.difference(&self.seeds);
-        self.number == before.number + 1
-            && self.is_well_formed()
-            && added.len() + removed.len() == 1
+        let changes_one_seed = added.len() + removed.len() == 1;
+        self.number == before.number + 1 && self.is_well_formed() && changes_one_seed
     }
 
-    /// Whether this list succeeds `before` with the same seeds, to give some of them a new identity.
+    /// Whether this list succeeds `before` with the same seeds, to give some of them a new
+    /// identity.
     pub(crate) fn renews(&self, before: &SeedList) -> bool {
         self.number == before.number + 1 && self.seeds == before.seeds
     }
 
+    /// Whether the number is within its limit, and the list has seeds, which are sorted and
+    /// distinct.
     pub(crate) fn is_well_formed(&self) -> bool {
         self.number < MAX_NUMBER
             && !self.seeds.is_empty()
             && self.seeds.is_sorted_by(|one, other| one < other)
     }
 
-    /// The identities that the acceptors of this list have verified, if it succeeds `before`.
+    /// The identities that the acceptors of this list have verified, if it succeeds `before`. These
+    /// are the identities of all its seeds if it renews `before`, and otherwise that of the seed
+    /// which it adds.
     pub(crate) fn decided_identities(&self, before: &SeedList) -> Vec<(Addr, Identity)> {
-        let (renews, follows) = (self.renews(before), self.follows(before));
-        let is_decided = |seed: &Addr| renews || follows && !before.contains(seed);
-        let decided =
-            self.identities.iter().filter(|(seed, _)| self.contains(seed) && is_decided(seed));
-        decided.map(|(seed, identity)| (*seed, *identity)).collect()
+        let is_renewal = self.renews(before);
+        let follows = self.follows(before);
+
+        let mut decided = Vec::new();
+        for (seed, identity) in &self.identities {
+            let is_added = follows && !before.contains(seed);
+            if self.contains(seed) && (is_renewal || is_added) {
+                decided.push((*seed, *identity));
+            }
+        }
+        decided
     }
 
     /// The identities of seeds added since `before`.
@@ -166,7 +185,9 @@ impl SeedList {
     /// SHA-256 over the seeds.
     pub fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
-        self.seeds.iter().for_each(|seed| hash_addr(&mut hash, seed));
+        for seed in &self.seeds {
+            hash_addr(&mut hash, seed);
+        }
         hash.finalize().into()
     }
 

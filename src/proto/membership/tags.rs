@@ -17,8 +17,8 @@ pub fn size_of(tags: &TagMap) -> usize {
 /// Refuses a name that no `NAME=VALUE` could select.
 #[cfg(any(feature = "http", feature = "durable"))]
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
-    match name.is_empty() || name.contains('=') {
-        true => Err(format!("the tag name {name:?} is empty or has a =; choose another one")),
-        false => Ok(()),
+    if name.is_empty() || name.contains('=') {
+        return Err(format!("the tag name {name:?} is empty or has a =; choose another one"));
     }
+    Ok(())
 }

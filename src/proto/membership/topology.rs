@@ -32,31 +32,37 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Builds the graph from the neighbours that members report.
+    /// Builds the graph from the neighbours that members report. A link counts only if both ends
+    /// are members and report it, so no peer can invent links on its own.
     #[doc(hidden)]
     pub fn of<'a>(registry: &Registry, neighbours_of: impl Fn(&Addr) -> &'a [Addr]) -> Self {
-        let mut degrees: SortedMap<Addr, usize> = SortedMap::new();
+        // Each link is taken from the report of its lower address, so that it is listed once.
         let mut links = Vec::new();
         for (peer, _) in registry.members() {
             for other in neighbours_of(peer) {
-                let member = registry.alive(other).is_some();
-                if peer < other && member && neighbours_of(other).contains(peer) {
+                let is_member = registry.alive(other).is_some();
+                if peer < other && is_member && neighbours_of(other).contains(peer) {
                     links.push((*peer, *other));
                 }
             }
         }
+
         // A peer may report a neighbour several times. That is one link, and adds 1 to each degree.
         sort(&mut links);
         links.dedup();
+
+        let mut degrees: SortedMap<Addr, usize> = SortedMap::new();
         for end in links.iter().flat_map(|(one, other)| [one, other]) {
             *degrees.entry(*end).or_default() += 1;
         }
-        let node = |(address, record): (&Addr, &super::registry::Record)| TopologyNode {
+
+        // Peers that are gone are nodes too, without links.
+        let nodes = registry.iter().map(|(address, record)| TopologyNode {
             address: *address,
             degree: degrees.get(address).copied().unwrap_or(0),
             status: record.status,
-        };
-        Self { nodes: registry.iter().map(node).collect(), links }
+        });
+        Self { nodes: nodes.collect(), links }
     }
 
     /// The graph as JSON: `{"nodes": [{"address", "degree", "status"}], "links": [[a, b]]}`.
