@@ -12,24 +12,30 @@ pub(crate) const MAX_BURST: usize = 64;
 /// The first half of a SHA-256 over the id of a message and its own signature.
 pub type Stamp = [u8; 16];
 
-/// It is sent before its messages, and holds for that link until the next one.
+/// The signature of an origin over consecutive messages. It is sent before those messages, and
+/// holds for that link until the next burst.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Burst {
     /// The number of the first message. The others follow without a gap.
     pub first: u64,
+    /// One stamp for each message, in order.
     pub stamps: Vec<Stamp>,
     pub signature: Signature,
 }
 
+/// The stamp that stands for a message in a burst. `signature` is the message's own, if it has one.
 pub(crate) fn stamp(id: &MessageId, signature: Option<&Signature>) -> Stamp {
-    let signature = signature.map(Signature::to_bytes);
-    let hash = Sha256::new()
-        .chain_update(id.0)
-        .chain_update(signature.as_ref().map_or(&[][..], |bytes| bytes));
+    let mut hash = Sha256::new();
+    hash.update(id.0);
+    if let Some(signature) = signature {
+        hash.update(signature.to_bytes());
+    }
+
     hash.finalize().first_chunk().copied().unwrap_or_default()
 }
 
-/// The statement that an origin signs. Each id names the origin.
+/// The statement that an origin signs for a burst. It leaves the origin out, because the id in each
+/// stamp covers that.
 pub(crate) fn statement(network: &str, first: u64, stamps: &[Stamp]) -> Statement {
     Statement::new("burst", network, |hash| {
         hash.update(first.to_le_bytes());
@@ -40,6 +46,7 @@ pub(crate) fn statement(network: &str, first: u64, stamps: &[Stamp]) -> Statemen
 impl Burst {
     /// The stamp of the message with this number, if that is one of the burst.
     pub(crate) fn stamp_of(&self, number: u64) -> Option<&Stamp> {
-        self.stamps.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
+        let index = number.checked_sub(self.first)?;
+        self.stamps.get(usize::try_from(index).ok()?)
     }
 }

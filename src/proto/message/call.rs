@@ -11,10 +11,11 @@ use super::gossip::MAX_PAYLOAD;
 /// Time that a caller waits for a reply by default. A connection is kept this long after its last
 /// request.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time limit of a direct request. A longer one is shortened. Every protocol version can carry
-/// this much.
+/// Maximum time limit of a direct request. A longer one is shortened. Every protocol version can
+/// carry this much.
 pub(crate) const MAX_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Number of different numbers that a caller gives its requests. Every protocol version can carry them.
+/// Number of different numbers that a caller gives its requests. Every protocol version can carry
+/// them.
 pub(crate) const CALL_NUMBERS: u64 = 1 << 44;
 /// Maximum bytes of a query. Every protocol version can carry this much.
 #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the HTTP API sends queries
@@ -24,7 +25,7 @@ pub(crate) const MAX_QUERY: usize = MAX_PAYLOAD - 8;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Call {
     Request {
-        /// The caller's choice. The reply repeats it.
+        /// A number that the caller chooses. The reply repeats it.
         number: u64,
         /// Time for which the caller still waits.
         limit: Duration,

@@ -1,4 +1,7 @@
-//! The messages about claims, between a peer and a seed and between seeds.
+//! The messages about claims, between a peer and a seed and between seeds (docs/design/claims.md).
+//!
+//! A *name* is a lock, and a claim is a request for it. The peer that claims a name is the
+//! *claimant*, and each seed is a *voter*. A *token* is a fencing token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +17,14 @@ use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
-/// Shortest and longest lease. A shorter one would end during a pause of the holder's machine. After
-/// a crash, nobody gets the name until the lease is over.
+/// Shortest and longest lease. A shorter one would end during a pause of the holder's machine.
+/// After a crash, nobody gets the name until the lease is over.
 pub const LEASES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(600));
-/// Maximum number of names that are held at the same time. A network needs one for each of its tasks,
-/// and a seed sends all held ones to the others every two seconds.
+/// Maximum number of names that are held at the same time. A network needs one for each of its
+/// tasks, and a seed sends all held ones to the others every two seconds.
 pub(crate) const MAX_NAMES: usize = 4_096;
-/// Interval at which a peer repeats its ticket, and each request that has no answer. Seeds know by it
-/// that a waiter still runs.
+/// Interval at which a peer repeats its ticket, and each request that has no answer. Seeds know by
+/// it that a waiter still runs.
 pub(crate) const REPEAT: Duration = Duration::from_millis(200);
 /// Minimum time in which a quorum has to answer, also if the caller does not wait for the name.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +66,8 @@ pub enum ClaimVote {
     Unready,
 }
 
-/// The messages about claims of protocol version 10. Later versions use only the `Table` between seeds.
+/// The messages about claims of protocol version 10. Later versions use only the `Table` between
+/// seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Claims {
     /// A peer requests a name from a seed, or renews its lease.
@@ -94,6 +98,7 @@ pub enum Claims {
     Table { request: Option<u64>, floor: u64, rows: Vec<TableRow> },
 }
 
+/// A time in whole milliseconds, as the messages of protocol version 10 carry it.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
@@ -111,10 +116,25 @@ pub struct VoteRequest {
     pub lease: Duration,
     /// The time of the request by the peer's clock. The answer repeats it.
     pub sent: Time,
-    /// Whether a program has the name. Before protocol version 14: whether a quorum has confirmed the claim.
+    /// Whether a program has the name. Before protocol version 14: whether a quorum has confirmed
+    /// the claim.
     pub holds: bool,
     /// Whether the peer wants [`ToClaimant::Free`]. Only peers that take no tickets set it.
     pub waits: bool,
+}
+
+impl VoteRequest {
+    /// Whether its name, lease and token are within their limits.
+    fn is_sane(&self) -> bool {
+        let (shortest_lease, longest_lease) = LEASES;
+        let has_valid_lease = (shortest_lease..=longest_lease).contains(&self.lease);
+        let has_valid_token = (1..u64::MAX - 1).contains(&self.token.0);
+        is_valid_name(&self.name) && has_valid_lease && has_valid_token
+    }
+}
+
+fn is_valid_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len())
 }
 
 /// A message of a peer to a seed.
@@ -130,7 +150,8 @@ pub enum ToVoter {
     List {
         number: u64,
     },
-    /// Enters the line for a name, or leaves it if not `stands`. Answered with [`ToClaimant::Line`].
+    /// Enters the line for a name, or leaves it if not `stands`. Answered with
+    /// [`ToClaimant::Line`].
     Wait {
         name: Arc<str>,
         ticket: Ticket,
@@ -143,7 +164,8 @@ pub enum ToVoter {
         token: FencingToken,
         held: bool,
     },
-    /// A `Request` without a turn. The seed votes only if the name is free and no other peer waits for it.
+    /// A `Request` of a peer that has not waited for its turn. The seed votes only if the name is
+    /// free and no other peer waits for it.
     Try(VoteRequest),
     /// The form of `ReleaseWith` in protocol version 13.
     ReleaseAfter {
@@ -164,27 +186,26 @@ pub enum ToVoter {
 }
 
 impl ToVoter {
-    /// The message that releases a name which a program had.
+    /// The message that releases a name which a program had. The unconfirmed writes are not
+    /// serialised with a release, so they move into a field of their own.
     pub(crate) fn release(name: Arc<str>, release: Release) -> Self {
         let mut release = Box::new(release);
-        match std::mem::take(&mut release.needed.unconfirmed) {
-            none if none.is_empty() => Self::ReleaseWith { name, release },
-            unconfirmed => Self::ReleaseUnconfirmed { name, release, unconfirmed },
+        let unconfirmed = std::mem::take(&mut release.needed.unconfirmed);
+
+        if unconfirmed.is_empty() {
+            Self::ReleaseWith { name, release }
+        } else {
+            Self::ReleaseUnconfirmed { name, release, unconfirmed }
         }
     }
 
-    /// Whether its name, ticket, lease and token are within their limits.
+    /// Whether the name, ticket, lease, token and version vectors of a received message are within
+    /// their limits.
     pub(crate) fn is_sane(&self) -> bool {
-        let is_name = |name: &str| (1..=MAX_NAME).contains(&name.len());
         match self {
-            Self::Read { name, .. } => is_name(name),
-            Self::Wait { name, ticket, .. } => is_name(name) && *ticket <= MAX_TICKET,
-            Self::Request(VoteRequest { name, token, lease, .. })
-            | Self::Try(VoteRequest { name, token, lease, .. }) => {
-                is_name(name)
-                    && (LEASES.0..=LEASES.1).contains(lease)
-                    && (1..u64::MAX - 1).contains(&token.0)
-            }
+            Self::Read { name, .. } => is_valid_name(name),
+            Self::Wait { name, ticket, .. } => is_valid_name(name) && *ticket <= MAX_TICKET,
+            Self::Request(request) | Self::Try(request) => request.is_sane(),
             Self::ReleaseAfter { release, .. } => is_past(&release.past),
             Self::ReleaseWith { release, .. } => release.needed.is_sane(),
             Self::ReleaseUnconfirmed { release, unconfirmed, .. } => {
@@ -198,7 +219,8 @@ impl ToVoter {
 /// The state of a name at one seed, for a peer that waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LineState {
-    /// The name is free, and the peer is first in line. `least` is the least token that is accepted.
+    /// The name is free, and the peer is first in line. `least` is the least token that is
+    /// accepted.
     Turn { least: u64 },
     /// The name is free, but the peer `by` is first in line.
     Behind { by: Addr },
@@ -210,8 +232,8 @@ pub enum LineState {
     Full,
     /// The seed cannot vote for this peer now.
     Unready,
-    /// As `Voted`, but no program at `by` has the name yet, and that peer may still let others pass. Since protocol
-    /// version 14.
+    /// As `Voted`, but no program at `by` has the name yet, and that peer may still let others
+    /// pass. Since protocol version 14.
     Candidate { by: Addr, token: FencingToken },
 }
 
@@ -237,6 +259,7 @@ pub struct Report {
 
 impl Report {
     /// The report of a seed without lines, which names only the holder and the token of its vote.
+    /// `voted` has these two, and is None if the name is free.
     pub(crate) fn of_holder(number: u64, name: Arc<str>, voted: Option<(Addr, u64)>) -> Self {
         let mut report = Self { number, free: None, last_ticket: 0, votes: Vec::new() };
         match voted {
@@ -282,7 +305,8 @@ pub enum ToClaimant {
         name: Arc<str>,
         place: u32,
     },
-    /// Answers a `Read`: the name is free, or this peer has the vote. Only a seed without lines sends it.
+    /// Answers a `Read`: the name is free, or this peer has the vote. Only a seed without lines
+    /// sends it.
     NoRival {
         name: Arc<str>,
         number: u64,
@@ -304,8 +328,8 @@ pub enum ToClaimant {
         sent: Time,
         last: Box<LastHolders13>,
     },
-    /// A `Vote` that grants a name to a candidate. It has a `gap` if the seed may have missed the last holder. Since
-    /// protocol version 14.
+    /// A `Vote` that grants a name to a candidate. It has a `gap` if the seed may have missed the
+    /// last holder. Since protocol version 14.
     VoteWith {
         name: Arc<str>,
         token: FencingToken,
@@ -325,16 +349,23 @@ pub enum ToClaimant {
 }
 
 impl ToClaimant {
-    /// The message that grants a name to a candidate.
+    /// The message that grants a name to a candidate, with the seed's record of the `last` holders.
+    /// `token` and `sent` repeat those of the request.
+    ///
+    /// The unconfirmed writes of the last release are not serialised with it, so they move into a
+    /// field of their own.
     pub(crate) fn grant(
         name: Arc<str>,
         (token, sent): (FencingToken, Time),
         (last, gap): (LastHolders, Option<Gap>),
     ) -> Self {
         let mut last = Box::new(last);
-        match last.take_unconfirmed() {
-            none if none.is_empty() => Self::VoteWith { name, token, sent, last, gap },
-            unconfirmed => Self::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed },
+        let unconfirmed = last.take_unconfirmed();
+
+        if unconfirmed.is_empty() {
+            Self::VoteWith { name, token, sent, last, gap }
+        } else {
+            Self::VoteUnconfirmed { name, token, sent, last, gap, unconfirmed }
         }
     }
 }

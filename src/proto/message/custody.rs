@@ -1,5 +1,5 @@
-//! The messages with which peers make sure that data is at another member (docs/design/turnover.md).
-//! Since protocol version 12.
+//! The messages with which peers make sure that data is at another member
+//! (docs/design/turnover.md). Since protocol version 12.
 
 use std::time::Duration;
 
@@ -24,17 +24,17 @@ pub enum Custody {
     AwaitCopy(Dot),
     /// The sender has this write on disk, and the earlier ones of its replica.
     Copied(Dot),
-    /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender passes no writes on
-    /// meanwhile. A link begins with false. Since protocol version 15.
+    /// Whether the sender's disk is stalled, or has no room for the writes of others. The sender
+    /// passes no writes on meanwhile. A link begins with false. Since protocol version 15.
     Blocked(bool),
-    /// Comes before `Inspection::Writes`: the sender's writes under this dot's name wait for its disk from this one on.
-    /// Since protocol version 15.
+    /// Comes before `Inspection::Writes`: the sender's writes under this dot's name wait for its
+    /// disk from this one on. Since protocol version 15.
     Unconfirmed(Dot),
-    /// Comes before the first comparison of a connection: the sender wants only the messages of this much time. Since
-    /// protocol version 15.
+    /// Comes before the first comparison of a connection: the sender wants only the messages of
+    /// this much time. Since protocol version 15.
     History(Duration),
-    /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all writes of its address. Since
-    /// protocol version 16.
+    /// Comes before `Inspection::Writes`: the sender has started with its disk, and so has all
+    /// writes of its address. Since protocol version 16.
     Recovered,
 }
 

@@ -1,4 +1,4 @@
-//! The token that tells the grants of one name apart.
+//! The token that distinguishes the grants of one name.
 
 use std::fmt;
 

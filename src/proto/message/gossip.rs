@@ -23,8 +23,9 @@ pub const MAX_AGE: Duration = Duration::from_secs(3_600);
 pub struct Gossip {
     /// The member that published it.
     pub origin: Addr,
-    /// The run of the origin that published it: the incarnation with which that process started. The member's present
-    /// incarnation may be higher, because it rises without a restart too, as after a freeze.
+    /// The run of the origin that published it: the incarnation with which that process started.
+    /// The member's present incarnation may be higher, because it rises without a restart too, as
+    /// after a freeze.
     pub life: Incarnation,
     /// 1 for the first message of that run, then 2, and so on.
     pub number: u64,
@@ -91,8 +92,8 @@ impl Prefix {
 
     /// The nibble at `index`, counted from 0. `index` has to be below `depth`.
     pub fn nibble(self, index: u8) -> usize {
-        let after = u32::from(self.depth.saturating_sub(index).saturating_sub(1));
-        let nibble = self.nibbles.checked_shr(4 * after).unwrap_or(0) & 15;
+        let later_nibbles = u32::from(self.depth.saturating_sub(index).saturating_sub(1));
+        let nibble = self.nibbles.checked_shr(4 * later_nibbles).unwrap_or(0) & 15;
         usize::try_from(nibble).unwrap_or(0)
     }
 
@@ -105,10 +106,15 @@ impl Prefix {
     /// Start and end (exclusive) of this range, counted in ranges of the greatest depth. None if
     /// the prefix is invalid, which only a received one can be.
     pub fn range(self) -> Option<(u64, u64)> {
-        let below = Self::DEEPEST.checked_sub(self.depth)?;
-        let width = 1_u64 << (4 * u32::from(below));
-        let last = (1_u64 << (4 * u32::from(self.depth))) - 1;
-        (self.nibbles <= last).then(|| (self.nibbles * width, (self.nibbles + 1) * width))
+        let levels_below = Self::DEEPEST.checked_sub(self.depth)?;
+        let greatest_nibbles = (1_u64 << (4 * u32::from(self.depth))) - 1;
+        if self.nibbles > greatest_nibbles {
+            return None;
+        }
+
+        // Each level below this prefix splits the range into 16.
+        let width = 1_u64 << (4 * u32::from(levels_below));
+        Some((self.nibbles * width, (self.nibbles + 1) * width))
     }
 }
 
@@ -131,7 +137,7 @@ impl Parts {
     /// Whether the sender expects another step in reply. `wants` alone is answered only with
     /// gossip.
     pub fn is_question(&self) -> bool {
-        !(self.splits.is_empty() && self.lists.is_empty())
+        !self.splits.is_empty() || !self.lists.is_empty()
     }
 }
 

@@ -9,7 +9,8 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::advice;
 use crate::proto::base::identity::Identity;
 
-/// The first message on a connection, from the side that opened it. Unlike [`Hello`] it may gain fields.
+/// The first message on a connection, from the side that opened it. Unlike [`Hello`] it may gain
+/// fields.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Greeting {
@@ -191,8 +192,8 @@ impl Refused {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }
 
-    /// Whether the called process may have the data of this network, and the two cannot talk until an
-    /// operator has corrected a key or a version.
+    /// Whether the called process may have the data of this network, and the two cannot connect
+    /// until an operator has corrected a key or a version.
     pub(crate) const fn needs_operator(self) -> bool {
         matches!(self, Refused::Version | Refused::Plain | Refused::Encrypted | Refused::WrongKey)
     }

@@ -1,4 +1,4 @@
-//! The data with which peers without seeds tell their own network from another one.
+//! The data with which peers without seeds distinguish their own network from another one.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,8 +43,8 @@ impl Introduction {
     }
 }
 
-/// The origin of a peer that refuses a caller of another network. `known` are the addresses that the peer
-/// knows, its own among them. An earlier release lists only the other peers that it names.
+/// The origin of a peer that refuses a caller of another network. `known` are the addresses that
+/// the peer knows, its own among them. An earlier release lists only the other peers that it names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Origin {
     /// The peer has just started, and waits for the answers of its contacts.
@@ -55,6 +55,8 @@ pub enum Origin {
     Founded { founding: Founding, known: Vec<Addr> },
 }
 
+/// A 64-bit hash of an address and a time. It is the hash that a record with that time as its
+/// incarnation adds to the sum of a registry.
 pub(crate) fn fingerprint(address: Addr, time: u64) -> u64 {
     Record::plain(time, Status::Alive, 0, []).summand(&address)
 }

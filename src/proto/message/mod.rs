@@ -1,7 +1,7 @@
 //! All messages that are sent over a link.
 //!
-//! A connection opens with a [`Greeting`], and the other side returns a [`Response`]. After a welcome,
-//! [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (SECURITY.md).
+//! A connection opens with a [`Greeting`], and the other side returns a [`Response`]. After a
+//! welcome, [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (SECURITY.md).
 
 mod breach;
 #[doc(hidden)]
@@ -50,7 +50,7 @@ pub use self::breach::Breach;
 use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
-use self::claims::{LineState, ToClaimant, ToVoter};
+use self::claims::{ClaimVote, LineState, ToClaimant, ToVoter};
 use self::custody::Custody;
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
@@ -59,7 +59,7 @@ pub use self::hello::{
     Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
 };
 use self::inquiry::Inquiry;
-use self::last_holders::LastHolders13;
+use self::last_holders::{LastHolders13, Release13};
 use self::lineage::Founding;
 use self::needs::NeedyMember;
 use self::order::Ordered;
@@ -76,8 +76,8 @@ pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
 use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13, VERSION_14, VERSION_15};
 
-/// A message over an open connection. The position of a variant is its number on the wire, so a new one
-/// is added at the end (CONTRIBUTING.md).
+/// A message over an open connection. The position of a variant is its number on the wire, so a new
+/// one is added at the end (CONTRIBUTING.md).
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Envelope {
@@ -125,23 +125,26 @@ pub enum Envelope {
     Burst(Arc<Burst>),
     /// The probe that `ProbeMe` has requested has failed. Since protocol version 12.
     NotReached { address: address::Addr, incarnation: address::Incarnation },
-    /// The sender has no room for a comparison now, and closes the connection. Since protocol version 12.
-    SyncDeclined,
-    /// A message of the store with the times to live of its values. Only the codec uses it, since protocol
+    /// The sender has no room for a comparison now, and closes the connection. Since protocol
     /// version 12.
+    SyncDeclined,
+    /// A message of the store with the times to live of its values. Only the codec uses it, since
+    /// protocol version 12.
     Expiring(StoreSync, Vec<(u32, Duration)>),
-    /// One member for each need that the sender knows of. Sent first on a link, and after each change. Since
-    /// protocol version 13.
+    /// One member for each need that the sender knows of. Sent first on a link, and after each
+    /// change. Since protocol version 13.
     Needs(Vec<NeedyMember>),
     /// Keeps deliveries in order. Since protocol version 13.
     Ordered(Box<Ordered>),
     /// Brings the seed list in force to a peer that has missed it. Since protocol version 13.
     ListLookup(ListLookup),
-    /// Asks members for their writes over the links, if new connections fail. Since protocol version 16.
+    /// Asks members for their writes over the links, if new connections fail. Since protocol
+    /// version 16.
     Poll(Box<poll::RelayedPoll>),
     /// A member lags or has a slow disk, or has recovered. Since protocol version 16.
     Slow(Box<slowness::SlowReport>),
-    /// The incarnation that a seed has known before the one that registers. Since protocol version 16.
+    /// The incarnation that a seed has known before the one that registers. Since protocol
+    /// version 16.
     EarlierIncarnation(address::Incarnation),
 }
 
@@ -182,6 +185,8 @@ pub enum Message {
     Tags(Tags),
 }
 
+/// Implements `From` for the type of each conversation, so that a machine sends it without naming
+/// the envelope. The types after `base:` are variants of [`Message`].
 macro_rules! into_envelope {
     (base: $($base:ident)*; $($variant:ident($conversation:ident))*) => {
         $(impl From<$base> for Message {
@@ -213,13 +218,15 @@ into_envelope! {
 }
 
 impl From<Ordered> for Envelope {
-    /// A message without a past has the shorter form of earlier protocol versions.
+    /// Wraps a message in the earliest form that can express it. A message without a past has the
+    /// shorter form of earlier protocol versions. Tags of which no change is unordered need no
+    /// `PromptTags`.
     fn from(message: Ordered) -> Self {
         match message {
             Ordered::Gossip(gossip, past) if past.is_empty() => Broadcast::Gossip(gossip).into(),
             Ordered::Call(call, past) if past.is_empty() => call.into(),
             Ordered::Tags(tagged) if tagged.iter().all(|(_, past)| past.is_empty()) => {
-                Tags::Changed(tagged.into_iter().map(|(tagged, _)| tagged).collect()).into()
+                Tags::Changed(tagged.into_iter().map(|(member, _)| member).collect()).into()
             }
             Ordered::PromptTags(tagged)
                 if tagged.iter().all(|(_, order)| order.prompt.is_empty()) =>
@@ -232,50 +239,78 @@ impl From<Ordered> for Envelope {
 }
 
 impl Envelope {
-    /// The form of this message in an earlier protocol version. None if that is the same, or if it has none.
+    /// The form of this message in an earlier protocol version. None if that is the same, or if it
+    /// has none.
+    ///
+    /// Each step converts the result of the step before it, and leaves other messages as they are.
+    /// For version 12, a `VoteUnconfirmed` becomes a `VoteWith`, then a `VoteAfter`, and then a
+    /// `Vote`.
     pub(crate) fn earlier_form(&self, version: ProtocolVersion) -> Option<Self> {
         let mut form = if version < VERSION_15 { self.in_version_14() } else { None };
-        if version < VERSION_14 {
-            form = form.as_ref().unwrap_or(self).in_version_13().or(form);
+
+        if version < VERSION_14
+            && let Some(earlier) = form.as_ref().unwrap_or(self).in_version_13()
+        {
+            form = Some(earlier);
         }
-        if version < VERSION_13 {
-            form = form.as_ref().unwrap_or(self).without_pasts().or(form);
+
+        if version < VERSION_13
+            && let Some(earlier) = form.as_ref().unwrap_or(self).without_pasts()
+        {
+            form = Some(earlier);
         }
+
         form
     }
 
+    /// A message of protocol version 15 in the form of version 14, whose releases and votes name no
+    /// unconfirmed writes. None if the message has no other form there.
     fn in_version_14(&self) -> Option<Self> {
         Some(match self {
             Self::ToVoter { list, message: ToVoter::ReleaseUnconfirmed { name, release, .. } } => {
-                let (name, release) = (name.clone(), release.clone());
-                Self::ToVoter { list: *list, message: ToVoter::ReleaseWith { name, release } }
+                let message = ToVoter::ReleaseWith { name: name.clone(), release: release.clone() };
+                Self::ToVoter { list: *list, message }
             }
             Self::ToClaimant(ToClaimant::VoteUnconfirmed {
                 name, token, sent, last, gap, ..
-            }) => {
-                let (name, last) = (name.clone(), last.clone());
-                ToClaimant::VoteWith { name, token: *token, sent: *sent, last, gap: *gap }.into()
-            }
+            }) => Self::ToClaimant(ToClaimant::VoteWith {
+                name: name.clone(),
+                token: *token,
+                sent: *sent,
+                last: last.clone(),
+                gap: *gap,
+            }),
             _ => return None,
         })
     }
 
+    /// A message of protocol version 14 in the form of version 13, for a node of an earlier
+    /// release. None if the message has no other form there.
     fn in_version_13(&self) -> Option<Self> {
         Some(match self {
+            // Version 13 has no unordered deliveries. So a message is sent as plain gossip, and
+            // tags keep only their pasts.
             Self::Ordered(message) => match &**message {
                 Ordered::Unordered(gossip) => Broadcast::Gossip(gossip.clone()).into(),
                 Ordered::PromptTags(tagged) => Ordered::tags_with_pasts(tagged.clone()).into(),
                 _ => return None,
             },
+
+            // Its release of a lock, and a seed's vote for the next holder, name no lost holders.
             Self::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
-                let (name, release) = (name.clone(), (&**release).into());
-                Self::ToVoter { list: *list, message: ToVoter::ReleaseAfter { name, release } }
+                let release = Release13::from(&**release);
+                let message = ToVoter::ReleaseAfter { name: name.clone(), release };
+                Self::ToVoter { list: *list, message }
             }
             Self::ToClaimant(ToClaimant::VoteWith { name, token, sent, last, gap }) => {
                 let last = Box::new(LastHolders13::of(last, *gap));
-                ToClaimant::VoteAfter { name: name.clone(), token: *token, sent: *sent, last }
-                    .into()
+                let vote =
+                    ToClaimant::VoteAfter { name: name.clone(), token: *token, sent: *sent, last };
+                vote.into()
             }
+
+            // Its waiters do not learn whether a seed has voted for a mere candidate, or for a peer
+            // whose program has the lock.
             Self::ToClaimant(ToClaimant::Line {
                 name,
                 ticket,
@@ -284,33 +319,38 @@ impl Envelope {
                 let state = LineState::Voted { by: *by, token: *token };
                 ToClaimant::Line { name: name.clone(), ticket: *ticket, state }.into()
             }
+
             _ => return None,
         })
     }
 
-    /// This message without its pasts, for a protocol version before 13. None if it has none.
+    /// A message of protocol version 13 without its *pasts*: the writes that a receiver needs
+    /// before its program gets the message. Earlier versions cannot carry them. None if the message
+    /// has no past.
     fn without_pasts(&self) -> Option<Self> {
         Some(match self {
             Self::Ordered(message) => match &**message {
                 Ordered::Gossip(gossip, _) => Broadcast::Gossip(gossip.clone()).into(),
                 Ordered::Call(call, _) => call.clone().into(),
                 Ordered::Tags(tagged) => {
-                    Tags::Changed(tagged.iter().map(|(tagged, _)| tagged.clone()).collect()).into()
+                    Tags::Changed(tagged.iter().map(|(member, _)| member.clone()).collect()).into()
                 }
                 _ => return None,
             },
+
+            // Only a lock that a program had is released with a past, so `held` is true.
             Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
                 let message =
                     ToVoter::Release { name: name.clone(), token: release.token, held: true };
                 Self::ToVoter { list: *list, message }
             }
-            Self::ToClaimant(ToClaimant::VoteAfter { name, token, sent, .. }) => ToClaimant::Vote {
-                name: name.clone(),
-                token: *token,
-                sent: *sent,
-                vote: claims::ClaimVote::Granted,
+
+            // Only a vote that grants the lock names the last holders.
+            Self::ToClaimant(ToClaimant::VoteAfter { name, token, sent, .. }) => {
+                let vote = ClaimVote::Granted;
+                ToClaimant::Vote { name: name.clone(), token: *token, sent: *sent, vote }.into()
             }
-            .into(),
+
             _ => return None,
         })
     }

@@ -1,5 +1,5 @@
-//! The messages that name their *past*: the writes that a receiver needs before its program gets them
-//! (docs/design/order.md). Since protocol version 13.
+//! The messages that name their *past*: the writes that a receiver needs before its program gets
+//! them (docs/design/order.md). Since protocol version 13.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::proto::membership::tags::MAX_TAGS;
 
 /// Maximum number of entries in the past of a grant.
 pub(crate) const MAX_PAST: usize = 64;
-/// Number of entries above which the heads of a replica take the place of a past. Two such pasts fit into a release.
+/// Number of entries above which the heads of a replica take the place of a past. Two such pasts
+/// fit into a release.
 pub(crate) const SHORT_PAST: usize = MAX_PAST / 2;
 /// Maximum number of entries in any other past. It has one for each of its sender's last runs.
 pub(crate) const MAX_OWN_PAST: usize = 6;
@@ -24,7 +25,8 @@ pub(crate) const MAX_NOTICES: usize = 16;
 /// Number of links that a notice crosses. So it dies out in a circle of peers.
 pub(crate) const MAX_HOPS: u8 = 8;
 
-/// Maximum bytes of [`TagOrder::prompt`]. It has room for all present names, and as many removed ones.
+/// Maximum bytes of [`TagOrder::prompt`]. It has room for all present names, and as many removed
+/// ones.
 pub(crate) const MAX_PROMPT: usize = 2 * MAX_TAGS;
 
 /// Whether the past of a grant is valid.
@@ -32,6 +34,12 @@ pub(crate) fn is_past(past: &VersionVector) -> bool {
     past.len() <= MAX_PAST && past.is_sane()
 }
 
+/// Whether the past of a message, a request, a reply or a change of tags is valid.
+fn is_own_past(past: &VersionVector) -> bool {
+    past.len() <= MAX_OWN_PAST && past.is_sane()
+}
+
+/// A delivery with its past, or a message that helps the receiver to keep deliveries in order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ordered {
     Gossip(Gossip, VersionVector),
@@ -40,7 +48,7 @@ pub enum Ordered {
     Tags(Vec<(TaggedMember, VersionVector)>),
     /// Requests the lowest number of this origin that the receiver can still pass on.
     AskStart(Tag),
-    /// The answer.
+    /// Answers `AskStart` with that number.
     Start(Tag, u64),
     /// Names slow transfers that are moving.
     Moving(Vec<Notice>),
@@ -48,10 +56,11 @@ pub enum Ordered {
     Unordered(Gossip),
     /// As `Tags`, if some changes wait for nothing. Since protocol version 14.
     PromptTags(Vec<(TaggedMember, TagOrder)>),
-    /// Says that subscribers of the sender want only the messages up to this age, so that these should not wait for
-    /// older ones. Since protocol version 14.
+    /// The subscribers of the sender want only the messages up to this age, so these should not
+    /// wait for older ones. Since protocol version 14.
     WantsNew(Duration),
-    /// The lower numbers of this origin are older than that. It precedes an offer of them. Since protocol version 14.
+    /// The lower numbers of this origin are older than the age in `WantsNew`. It precedes an offer
+    /// of them. Since protocol version 14.
     FirstNew(Tag, u64),
 }
 
@@ -60,7 +69,8 @@ pub enum Ordered {
 pub struct TagOrder {
     /// The member's writes before its last ordered change.
     pub past: VersionVector,
-    /// The names whose last change does without the order, oldest first. That change may be a removal.
+    /// The names whose last change does without the order, oldest first. That change may be a
+    /// removal.
     pub prompt: Vec<Arc<str>>,
 }
 
@@ -79,11 +89,13 @@ pub enum Cargo {
     Message(Tag, u64),
 }
 
-/// Says that a cargo is arriving at some peer, or is in line for the receiver.
+/// A report that a write or message is arriving at some peer, or is in line for the receiver. A
+/// delivery that waits for it goes on waiting.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Notice {
     pub cargo: Cargo,
-    /// Number of links between that peer and the sender, or `MAX_HOPS` if the notice is only for its receiver.
+    /// Number of links between that peer and the sender, or `MAX_HOPS` if the notice is only for
+    /// its receiver.
     pub hops: u8,
 }
 
@@ -102,14 +114,14 @@ impl Ordered {
         Self::Tags(tagged.into_iter().map(|(tagged, order)| (tagged, order.past)).collect())
     }
 
+    /// Whether the pasts, names and notices of a received message are within their limits.
     pub(crate) fn is_sane(&self) -> bool {
-        let is_valid = |past: &VersionVector| past.len() <= MAX_OWN_PAST && past.is_sane();
         match self {
-            Self::Gossip(_, past) | Self::Call(_, past) => is_valid(past),
-            Self::Tags(tagged) => tagged.iter().all(|(_, past)| is_valid(past)),
+            Self::Gossip(_, past) | Self::Call(_, past) => is_own_past(past),
+            Self::Tags(tagged) => tagged.iter().all(|(_, past)| is_own_past(past)),
             Self::PromptTags(tagged) => tagged
                 .iter()
-                .all(|(_, order)| is_valid(&order.past) && order.prompt_bytes() <= MAX_PROMPT),
+                .all(|(_, order)| is_own_past(&order.past) && order.prompt_bytes() <= MAX_PROMPT),
             Self::AskStart(_)
             | Self::Start(..)
             | Self::Unordered(_)

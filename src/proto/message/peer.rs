@@ -19,7 +19,8 @@ pub enum Parting {
 /// Messages about a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detection {
-    /// The sender suspects `peer` and requests the receiver to probe it. The classic name is `SUSPECT_NOTICE`.
+    /// The sender suspects `peer` and requests the receiver to probe it. The classic name is
+    /// `SUSPECT_NOTICE`.
     SuspectNotice { peer: Addr, incarnation: Incarnation },
     /// The sender has probed `peer` without an answer.
     Witness { peer: Addr, incarnation: Incarnation },
@@ -39,8 +40,8 @@ pub enum Calls {
 /// Messages about members in a network without seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Members {
-    /// The first message over a link: all records of the sender, those of past members included. The classic name
-    /// is `HANDSHAKE`.
+    /// The first message over a link: all records of the sender, those of past members included.
+    /// The classic name is `HANDSHAKE`.
     Handshake(Vec<(Addr, Record)>),
     /// The answer to a handshake.
     Peers {

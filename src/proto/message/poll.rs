@@ -1,5 +1,5 @@
-//! The question for a member's writes and its answer, as they cross the overlay (`peer::poll_relay`). Since protocol
-//! version 16.
+//! The question for a member's writes and its answer, as they cross the overlay
+//! (`peer::poll_relay`). Since protocol version 16.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,8 @@ pub(crate) const MAX_POLLED: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RelayedPoll {
     pub asker: Addr,
-    /// The asker's incarnation, and its time at the question. A later question has a greater serial.
+    /// The asker's incarnation, and its time at the question. A later question has a greater
+    /// serial.
     pub serial: (Incarnation, Time),
     pub step: PollStep,
 }
@@ -22,7 +23,8 @@ pub struct RelayedPoll {
 pub enum PollStep {
     /// The members that have not answered over connections of their own.
     Question(Vec<Addr>),
-    /// The fields are those of `Inspection::Writes`, `Custody::Unconfirmed` and `Custody::Recovered`.
+    /// The fields are those of `Inspection::Writes`, `Custody::Unconfirmed` and
+    /// `Custody::Recovered`.
     Answer { member: Addr, writes: VersionVector, unconfirmed: VersionVector, is_recovered: bool },
 }
 

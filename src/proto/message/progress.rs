@@ -1,5 +1,5 @@
-//! What replicas report to their neighbours instead of a whole context (docs/design/store.md). Since protocol
-//! version 12.
+//! What replicas report to their neighbours instead of a whole context (docs/design/store.md).
+//! Since protocol version 12.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,17 +8,19 @@ use crate::proto::base::version_vector::VersionVector;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Progress {
-    /// The entries of the sender's context that writes have raised since its last report. They are on its disk.
+    /// The entries of the sender's context that writes have raised since its last report. They are
+    /// on its disk.
     Raised(VersionVector),
     /// A replica that has the writes `heads` has all of `context`.
     Heads { context: VersionVector, heads: VersionVector },
-    /// The anchors that the sender remembers, for a replica that has not applied them one by one. Since protocol
-    /// version 13.
+    /// The anchors that the sender remembers, for a replica that has not applied them one by one.
+    /// Since protocol version 13.
     Anchors(Vec<AnchorChain>),
-    /// The bytes of the sender's store, which has these writes. It precedes the offer of a snapshot. Since protocol
-    /// version 14.
+    /// The bytes of the sender's store, which has these writes. It precedes the offer of a
+    /// snapshot. Since protocol version 14.
     Size { bytes: u64, writes: VersionVector },
-    /// Requests `Size`, because the sender's disk has no room for the writes that it lacks. Since protocol version 14.
+    /// Requests `Size`, because the sender's disk has no room for the writes that it lacks. Since
+    /// protocol version 14.
     AskSize,
 }
 
@@ -28,7 +30,8 @@ pub struct AnchorChain {
     /// The name under which it has made them.
     #[serde(with = "replica_name")]
     pub maker: Replica,
-    /// Each anchor's number in ascending order, with the entries of the context that differ from the anchor before.
+    /// Each anchor's number in ascending order, with the entries of the context that differ from
+    /// the anchor before.
     pub anchors: Vec<(u64, VersionVector)>,
 }
 

@@ -54,8 +54,8 @@ pub enum ToSeed {
         /// Number of the last [`ToPeer::News`] that arrived over this connection.
         news: u64,
         /// Checksum of the peer's records from this seed
-        /// ([`Registry::sum`](crate::proto::membership::registry::Registry::sum)). If it differs although no
-        /// update is missing, the answer is a [`ToPeer::List`].
+        /// ([`Registry::sum`](crate::proto::membership::registry::Registry::sum)). If it differs
+        /// although no update is missing, the answer is a [`ToPeer::List`].
         sum: u64,
         /// Number of the peer's seed list; 0 if the peer has only its CONFIG.
         list: u64,
@@ -88,8 +88,8 @@ pub enum ToPeer {
     NoMember { peer: Addr },
     /// Seed lists that the peer lacks. The last one is in force.
     SeedLists(Vec<SeedList>),
-    /// An update: a numbered batch of registry changes, sent to all connected peers. For a death, the classic
-    /// name is `DEAD_CONFIRMED`.
+    /// An update: a numbered batch of registry changes, sent to all connected peers. For a death,
+    /// the classic name is `DEAD_CONFIRMED`.
     News {
         /// Sequence number of the update, without gaps.
         number: u64,
@@ -98,8 +98,11 @@ pub enum ToPeer {
         /// Members whose records the seeds have removed, because they left or died long ago.
         dropped: Arc<[Addr]>,
     },
-    /// Follows the answer to a request. The peer's records now include all `News` up to number
-    /// `news`.
+    /// The peer's position in the stream of updates: its records now include all `News` up to
+    /// number `news`. It follows the answer to a request, because a list carries no such number.
+    ///
+    /// The peer counts the next `News` from that number, and names it in [`ToSeed::Since`]. The
+    /// released name means that the seed has "told", that is sent, all updates up to there.
     Told {
         /// Number of the request, which was answered with a list or with [`ToPeer::Unchanged`].
         request: u64,

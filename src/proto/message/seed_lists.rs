@@ -8,7 +8,8 @@ use crate::proto::membership::seed_list::SeedList;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ListNews {
-    /// Lists that the receiving seed has forgotten, from a peer or from a seed that a peer has taught.
+    /// Lists that the receiving seed has forgotten, from a peer or from a seed that a peer has
+    /// taught.
     Forgotten(Vec<SeedList>),
     /// What the sending seed wants to be in force.
     Intent(Intent),
@@ -18,12 +19,14 @@ pub enum ListNews {
     Addresses(Vec<(Addr, Addr)>),
 }
 
-/// A peer that reaches no quorum of its seeds requests the lists of a member. Since protocol version 13.
+/// A peer that reaches no quorum of its seeds requests the lists of a member. Since protocol
+/// version 13.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ListLookup {
     /// The number of the list that the sender has.
     Request { known: u64 },
-    /// The lists of the member. Empty unless it has a later one, and is connected with a quorum of those seeds.
+    /// The lists of the member. Empty unless it has a later one, and is connected with a quorum of
+    /// those seeds.
     Lists(Vec<SeedList>),
 }
 

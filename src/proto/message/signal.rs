@@ -9,13 +9,15 @@ use super::gossip::{Runs, Tag};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::VersionVector;
 
+/// A message that controls the flow of gossip over one link.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Signal {
     /// The first message of a link. The sender understands signals.
     Hello,
     /// Follows payloads, and requests a `Receipt`.
     Mark {
-        /// Counts the marks of this link. Before protocol version 12 it counted their bytes, which no receiver used.
+        /// Counts the marks of this link. Before protocol version 12 it counted their bytes, which
+        /// no receiver used.
         serial: u64,
         /// The `serial` of the last `Answer` whose messages were sent before it.
         served: u64,
@@ -26,14 +28,15 @@ pub enum Signal {
     Answer(Answer),
     /// The sender has requested this message from another neighbour, and needs no offer of it.
     Fetching(Tag, u64),
-    /// Sent at the start of a link, for each origin whose messages the sender had no room for. It is also
-    /// the answer to a request for such a message.
+    /// Sent at the start of a link, for each origin whose messages the sender had no room for. It
+    /// is also the answer to a request for such a message.
     Evicted(Evicted),
     /// Whether the sender wants large messages and writes over this link without offers.
     Stream(bool),
     /// The next pong may have waited behind payloads. Since protocol version 12.
     Busy,
-    /// The sender has found that the round trip of this link has changed to this. Since protocol version 12.
+    /// The sender has found that the round trip of this link has changed to this. Since protocol
+    /// version 12.
     RoundTrip(Duration),
 }
 
@@ -44,8 +47,8 @@ pub struct Evicted {
     pub life: Incarnation,
     /// The lowest number that may still be held.
     pub held_from: u64,
-    /// The dropped messages in groups, oldest first: the first number of each, and the age of its last
-    /// message. A group ends where the next one begins.
+    /// The dropped messages in groups, oldest first: the first number of each, and the age of its
+    /// last message. A group ends where the next one begins.
     pub groups: Vec<(u64, Duration)>,
 }
 
@@ -54,7 +57,8 @@ pub struct Evicted {
 pub struct Intake {
     /// Bytes a second at which it has lately fetched messages. 0 if it has fetched none.
     pub rate: u64,
-    /// Whether it lags, or has so much to pass on or to put in order that payloads have to be offered, and not pushed.
+    /// Whether it lags, or has so much to pass on or to put in order that payloads have to be
+    /// offered, and not pushed.
     pub is_backlogged: bool,
 }
 
@@ -79,7 +83,8 @@ pub struct Answer {
     pub serial: u64,
     pub intake: Intake,
     pub wanted: Runs,
-    /// Messages that the sender has, or has requested from another neighbour. They need not all be in the offer.
+    /// Messages that the sender has, or has requested from another neighbour. They need not all be
+    /// in the offer.
     pub declined: Runs,
 }
 

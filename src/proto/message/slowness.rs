@@ -1,4 +1,5 @@
-//! A peer's report that it limps (`peer::lag`). Since protocol version 16.
+//! A peer's report that it *limps*: it runs, but lags or has a slow disk (`peer::lag`). Since
+//! protocol version 16.
 
 use std::time::Duration;
 

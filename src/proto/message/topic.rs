@@ -16,9 +16,11 @@ pub const MAX_TOPIC: usize = 255;
 /// Magic bytes that introduce a topic. They are invalid UTF-8 and unlikely in binary payloads.
 const MARK: [u8; 8] = *b"\x00topic\xff\x01";
 
-/// Puts a topic in front of a payload. None if the topic is empty or too long.
+/// Puts a topic in front of a payload: magic bytes, one byte with the length of the topic, and the
+/// topic. None if the topic is empty or too long.
 pub fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
     let length = u8::try_from(topic.len()).ok().filter(|length| *length > 0)?;
+
     let mut whole = BytesMut::with_capacity(MARK.len() + 1 + topic.len() + payload.len());
     whole.put_slice(&MARK);
     whole.put_u8(length);
@@ -31,11 +33,16 @@ pub fn with_topic(topic: &str, payload: &[u8]) -> Option<Bytes> {
 pub fn topic_of(whole: &Bytes) -> Option<(&str, Bytes)> {
     let (length, rest) = whole.strip_prefix(&MARK)?.split_first()?;
     let topic = str::from_utf8(rest.get(..usize::from(*length))?).ok()?;
+    if topic.is_empty() {
+        return None;
+    }
+
     let payload = whole.slice(MARK.len() + 1 + topic.len()..);
-    (!topic.is_empty()).then_some((topic, payload))
+    Some((topic, payload))
 }
 
-/// The topics that a subscriber wants: some by their names, and all that begin with one of the prefixes.
+/// The topics that a subscriber wants: some by their names, and all that begin with one of the
+/// prefixes.
 #[derive(Debug)]
 pub(crate) struct TopicFilter {
     pub names: SortedSet<Arc<str>>,
@@ -52,9 +59,8 @@ impl TopicFilter {
 
     /// Whether a payload has a wanted topic in front.
     pub fn matches(&self, whole: &Bytes) -> bool {
-        topic_of(whole).is_some_and(|(topic, _)| {
-            self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()
-        })
+        let Some((topic, _)) = topic_of(whole) else { return false };
+        self.names.contains(topic) || self.prefixes.at_prefixes_of(topic).next().is_some()
     }
 }
 
