@@ -11,6 +11,7 @@ pub mod call;
 pub mod claims;
 #[doc(hidden)]
 pub mod custody;
+mod earlier_forms;
 mod fencing_token;
 pub mod gossip;
 mod hello;
@@ -50,7 +51,7 @@ pub use self::breach::Breach;
 use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
-use self::claims::{ClaimVote, LineState, ToClaimant, ToVoter};
+use self::claims::{ToClaimant, ToVoter};
 use self::custody::Custody;
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
@@ -59,7 +60,6 @@ pub use self::hello::{
     Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
 };
 use self::inquiry::Inquiry;
-use self::last_holders::{LastHolders13, Release13};
 use self::lineage::Founding;
 use self::needs::NeedyMember;
 use self::order::Ordered;
@@ -74,7 +74,6 @@ use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
 pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13, VERSION_14, VERSION_15};
 
 /// A message over an open connection. The position of a variant is its number on the wire, so a new
 /// one is added at the end (CONTRIBUTING.md).
@@ -239,122 +238,6 @@ impl From<Ordered> for Envelope {
 }
 
 impl Envelope {
-    /// The form of this message in an earlier protocol version. None if that is the same, or if it
-    /// has none.
-    ///
-    /// Each step converts the result of the step before it, and leaves other messages as they are.
-    /// For version 12, a `VoteUnconfirmed` becomes a `VoteWith`, then a `VoteAfter`, and then a
-    /// `Vote`.
-    pub(crate) fn earlier_form(&self, version: ProtocolVersion) -> Option<Self> {
-        let mut form = if version < VERSION_15 { self.in_version_14() } else { None };
-
-        if version < VERSION_14
-            && let Some(earlier) = form.as_ref().unwrap_or(self).in_version_13()
-        {
-            form = Some(earlier);
-        }
-
-        if version < VERSION_13
-            && let Some(earlier) = form.as_ref().unwrap_or(self).without_pasts()
-        {
-            form = Some(earlier);
-        }
-
-        form
-    }
-
-    /// A message of protocol version 15 in the form of version 14, whose releases and votes name no
-    /// unconfirmed writes. None if the message has no other form there.
-    fn in_version_14(&self) -> Option<Self> {
-        Some(match self {
-            Self::ToVoter { list, message: ToVoter::ReleaseUnconfirmed { name, release, .. } } => {
-                let message = ToVoter::ReleaseWith { name: name.clone(), release: release.clone() };
-                Self::ToVoter { list: *list, message }
-            }
-            Self::ToClaimant(ToClaimant::VoteUnconfirmed {
-                name, token, sent, last, gap, ..
-            }) => Self::ToClaimant(ToClaimant::VoteWith {
-                name: name.clone(),
-                token: *token,
-                sent: *sent,
-                last: last.clone(),
-                gap: *gap,
-            }),
-            _ => return None,
-        })
-    }
-
-    /// A message of protocol version 14 in the form of version 13, for a node of an earlier
-    /// release. None if the message has no other form there.
-    fn in_version_13(&self) -> Option<Self> {
-        Some(match self {
-            // Version 13 has no unordered deliveries. So a message is sent as plain gossip, and
-            // tags keep only their pasts.
-            Self::Ordered(message) => match &**message {
-                Ordered::Unordered(gossip) => Broadcast::Gossip(gossip.clone()).into(),
-                Ordered::PromptTags(tagged) => Ordered::tags_with_pasts(tagged.clone()).into(),
-                _ => return None,
-            },
-
-            // Its release of a lock, and a seed's vote for the next holder, name no lost holders.
-            Self::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
-                let release = Release13::from(&**release);
-                let message = ToVoter::ReleaseAfter { name: name.clone(), release };
-                Self::ToVoter { list: *list, message }
-            }
-            Self::ToClaimant(ToClaimant::VoteWith { name, token, sent, last, gap }) => {
-                let last = Box::new(LastHolders13::of(last, *gap));
-                let vote =
-                    ToClaimant::VoteAfter { name: name.clone(), token: *token, sent: *sent, last };
-                vote.into()
-            }
-
-            // Its waiters do not learn whether a seed has voted for a mere candidate, or for a peer
-            // whose program has the lock.
-            Self::ToClaimant(ToClaimant::Line {
-                name,
-                ticket,
-                state: LineState::Candidate { by, token },
-            }) => {
-                let state = LineState::Voted { by: *by, token: *token };
-                ToClaimant::Line { name: name.clone(), ticket: *ticket, state }.into()
-            }
-
-            _ => return None,
-        })
-    }
-
-    /// A message of protocol version 13 without its *pasts*: the writes that a receiver needs
-    /// before its program gets the message. Earlier versions cannot carry them. None if the message
-    /// has no past.
-    fn without_pasts(&self) -> Option<Self> {
-        Some(match self {
-            Self::Ordered(message) => match &**message {
-                Ordered::Gossip(gossip, _) => Broadcast::Gossip(gossip.clone()).into(),
-                Ordered::Call(call, _) => call.clone().into(),
-                Ordered::Tags(tagged) => {
-                    Tags::Changed(tagged.iter().map(|(member, _)| member.clone()).collect()).into()
-                }
-                _ => return None,
-            },
-
-            // Only a lock that a program had is released with a past, so `held` is true.
-            Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
-                let message =
-                    ToVoter::Release { name: name.clone(), token: release.token, held: true };
-                Self::ToVoter { list: *list, message }
-            }
-
-            // Only a vote that grants the lock names the last holders.
-            Self::ToClaimant(ToClaimant::VoteAfter { name, token, sent, .. }) => {
-                let vote = ClaimVote::Granted;
-                ToClaimant::Vote { name: name.clone(), token: *token, sent: *sent, vote }.into()
-            }
-
-            _ => return None,
-        })
-    }
-
     /// The gossip message in this envelope.
     pub fn gossip(&self) -> Option<&Gossip> {
         match self {
