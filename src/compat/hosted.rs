@@ -24,12 +24,20 @@ use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
 
 impl From<PeerCommand> for ToPeerMachine {
+    /// Converts a command of the released interface to the one that the machine takes now.
+    ///
+    /// Claims, direct requests and the leave have gained options since the release. A released
+    /// command cannot set them, so they get fixed values here. All other commands pass unchanged.
     fn from(command: PeerCommand) -> Self {
         match command {
-            PeerCommand::Claim { token, request: claim } => {
-                let (request, term) = (RequestId(token), ClaimTerm::Program);
-                ClaimCommand::Claim { request, claim, term, data: Some(DataWait::default()) }.into()
-            }
+            // The `token` of a released command is the number that its reply repeats. Only that of
+            // `Release` is a fencing token.
+            PeerCommand::Claim { token, request: claim } => Self::from(ClaimCommand::Claim {
+                request: RequestId(token),
+                claim,
+                term: ClaimTerm::Program,
+                data: Some(DataWait::default()),
+            }),
             PeerCommand::Release { name, token } => {
                 ClaimCommand::Release { name, token: FencingToken(token) }.into()
             }
@@ -39,27 +47,30 @@ impl From<PeerCommand> for ToPeerMachine {
             PeerCommand::Claims { token } => {
                 ClaimCommand::Look { request: RequestId(token), name: None, watches: false }.into()
             }
+
             PeerCommand::Call { token, to, payload } => {
-                let (request, (kind, payload)) =
-                    (RequestId(token), version_10::read_request(payload));
-                CallCommand::Call {
-                    request,
+                // The released command has no kind, so a mark in its payload shows a query.
+                let (kind, payload) = version_10::read_request(payload);
+                Self::from(CallCommand::Call {
+                    request: RequestId(token),
                     to,
                     kind,
                     payload,
                     limit: REPLY_TIMEOUT,
                     is_ordered: true,
-                }
-                .into()
+                })
             }
-            PeerCommand::Leave => Self::Leave { posted: 0 },
             PeerCommand::TakeCalls => CallCommand::Serve.into(),
             PeerCommand::Reply { to, payload } => CallCommand::Reply { to, payload }.into(),
+
+            PeerCommand::Leave => Self::Leave { posted: 0 },
             command => Self::Base(command),
         }
     }
 }
 
+/// The failure of a connection in its released form. That form has no variant for a peer of another
+/// network, so its refusal is written as in protocol version 10.
 pub(super) fn released_error(failure: OpenFailure) -> OpenError {
     match failure {
         OpenFailure::Base(error) => error,
@@ -67,18 +78,24 @@ pub(super) fn released_error(failure: OpenFailure) -> OpenError {
     }
 }
 
+/// Undoes [`released_error`]: it recognises a refusal that comes from a peer of another network.
 fn failure_of(error: OpenError) -> OpenFailure {
     let OpenError::Refused(refusal) = &error else { return error.into() };
     let response = version_10::read_answer(Answer::Refused(refusal.clone()));
     OpenFailure::check(response).err().unwrap_or(error.into())
 }
 
-/// `sender` finds the process at the other end of a connection.
+/// Converts an input of the released interface to the one that the machines take now. `sender`
+/// finds the process at the other end of a connection.
+///
+/// The released types are those of protocol version 10. So each connection gets that version, and
+/// its hellos and messages are read with the meanings that they have there.
 fn input_of<C, D: From<C>>(
     input: Input<C>,
     sender: impl FnOnce(Conn) -> Option<Addr>,
 ) -> interface::Input<D> {
     use interface::Input as New;
+
     match input {
         Input::Start => New::Start,
         Input::Incoming { conn, hello } => {
@@ -98,6 +115,7 @@ fn input_of<C, D: From<C>>(
     }
 }
 
+/// A seed's write to its disk in the released form. None for a write that has no such form.
 fn released_change(write: SeedWrite) -> Option<SeedChange> {
     match write {
         SeedWrite::Base(change) => Some(change),
@@ -105,12 +123,18 @@ fn released_change(write: SeedWrite) -> Option<SeedChange> {
     }
 }
 
-/// The released form of an effect that is no reply.
+/// Converts an effect of a machine for a host that uses the released interface, whose hellos,
+/// answers and messages are those of protocol version 10. `released_change` converts one change for
+/// the disk, and leaves it out by returning None.
+///
+/// Returns None for a message that version 10 has no form for, so that it is not sent. It also
+/// returns None for a reply, which the caller has to convert.
 fn released_effect<R, S, K, L>(
     effect: interface::Effect<R, K>,
-    change: fn(K) -> Option<L>,
+    released_change: fn(K) -> Option<L>,
 ) -> Option<Effect<S, L>> {
     use interface::Effect as New;
+
     Some(match effect {
         New::Open { conn, to, hello, within, .. } => {
             Effect::Open { conn, to, hello: version_10::write_hello(hello), within }
@@ -126,7 +150,8 @@ fn released_effect<R, S, K, L>(
         }
         New::Close { conn } => Effect::Close { conn },
         New::Persist { batch, changes } => {
-            Effect::Persist { batch, changes: changes.into_iter().filter_map(change).collect() }
+            let changes = changes.into_iter().filter_map(released_change).collect();
+            Effect::Persist { batch, changes }
         }
         New::Reply(_) => return None,
         New::Log(event) => Effect::Log(event),
@@ -134,45 +159,59 @@ fn released_effect<R, S, K, L>(
     })
 }
 
-/// Runs one turn of a peer, and adds its effects in their released form.
+/// Runs one turn of a peer for a host that uses the released interface: handles one input, and adds
+/// its effects to `effects` in their released form.
 fn peer_turn(
     peer: &mut PeerMachine,
     now: Time,
     input: interface::Input<ToPeerMachine>,
     effects: &mut Vec<EffectOf<PeerMachine>>,
 ) {
+    // The released interface reports members and tags without a request. The machine reports their
+    // changes only after `follow_members`.
     let is_start = matches!(input, interface::Input::Start);
     if is_start {
         peer.follow_members();
     }
-    let (mut new, mut replies) = (Vec::new(), TurnReplies::new(peer.has_seeds()));
-    StateMachine::handle(peer, now, input, &mut new);
-    for effect in new {
+
+    let mut replies = TurnReplies::new(peer.has_seeds());
+    let mut new_effects = Vec::new();
+    StateMachine::handle(peer, now, input, &mut new_effects);
+
+    for effect in new_effects {
         match effect {
             interface::Effect::Reply(reply) => {
                 effects.extend(replies.convert(reply).into_iter().map(Effect::Reply))
             }
+            // A peer's changes for the disk are a released type, so `Some` keeps each as it is.
             effect => effects.extend(released_effect(effect, Some)),
         }
     }
+
+    // With seeds, the joins and removals of the whole turn were collected for one last reply.
     let me = peer.address();
     effects.extend(replies.end(me).map(Effect::Reply));
-    // The state at the start is no change for the product.
+
+    // The machine does not report the tags with which it starts, because they are no change. The
+    // released interface reports them.
     if is_start && let Some(tags) = peer.tags_of(&me) {
         effects.push(Effect::Reply(PeerReply::Tagged(me, tags.clone())));
     }
 }
 
-/// The same for a seed, which has no replies.
+/// Runs one turn of a seed, and adds its effects in their released form. A seed has no replies.
 fn seed_turn(
     seed: &mut SeedMachine,
     now: Time,
     input: interface::Input<ToSeedMachine>,
     effects: &mut Vec<EffectOf<SeedMachine>>,
 ) {
-    let mut new = Vec::new();
-    StateMachine::handle(seed, now, input, &mut new);
-    effects.extend(new.into_iter().filter_map(|effect| released_effect(effect, released_change)));
+    let mut new_effects = Vec::new();
+    StateMachine::handle(seed, now, input, &mut new_effects);
+
+    for effect in new_effects {
+        effects.extend(released_effect(effect, released_change));
+    }
 }
 
 impl Machine for PeerMachine {
@@ -205,7 +244,7 @@ impl Machine for PeerMachine {
     }
 
     fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
-        // Such a host counts no bytes, so the link is taken for a fast one.
+        // A host of the released interface counts no bytes, so the link is taken for a fast one.
         let bytes = crate::proto::kv::value::MAX_VALUE;
         peer_turn(self, now, interface::Input::Arriving { conn, bytes }, effects);
     }

@@ -21,11 +21,14 @@ pub mod codec {
         Some(Cow::Borrowed(message))
     }
 
-    /// Up to version 10 a message is sent as it is.
+    /// The envelope in which a released message is sent in this version. Up to version 10 the
+    /// message is sent as it is. Later versions have messages of their own for the meanings that
+    /// version 10 sends in the fields of others.
     fn envelope_of(message: &Message, version: ProtocolVersion) -> Envelope {
-        match version <= VERSION_10 {
-            true => Envelope::Base(message.clone()),
-            false => version_10::read(message.clone(), None),
+        if version <= VERSION_10 {
+            Envelope::Base(message.clone())
+        } else {
+            version_10::read(message.clone(), None)
         }
     }
 
@@ -176,8 +179,8 @@ pub mod handshake {
         Some(Opened { stream: stream.into_socket()?, rest, session, version })
     }
 
-    /// Encodes an answer, ready to be written. If the link is encrypted, the identity of this process
-    /// precedes it.
+    /// Encodes an answer, ready to be written. If the link is encrypted, the identity of this
+    /// process precedes it.
     ///
     /// # Errors
     ///
@@ -202,7 +205,9 @@ pub mod handshake {
     ) -> Result<(Opened, Hello), AcceptError> {
         let (opened, greeting) =
             handshake::read_greeting(stream.try_into()?, network, security).await?;
-        Ok((over_tcp(opened).ok_or(AcceptError::Closed)?, version_10::write_hello(greeting)))
+
+        let opened = over_tcp(opened).ok_or(AcceptError::Closed)?;
+        Ok((opened, version_10::write_hello(greeting)))
     }
 
     /// Opens a link `within` the given time: connects, sends the hello, and reads the answer.
@@ -217,10 +222,16 @@ pub mod handshake {
         security: Option<&Security>,
     ) -> Result<(Opened, Welcome), OpenError> {
         let greeting = version_10::read_hello(hello.clone());
-        let (tcp, to) = (Transport::default(), (to, Vec::new()));
+        let tcp = Transport::default();
+
+        // This interface has no further addresses to try, and no extra time for a busy process.
+        let hints = Vec::new();
+        let patience = Duration::ZERO;
         let greeted =
-            handshake::greet(&tcp, to, &greeting, (within, Duration::ZERO), security).await;
+            handshake::greet(&tcp, (to, hints), &greeting, (within, patience), security).await;
+
         let (opened, welcome) = greeted.map_err(released_error)?;
-        Ok((over_tcp(opened).ok_or(OpenError::Local)?, welcome))
+        let opened = over_tcp(opened).ok_or(OpenError::Local)?;
+        Ok((opened, welcome))
     }
 }

@@ -1,5 +1,6 @@
-//! The released form of a failed direct request. Programs match `RequestError::NoReply` for each such
-//! failure, and that variant has only a text. So the text also carries whether a retry is safe.
+//! The released form of a failed direct request. Programs match `RequestError::NoReply` for each
+//! such failure, and that variant has only a text. So the text also carries whether a retry is
+//! safe.
 
 use super::replies::{NOT_DELIVERED, reason_of};
 use crate::node::RequestError;
@@ -13,8 +14,8 @@ impl From<CallError> for RequestError {
 }
 
 impl RequestError {
-    /// Whether the request has certainly not reached the other program: it was never sent, or it was
-    /// refused. Then it is safe to send it again. Otherwise that program may have acted on it.
+    /// Whether the request has certainly not reached the other program: it was never sent, or it
+    /// was refused. Then it is safe to send it again. Otherwise that program may have acted on it.
     pub fn is_undelivered(&self) -> bool {
         match self {
             RequestError::TooLong(_) => true,

@@ -77,6 +77,7 @@ impl TurnReplies {
         Self { membership: has_seeds.then(Vec::new) }
     }
 
+    /// The released replies that follow at once from one reply of the machine.
     pub fn convert(&mut self, reply: ToHost) -> Vec<PeerReply> {
         match reply {
             ToHost::Member(diff) => self.convert_diff(&diff),
@@ -84,31 +85,38 @@ impl TurnReplies {
         }
     }
 
+    /// Converts the change of one member: a reply for each of its events, and one if its tags have
+    /// changed. With seeds, joins and removals are kept for [`TurnReplies::end`] instead.
     fn convert_diff(&mut self, diff: &MemberDiff) -> Vec<PeerReply> {
         let mut replies = Vec::new();
         for event in diff.events() {
-            match (&mut self.membership, &event) {
-                (None, _) | (_, MemberEvent::Suspected(_) | MemberEvent::Refuted(_)) => {
-                    replies.push(PeerReply::Member(event));
-                }
-                (Some(membership), _) => membership.push(event),
+            let is_about_suspicion =
+                matches!(event, MemberEvent::Suspected(_) | MemberEvent::Refuted(_));
+            match &mut self.membership {
+                Some(collected) if !is_about_suspicion => collected.push(event),
+                _ => replies.push(PeerReply::Member(event)),
             }
         }
+
         // The end of a member is no change of its tags.
         let has_ended = diff.before.alive().is_some() && diff.after.alive().is_none();
         if diff.before.tags != diff.after.tags && !has_ended {
             replies.push(PeerReply::Tagged(diff.address, diff.after.tags.clone()));
         }
+
         replies
     }
 
-    /// The last reply of the turn of the peer at `me`.
+    /// The last reply of the turn of the peer at `me`, with the joins and removals that were
+    /// collected. None if there are none.
     pub fn end(self, me: Addr) -> Option<PeerReply> {
         let events = self.membership.filter(|events| !events.is_empty())?;
         Some(PeerReply::Members { events: events.into(), but: me })
     }
 }
 
+/// Converts a reply of the peer's machine for a host that uses the released interface. None if that
+/// interface has no form for it, so that the reply is left out.
 fn single_reply(reply: ToHost) -> Option<PeerReply> {
     Some(match reply {
         ToHost::Published { token, result } => PeerReply::Published { token, result },
@@ -117,7 +125,12 @@ fn single_reply(reply: ToHost) -> Option<PeerReply> {
         ToHost::Operated { token, outcome } => PeerReply::Operated { token, outcome },
         ToHost::Registered => PeerReply::Member(MemberEvent::Registered),
         ToHost::Neighbour { peer, is_up } => PeerReply::Member(MemberEvent::of_link(peer, is_up)),
+
+        // The released interface delivers each message once. So only its delivery to the
+        // subscribers that want all messages is passed on.
         ToHost::Delivered(delivered) => PeerReply::Deliver(delivered.in_turn()?.clone()),
+
+        // Released replies have plain numbers in place of request ids and fencing tokens.
         ToHost::Claim(ClaimReply::Claimed { request, result }) => {
             PeerReply::Claimed { token: request.0, result: result.map(|token| token.0) }
         }
@@ -127,12 +140,15 @@ fn single_reply(reply: ToHost) -> Option<PeerReply> {
         ToHost::Claim(ClaimReply::Found { request, claims }) => {
             PeerReply::Claims { token: request.0, claims }
         }
+
+        // A failed direct request has only a text there, and a mark in the payload shows a query.
         ToHost::Call(CallReply::Ended { request, result, .. }) => {
             PeerReply::Replied { token: request.0, result: result.map_err(reason_of) }
         }
         ToHost::Call(CallReply::Called { reply_to, from, kind, payload, .. }) => {
             PeerReply::Called { reply_to, from, payload: version_10::write_request(kind, payload) }
         }
+
         _ => return None,
     })
 }

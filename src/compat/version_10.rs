@@ -1,14 +1,16 @@
-//! Converts between the product's messages and those of protocol versions 9 and 10 (docs/protocol.md,
-//! appendix).
+//! Converts between the product's messages and those of protocol versions 9 and 10
+//! (docs/protocol.md, appendix).
 //!
 //! Version 10 has no messages of its own for several conversations, and sends them in the fields of
-//! others. Only this file knows how. The codec uses it for older nodes, and the released interfaces use
-//! it for older programs.
+//! others. Only this file knows how. The codec uses it for older nodes, and the released interfaces
+//! use it for older programs.
 //!
-//! A message that has no valid meaning stays an [`Envelope::Base`], which the machine ignores or refuses.
+//! A message that has no valid meaning stays an [`Envelope::Base`], which the machine ignores or
+//! refuses.
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +24,7 @@ use crate::proto::message::call::{
     CALL_NUMBERS, Call, CallKind, MAX_REPLY_TIMEOUT, REPLY_TIMEOUT, Undelivered,
 };
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, LineState, NamedClaim, Report, ReportedVote, TableRow,
+    ClaimVote, FencingToken, LEASES, LineState, NamedClaim, Report, ReportedVote, TableRow, Ticket,
     ToClaimant, ToVoter, VoteRequest, millis,
 };
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
@@ -32,7 +34,11 @@ use crate::proto::message::{
     Refusal, Refused, Response, Runs, StoreSync, Tag,
 };
 
-/// The meaning of a message of version 10. `sender` is the address of its sender, if that is known.
+/// The meaning of a received message of protocol version 10, as the machines take it. `sender` is
+/// the address of its sender, if that is known.
+///
+/// Version 10 sends several conversations in the fields of other messages. A message that carries
+/// none of them stays as it is.
 pub(crate) fn read(message: Message, sender: Option<Addr>) -> Envelope {
     let meaning = match message {
         Message::Calls(calls) => return read_call(calls).into(),
@@ -48,10 +54,11 @@ pub(crate) fn read(message: Message, sender: Option<Addr>) -> Envelope {
         }
         _ => None,
     };
+
     meaning.unwrap_or(Envelope::Base(message))
 }
 
-/// A message in the form of version 10. None if that version has no form for it.
+/// A message in the form of protocol version 10. None if that version has no form for it.
 pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
     Some(Cow::Owned(match envelope {
         Envelope::Base(message) => return Some(Cow::Borrowed(message)),
@@ -62,6 +69,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
         Envelope::Members { message, foundings } => {
             write_members(message.clone(), foundings).into()
         }
+        // A peer requests a probe by suspecting itself.
         &Envelope::ProbeMe { address: peer, incarnation } => {
             Detection::SuspectNotice { peer, incarnation }.into()
         }
@@ -89,8 +97,18 @@ const OFFER: u64 = SIGNAL | 3;
 const ANSWER: u64 = SIGNAL | 4;
 const FETCHING: u64 = SIGNAL | 5;
 
+/// Reads the signal of flow control that an announcement (`Have`) of protocol version 10 carries.
+/// None if it is a real announcement, or if the signal is too short or of an unknown kind.
+///
+/// Version 10 has no message for signals. So the origin tag of each entry is one *word* of eight
+/// bytes: first the kind of the signal, then its fields in order.
 fn read_signal(have: &[(Tag, Runs)]) -> Option<Signal> {
-    have.first().filter(|(_, runs)| runs.is_empty())?;
+    // A real announcement names messages, and a signal names none.
+    let (_, first_runs) = have.first()?;
+    if !first_runs.is_empty() {
+        return None;
+    }
+
     let words = &mut have.iter().map(|(word, _)| u64::from_be_bytes(*word));
     Some(match words.next()? {
         HELLO => Signal::Hello,
@@ -119,22 +137,35 @@ fn read_intake(words: &mut impl Iterator<Item = u64>) -> Option<Intake> {
     Some(Intake { rate: words.next()?, is_backlogged: words.next()? != 0 })
 }
 
+/// Reads runs of message numbers, as [`words_of`] writes them.
 fn read_runs(words: &mut impl Iterator<Item = u64>) -> Option<Runs> {
-    (0..words.next()?).map(|_| Some((words.next()?, words.next()?))).collect()
+    let count = words.next()?;
+
+    let mut runs = Runs::new();
+    for _ in 0..count {
+        let first = words.next()?;
+        let length = words.next()?;
+        runs.push((first, length));
+    }
+    Some(runs)
 }
 
+/// Runs of message numbers as words: their count, then the first number and the length of each.
 fn words_of(runs: &Runs) -> Vec<u64> {
-    let pairs = runs.iter().flat_map(|(first, many)| [*first, *many]);
+    let pairs = runs.iter().flat_map(|(first, length)| [*first, *length]);
     [runs.len() as u64].into_iter().chain(pairs).collect()
 }
 
+/// Writes a signal of flow control as an announcement (`Have`), because protocol version 10 has no
+/// message for signals. None for a signal that has no form in that version.
 fn write_signal(signal: &Signal) -> Option<Broadcast> {
+    // A signal is a list of 64-bit words: first its kind, then its fields in order.
     let word = u64::from_be_bytes;
     let words = match *signal {
         Signal::Hello => vec![HELLO],
         Signal::Mark { serial, served } => vec![MARK, serial, served],
-        Signal::Receipt(total, Intake { rate, is_backlogged }) => {
-            vec![RECEIPT, total, rate, is_backlogged.into()]
+        Signal::Receipt(serial, Intake { rate, is_backlogged }) => {
+            vec![RECEIPT, serial, rate, is_backlogged.into()]
         }
         Signal::Offer(Offer { tag, held_from, dropped_from, bytes, ref runs }) => {
             [vec![OFFER, word(tag), held_from, dropped_from, bytes], words_of(runs)].concat()
@@ -146,54 +177,82 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
         Signal::Fetching(tag, number) => vec![FETCHING, word(tag), number],
         _ => return None,
     };
-    Some(Broadcast::Have(words.into_iter().map(|word| (word.to_be_bytes(), Runs::new())).collect()))
+
+    // Each word takes the place of an origin tag. Its entry announces no messages, so a node that
+    // knows no signals ignores it.
+    let entries = words.into_iter().map(|word| (word.to_be_bytes(), Runs::new()));
+    Some(Broadcast::Have(entries.collect()))
 }
 
-// Offers of writes. A step is a `SnapshotPart` of round 0, which no snapshot has. A declined snapshot
-// is one without writes.
+// Offers of writes. A step is a `SnapshotPart` of round 0, which no snapshot has. A declined
+// snapshot is one without writes.
 
+/// The `round` of a snapshot part that is a step of an offer.
+const NO_ROUND: u64 = 0;
+/// The `part` that stands for each kind of step.
+const OFFER_PART: u64 = 0;
+const ACCEPT_PART: u64 = 1;
+const DECLINE_PART: u64 = 2;
+const END_PART: u64 = 3;
+
+/// Reads the step of an offer of writes that a snapshot part of protocol version 10 carries. None
+/// for a real part of a snapshot, and for any other message.
 fn read_exchange(message: &StoreSync) -> Option<Exchange> {
     let StoreSync::SnapshotPart { round, part, context, .. } = message else { return None };
-    if *round != 0 {
+
+    // A part with a round belongs to a real snapshot, unless it is exactly the empty last part that
+    // declines the round.
+    if *round != NO_ROUND {
         let declined = Exchange::NoSnapshot(*round);
-        return (context.is_empty() && *message == write_exchange(&declined)).then_some(declined);
+        let is_declined = context.is_empty() && *message == write_exchange(&declined);
+        return is_declined.then_some(declined);
     }
-    match part {
-        0 => Some(Exchange::Offer(context.clone())),
-        1 => Some(Exchange::Accept(context.clone())),
-        2 => Some(Exchange::Decline(context.clone())),
-        3 => Some(Exchange::End),
+
+    match *part {
+        OFFER_PART => Some(Exchange::Offer(context.clone())),
+        ACCEPT_PART => Some(Exchange::Accept(context.clone())),
+        DECLINE_PART => Some(Exchange::Decline(context.clone())),
+        END_PART => Some(Exchange::End),
         _ => None,
     }
 }
 
+/// Writes a step of an offer of writes as a snapshot part without entries, because protocol version
+/// 10 has no message for such steps.
 fn write_exchange(step: &Exchange) -> StoreSync {
-    let (round, part, context) = match step.clone() {
-        Exchange::Offer(context) => (0, 0, context),
-        Exchange::Accept(context) => (0, 1, context),
-        Exchange::Decline(context) => (0, 2, context),
-        Exchange::End => (0, 3, VersionVector::new()),
-        Exchange::NoSnapshot(round) => (round, 0, VersionVector::new()),
-    };
-    let (seals, standing, entries) = Default::default();
+    // No snapshot has the round `NO_ROUND`, so `part` is free to show the kind of the step.
+    match step.clone() {
+        Exchange::Offer(context) => empty_part(NO_ROUND, OFFER_PART, context),
+        Exchange::Accept(context) => empty_part(NO_ROUND, ACCEPT_PART, context),
+        Exchange::Decline(context) => empty_part(NO_ROUND, DECLINE_PART, context),
+        Exchange::End => empty_part(NO_ROUND, END_PART, VersionVector::new()),
+        // A declined snapshot is one without writes.
+        Exchange::NoSnapshot(round) => empty_part(round, 0, VersionVector::new()),
+    }
+}
+
+/// The last part of a snapshot, without entries.
+fn empty_part(round: u64, part: u64, context: VersionVector) -> StoreSync {
     StoreSync::SnapshotPart {
         round,
         part,
         context,
         lamport: 0,
-        seals,
-        standing,
-        entries,
+        seals: Default::default(),
+        standing: Default::default(),
+        entries: Default::default(),
         more: false,
     }
 }
 
 // Tickets and lines. They are requests for token 0. A seed that keeps no lines refuses that token,
-// and its refusal shows whether the name is free. The answer repeats only `sent`, so the last bit of
-// that field shows which question is answered.
+// and its refusal shows whether the name is free. The answer repeats only `sent`, so the last bit
+// of that field shows which question is answered.
 
 /// The token of a request that asks for no vote.
 const NO_TOKEN: u64 = 0;
+/// The lease of such a request in milliseconds: the shortest valid one.
+const QUESTION_LEASE: u64 = LEASES.0.as_millis() as u64;
 /// `sent` of the answer to a release. No request is sent at that time.
 const RELEASED: u64 = 0;
 /// `last` of a row whose peer has renewed the vote as the holder.
@@ -202,67 +261,112 @@ const RENEWED: u64 = 0;
 const FULL: u64 = 0;
 const OPENING: u64 = u64::MAX;
 
-/// None for a table between seeds, which has the same form in all versions.
+/// `sent` of a `Read` with this number, and of its answer. Its last bit is 0.
+fn sent_of_read(number: u64) -> u64 {
+    number << 1
+}
+
+/// `sent` of a `Wait` with this ticket, and of its answer. Its last bit is 1.
+fn sent_of_wait(ticket: Ticket) -> u64 {
+    ticket << 1 | 1
+}
+
+/// The meaning of a message about claims (locks) of protocol version 10, between a peer and a seed.
+/// None for a request whose lease is out of range. None also for a table between seeds, which has
+/// the same form in all versions.
+///
+/// Version 10 has no messages for the line of waiters. A peer reads a lock, or enters its line,
+/// with a request for `NO_TOKEN`. Its `sent` is then no time, but the number of the read or the
+/// ticket, shifted left by one bit.
 fn read_claims(message: Claims) -> Option<Envelope> {
-    let to_voter = |list, message| Envelope::ToVoter { list, message };
     Some(match message {
         Claims::Request { name, token, lease, list, sent, waits, holds } => {
             let lease = Duration::from_millis(lease);
-            let message = match (token, holds) {
-                _ if !(LEASES.0..=LEASES.1).contains(&lease) => return None,
-                (NO_TOKEN, true) => ToVoter::Read { name, number: sent >> 1, watches: waits },
-                (NO_TOKEN, false) => ToVoter::Wait { name, ticket: sent >> 1, stands: waits },
-                _ => {
-                    let (token, sent) = (FencingToken(token), Time::from_micros(sent));
-                    ToVoter::Request(VoteRequest { name, token, lease, sent, holds, waits })
-                }
-            };
-            to_voter(list, message)
-        }
-        Claims::Release { name, token, held } => {
-            to_voter(0, ToVoter::Release { name, token: FencingToken(token), held })
-        }
-        Claims::List { request } => to_voter(0, ToVoter::List { number: request }),
-        Claims::Answer { name, token: NO_TOKEN, sent, vote } if sent & 1 == 1 => {
-            ToClaimant::Line { name, ticket: sent >> 1, state: read_line_state(vote) }.into()
-        }
-        Claims::Answer { name, token: NO_TOKEN, sent, vote } => {
-            let number = sent >> 1;
-            match vote {
-                ClaimVote::Held { by, token } => {
-                    ToClaimant::Report(Report::of_holder(number, name, Some((by, token)))).into()
-                }
-                ClaimVote::Low(_) => ToClaimant::NoRival { name, number }.into(),
-                ClaimVote::Granted | ClaimVote::Unready => {
-                    ToClaimant::Unready { name, number }.into()
-                }
+            let (shortest_lease, longest_lease) = LEASES;
+            if !(shortest_lease..=longest_lease).contains(&lease) {
+                return None;
             }
+
+            // Without a token, `holds` shows which of the two questions is meant.
+            let message = if token != NO_TOKEN {
+                let token = FencingToken(token);
+                let sent = Time::from_micros(sent);
+                ToVoter::Request(VoteRequest { name, token, lease, sent, holds, waits })
+            } else if holds {
+                ToVoter::Read { name, number: sent >> 1, watches: waits }
+            } else {
+                ToVoter::Wait { name, ticket: sent >> 1, stands: waits }
+            };
+            Envelope::ToVoter { list, message }
         }
-        Claims::Answer { name, token, sent: RELEASED, .. } => {
-            ToClaimant::Released { name, token: FencingToken(token) }.into()
+
+        // These two messages of a peer do not carry the number of its seed list.
+        Claims::Release { name, token, held } => {
+            let message = ToVoter::Release { name, token: FencingToken(token), held };
+            Envelope::ToVoter { list: 0, message }
         }
+        Claims::List { request } => {
+            Envelope::ToVoter { list: 0, message: ToVoter::List { number: request } }
+        }
+
+        // The other messages come from a seed. A table without a `request` is for another seed.
         Claims::Answer { name, token, sent, vote } => {
-            let (token, sent) = (FencingToken(token), Time::from_micros(sent));
-            ToClaimant::Vote { name, token, sent, vote }.into()
+            read_seed_answer(name, token, sent, vote).into()
         }
         Claims::Free { name, place } => ToClaimant::Free { name, place }.into(),
         Claims::Table { request, floor, rows } => {
-            let mut report =
-                Report { number: request?, free: None, last_ticket: floor, votes: Vec::new() };
-            for TableRow { name, last, votes, .. } in rows {
-                match votes.first() {
-                    Some(&(holder, token, lease)) => {
-                        let claim = NamedClaim { name, token, holder: Some(holder), lease };
-                        report.votes.push(ReportedVote { claim, is_renewed: last == RENEWED });
-                    }
-                    None => report.free = Some(name),
-                }
-            }
-            ToClaimant::Report(report).into()
+            ToClaimant::Report(read_report(request?, floor, rows)).into()
         }
     })
 }
 
+/// The meaning of a seed's `Claims::Answer` in protocol version 10. That one message answers four
+/// kinds of requests about a lock, and its `token` and `sent` show which.
+fn read_seed_answer(name: Arc<str>, token: u64, sent: u64, vote: ClaimVote) -> ToClaimant {
+    // With a token, it acknowledges a release or answers a request for a vote.
+    if token != NO_TOKEN {
+        let token = FencingToken(token);
+        if sent == RELEASED {
+            return ToClaimant::Released { name, token };
+        }
+        return ToClaimant::Vote { name, token, sent: Time::from_micros(sent), vote };
+    }
+
+    // Otherwise `sent` is no time. If its last bit is set, the other bits are the ticket with which
+    // the peer waits in line.
+    let answers_wait = sent & 1 == 1;
+    if answers_wait {
+        return ToClaimant::Line { name, ticket: sent >> 1, state: read_line_state(vote) };
+    }
+
+    // It answers a `Read`, and comes from a seed that keeps no lines. Such a seed refuses the
+    // missing token, and its reason shows whether the lock is free.
+    let number = sent >> 1;
+    match vote {
+        ClaimVote::Held { by, token } => {
+            ToClaimant::Report(Report::of_holder(number, name, Some((by, token))))
+        }
+        ClaimVote::Low(_) => ToClaimant::NoRival { name, number },
+        ClaimVote::Granted | ClaimVote::Unready => ToClaimant::Unready { name, number },
+    }
+}
+
+/// Reads a seed's report from the rows of a table, as [`write_report`] writes it.
+fn read_report(number: u64, last_ticket: Ticket, rows: Vec<TableRow>) -> Report {
+    let mut report = Report { number, free: None, last_ticket, votes: Vec::new() };
+    for TableRow { name, last, votes, .. } in rows {
+        match votes.first() {
+            Some(&(holder, token, lease)) => {
+                let claim = NamedClaim { name, token, holder: Some(holder), lease };
+                report.votes.push(ReportedVote { claim, is_renewed: last == RENEWED });
+            }
+            None => report.free = Some(name),
+        }
+    }
+    report
+}
+
+/// The state of a line that a vote stands for in the answer to a `Wait`.
 fn read_line_state(vote: ClaimVote) -> LineState {
     match vote {
         ClaimVote::Low(FULL) => LineState::Full,
@@ -274,25 +378,61 @@ fn read_line_state(vote: ClaimVote) -> LineState {
     }
 }
 
+/// The vote that stands for the state of a line. Protocol version 10 has no `Candidate`, so that is
+/// sent as `Voted`.
+fn write_line_state(state: LineState) -> ClaimVote {
+    match state {
+        LineState::Turn { least } => ClaimVote::Low(least),
+        LineState::Behind { by } => ClaimVote::Held { by, token: NO_TOKEN },
+        LineState::Voted { by, token } | LineState::Candidate { by, token } => {
+            ClaimVote::Held { by, token: token.0 }
+        }
+        LineState::Opening => ClaimVote::Low(OPENING),
+        LineState::Full => ClaimVote::Low(FULL),
+        LineState::Unready => ClaimVote::Unready,
+    }
+}
+
+/// Writes a peer's message about a claim (a lock) for a seed of protocol version 10. `list` is the
+/// number of the peer's seed list. None if that version has no form for the message.
 fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
-    let question = |name, sent, holds, waits| Claims::Request {
-        name,
-        token: NO_TOKEN,
-        lease: millis(LEASES.0),
-        list,
-        sent,
-        waits,
-        holds,
-    };
     Some(match message {
-        ToVoter::Read { name, number, watches } => question(name, number << 1, true, watches),
-        ToVoter::Wait { name, ticket, stands } => question(name, ticket << 1 | 1, false, stands),
+        // Version 10 has no messages for the line of waiters. So these two are requests for
+        // `NO_TOKEN`, which win no vote. `holds` shows which one is meant. The answer repeats
+        // `sent`, so that field carries the number or the ticket.
+        ToVoter::Read { name, number, watches } => Claims::Request {
+            name,
+            token: NO_TOKEN,
+            lease: QUESTION_LEASE,
+            list,
+            sent: sent_of_read(number),
+            waits: watches,
+            holds: true,
+        },
+        ToVoter::Wait { name, ticket, stands } => Claims::Request {
+            name,
+            token: NO_TOKEN,
+            lease: QUESTION_LEASE,
+            list,
+            sent: sent_of_wait(ticket),
+            waits: stands,
+            holds: false,
+        },
+
         ToVoter::List { number } => Claims::List { request: number },
         ToVoter::Request(VoteRequest { name, token, lease, sent, holds, waits }) => {
-            let (token, lease, sent) = (token.0, millis(lease), sent.micros());
-            Claims::Request { name, token, lease, list, sent, waits, holds }
+            Claims::Request {
+                name,
+                token: token.0,
+                lease: millis(lease),
+                list,
+                sent: sent.micros(),
+                waits,
+                holds,
+            }
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
+
         ToVoter::Try(_)
         | ToVoter::ReleaseAfter { .. }
         | ToVoter::ReleaseWith { .. }
@@ -302,41 +442,37 @@ fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
     })
 }
 
+/// Writes a seed's message about a claim (a lock) for a peer of protocol version 10. None if that
+/// version has no form for the message.
 fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
-    let answer = |name, sent, vote| Claims::Answer { name, token: NO_TOKEN, sent, vote };
     Some(match message {
-        ToClaimant::Report(Report { number, free, last_ticket, votes }) => {
-            let row = |ReportedVote { claim, is_renewed }| {
-                let NamedClaim { name, token, holder, lease } = claim;
-                let votes = holder.map(|holder| (holder, token, lease)).into_iter().collect();
-                TableRow { name, last: if is_renewed { RENEWED } else { token }, ended: 0, votes }
-            };
-            let free = free.map(|name| TableRow { name, last: 0, ended: 0, votes: Vec::new() });
-            let rows = votes.into_iter().map(row).chain(free).collect();
-            Claims::Table { request: Some(number), floor: last_ticket, rows }
-        }
-        ToClaimant::Line { name, ticket, state } => {
-            let vote = match state {
-                LineState::Turn { least } => ClaimVote::Low(least),
-                LineState::Behind { by } => ClaimVote::Held { by, token: NO_TOKEN },
-                LineState::Voted { by, token } | LineState::Candidate { by, token } => {
-                    ClaimVote::Held { by, token: token.0 }
-                }
-                LineState::Opening => ClaimVote::Low(OPENING),
-                LineState::Full => ClaimVote::Low(FULL),
-                LineState::Unready => ClaimVote::Unready,
-            };
-            answer(name, ticket << 1 | 1, vote)
-        }
+        ToClaimant::Report(report) => write_report(report),
+        ToClaimant::Free { name, place } => Claims::Free { name, place },
         ToClaimant::Vote { name, token, sent, vote } => {
             Claims::Answer { name, token: token.0, sent: sent.micros(), vote }
         }
+
+        // Version 10 has no answer to a release. So this is a vote with a time at which no request
+        // is sent.
         ToClaimant::Released { name, token } => {
             Claims::Answer { name, token: token.0, sent: RELEASED, vote: ClaimVote::Unready }
         }
-        ToClaimant::Free { name, place } => Claims::Free { name, place },
-        ToClaimant::NoRival { name, number } => answer(name, number << 1, ClaimVote::Low(1)),
-        ToClaimant::Unready { name, number } => answer(name, number << 1, ClaimVote::Unready),
+
+        // A peer waits in line, or reads a lock, with a request for `NO_TOKEN`. The answer repeats
+        // the `sent` of that request, and its vote stands for the state of the lock.
+        ToClaimant::Line { name, ticket, state } => {
+            let vote = write_line_state(state);
+            Claims::Answer { name, token: NO_TOKEN, sent: sent_of_wait(ticket), vote }
+        }
+        ToClaimant::NoRival { name, number } => {
+            let vote = ClaimVote::Low(1);
+            Claims::Answer { name, token: NO_TOKEN, sent: sent_of_read(number), vote }
+        }
+        ToClaimant::Unready { name, number } => {
+            let vote = ClaimVote::Unready;
+            Claims::Answer { name, token: NO_TOKEN, sent: sent_of_read(number), vote }
+        }
+
         ToClaimant::NotFree { .. }
         | ToClaimant::VoteAfter { .. }
         | ToClaimant::VoteWith { .. }
@@ -344,6 +480,29 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
             return None;
         }
     })
+}
+
+/// Writes a seed's report of its votes as a table, because protocol version 10 has no message for
+/// reports. The table's `floor` carries the last ticket.
+fn write_report(Report { number, free, last_ticket, votes }: Report) -> Claims {
+    // Each vote is a row. Its `last` shows whether the holder has renewed the vote.
+    let mut rows = Vec::with_capacity(votes.len() + usize::from(free.is_some()));
+    for ReportedVote { claim, is_renewed } in votes {
+        let NamedClaim { name, token, holder, lease } = claim;
+        let last = if is_renewed { RENEWED } else { token };
+        let votes = match holder {
+            Some(holder) => vec![(holder, token, lease)],
+            None => Vec::new(),
+        };
+        rows.push(TableRow { name, last, ended: 0, votes });
+    }
+
+    // A free lock is a row without votes.
+    if let Some(name) = free {
+        rows.push(TableRow { name, last: 0, ended: 0, votes: Vec::new() });
+    }
+
+    Claims::Table { request: Some(number), floor: last_ticket, rows }
 }
 
 // Direct requests. The bits of a number above `CALL_NUMBERS` are the time limit, and a query is a
@@ -356,12 +515,14 @@ const QUERY_MARK: &[u8] = b"\x00query\xff\x01";
 
 /// The kind of a request, and its payload without the mark.
 pub(super) fn read_request(payload: Bytes) -> (CallKind, Bytes) {
-    match payload.starts_with(QUERY_MARK) {
-        true => (CallKind::Query, payload.slice(QUERY_MARK.len()..)),
-        false => (CallKind::Program, payload),
+    if payload.starts_with(QUERY_MARK) {
+        (CallKind::Query, payload.slice(QUERY_MARK.len()..))
+    } else {
+        (CallKind::Program, payload)
     }
 }
 
+/// The payload of a request, with the mark in front if it is a query.
 pub(super) fn write_request(kind: CallKind, payload: Bytes) -> Bytes {
     match kind {
         CallKind::Program => payload,
@@ -369,6 +530,10 @@ pub(super) fn write_request(kind: CallKind, payload: Bytes) -> Bytes {
     }
 }
 
+/// The meaning of a direct request or reply of protocol version 10.
+///
+/// That version has no field for the caller's time limit. The low bits of a number, below
+/// `CALL_NUMBERS`, identify the request, and the bits above them are the limit.
 fn read_call(message: Calls) -> Call {
     match message {
         // The number stays whole, because the reply has to repeat it.
@@ -380,20 +545,30 @@ fn read_call(message: Calls) -> Call {
             let (kind, payload) = read_request(payload);
             Call::Request { number, limit, kind, payload }
         }
+
+        // The caller knows its request by the low bits alone.
         Calls::Reply { number, result } => {
-            let refusal = |why: String| match why == Undelivered::NotServed.to_string() {
-                true => Undelivered::NotServed,
-                false => Undelivered::Other(why),
-            };
-            Call::Reply { number: number % CALL_NUMBERS, result: result.map_err(refusal) }
+            Call::Reply { number: number % CALL_NUMBERS, result: result.map_err(read_undelivered) }
         }
     }
 }
 
+/// Why a request was not delivered. Protocol version 10 sends only the text of the reason.
+fn read_undelivered(why: String) -> Undelivered {
+    if why == Undelivered::NotServed.to_string() {
+        Undelivered::NotServed
+    } else {
+        Undelivered::Other(why)
+    }
+}
+
+/// A direct request or reply in the form of protocol version 10. None if it has none.
 fn write_call(message: Call) -> Option<Calls> {
     Some(match message {
         Call::Dropped { .. } => return None,
         Call::Request { number, limit, kind, payload } => {
+            // The time limit travels in the high bits of the number. It is at least one unit,
+            // because 0 means that the caller sends no limit.
             let units = millis(limit.min(MAX_REPLY_TIMEOUT)).div_ceil(LIMIT_UNIT).max(1);
             let number = number % CALL_NUMBERS + units * CALL_NUMBERS;
             Calls::Request { number, payload: write_request(kind, payload) }
@@ -410,6 +585,7 @@ fn write_call(message: Call) -> Option<Calls> {
 /// First 64 bits of an address that carries a number. They are beside the prefix of host names.
 const OF_NUMBERS: u128 = 0x0100_0000_0000_0001;
 
+/// The records in a message about members. None for a digest.
 fn records_of(message: &mut Members) -> Option<&mut Vec<(Addr, Record)>> {
     match message {
         Members::Handshake(records)
@@ -419,42 +595,51 @@ fn records_of(message: &mut Members) -> Option<&mut Vec<(Addr, Record)>> {
     }
 }
 
+/// Takes the foundings out of a message about members. Protocol version 10 sends each as the record
+/// of a member that has left in the last possible incarnation.
 fn read_members(mut message: Members) -> Envelope {
     let mut foundings = Vec::new();
     if let Some(records) = records_of(&mut message) {
-        records.retain(|(by, record)| {
+        records.retain(|(address, record)| {
             let is_founding =
-                (record.incarnation, record.status) == (Incarnation::MAX, Status::Left);
-            foundings.extend(is_founding.then_some(Founding { at: record.at, by: *by }));
+                record.incarnation == Incarnation::MAX && record.status == Status::Left;
+            if is_founding {
+                foundings.push(Founding { at: record.at, by: *address });
+            }
             !is_founding
         });
     }
+
     Envelope::members(message, foundings)
 }
 
+/// Adds the foundings to a message about members, as [`read_members`] reads them.
 fn write_members(mut message: Members, foundings: &[Founding]) -> Members {
-    let record = |founding: &Founding| {
-        (founding.by, Record::plain(Incarnation::MAX, Status::Left, founding.at, []))
-    };
     if let Some(records) = records_of(&mut message) {
-        records.extend(foundings.iter().map(record));
+        records.extend(foundings.iter().map(|founding| {
+            (founding.by, Record::plain(Incarnation::MAX, Status::Left, founding.at, []))
+        }));
     }
     message
 }
 
-/// The meaning of a hello of version 10.
+/// The meaning of a hello of version 10. A caller without seeds sends its introduction in `config`,
+/// as numbers in the form of addresses: the flags, the dialled address, and the foundings.
 pub(crate) fn read_hello(hello: Hello) -> Greeting {
+    // A `config` that does not begin with two numbers is a real list of seeds.
     let mut numbers = hello.config.iter().map(to_number);
-    let (Some(Some(flags)), Some(Some(to))) = (numbers.next(), numbers.next()) else {
-        return hello.into();
-    };
+    let Some(flags) = numbers.next().flatten() else { return hello.into() };
+    let Some(to) = numbers.next().flatten() else { return hello.into() };
+
     let foundings = numbers.flatten().collect();
     let introduction = Some(Introduction { joins: flags & 1 == 1, to, foundings });
     Greeting { base: Hello { config: Vec::new(), ..hello }, introduction }
 }
 
-/// An introduction has two entries or more, so no process with seeds takes it for a CONFIG that differs
-/// from its own by one seed.
+/// A greeting as a hello of version 10, as [`read_hello`] reads it.
+///
+/// An introduction has two entries or more, so no process with seeds takes it for a CONFIG that
+/// differs from its own by one seed.
 pub(crate) fn write_hello(Greeting { base, introduction }: Greeting) -> Hello {
     let Some(Introduction { joins, to, foundings }) = introduction else { return base };
     let numbers = [u64::from(joins), to].into_iter().chain(foundings);
@@ -470,12 +655,19 @@ pub(crate) fn read_answer(answer: Answer) -> Response {
     origin.map_or(Response::Base(answer), Response::Stranger)
 }
 
+/// The first number in a refusal, for each kind of [`Origin`].
+const UNDECIDED: u64 = 0;
+const BLANK: u64 = 1;
+const FOUNDED: u64 = 2;
+
+/// Reads the origin of a peer of another network from the `others` of its refusal. None if they
+/// carry no origin.
 fn read_origin(others: &[Addr]) -> Option<Origin> {
     let (kind, rest) = others.split_first()?;
     match (to_number(kind)?, rest) {
-        (0, _) => Some(Origin::Undecided),
-        (1, known) => Some(Origin::Blank { known: known.to_vec() }),
-        (2, [at, by, known @ ..]) => {
+        (UNDECIDED, _) => Some(Origin::Undecided),
+        (BLANK, known) => Some(Origin::Blank { known: known.to_vec() }),
+        (FOUNDED, [at, by, known @ ..]) => {
             let founding = Founding { at: to_number(at)?, by: *by };
             Some(Origin::Founded { founding, known: known.to_vec() })
         }
@@ -483,6 +675,7 @@ fn read_origin(others: &[Addr]) -> Option<Origin> {
     }
 }
 
+/// A response as an answer of version 10.
 pub(crate) fn write_answer(response: Response) -> Answer {
     match response {
         Response::Base(answer) => answer,
@@ -490,21 +683,26 @@ pub(crate) fn write_answer(response: Response) -> Answer {
     }
 }
 
+/// The refusal with which a peer of another network sends its origin in version 10. `others` has
+/// the kind of the origin, the time and the founder if there is a founding, and the known
+/// addresses.
 pub(super) fn write_origin(origin: Origin) -> Refusal {
     let others = match origin {
-        Origin::Undecided => vec![to_address(0)],
-        Origin::Blank { known } => [vec![to_address(1)], known].concat(),
+        Origin::Undecided => vec![to_address(UNDECIDED)],
+        Origin::Blank { known } => [vec![to_address(BLANK)], known].concat(),
         Origin::Founded { founding, known } => {
-            [vec![to_address(2), to_address(founding.at), founding.by], known].concat()
+            [vec![to_address(FOUNDED), to_address(founding.at), founding.by], known].concat()
         }
     };
     Refusal { reason: Refused::Network, others }
 }
 
+/// The address that carries a number in its last 64 bits.
 fn to_address(number: u64) -> Addr {
     SocketAddr::from((Ipv6Addr::from_bits(OF_NUMBERS << 64 | u128::from(number)), 0)).into()
 }
 
+/// The number that an address carries. None for any other address.
 fn to_number(address: &Addr) -> Option<u64> {
     let IpAddr::V6(ip) = address.ip() else { return None };
     (ip.to_bits() >> 64 == OF_NUMBERS).then_some(ip.to_bits() as u64)
