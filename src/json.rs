@@ -26,25 +26,40 @@ pub const MEMBER_FIELDS: [&str; 5] = ["address", "status", "incarnation", "joine
 /// Formats the record of a current or former member.
 pub fn member(member: &MemberView) -> Value {
     let record = &member.record;
-    let at = rfc3339(record.at.saturating_mul(1_000));
-    // For a former member, `at` is when it left or died, not when it joined.
-    let (joined, gone) = if record.status == Status::Alive { (at, None) } else { (None, at) };
     let status = if member.suspected { json!("suspect") } else { json!(record.status) };
+
+    // For a former member, `at` is when it left or died, not when it joined.
+    let at = rfc3339(record.at.saturating_mul(1_000));
+    let (joined, gone) = if record.status == Status::Alive { (at, None) } else { (None, at) };
+
+    // The values are in the order of `MEMBER_FIELDS`.
     let values =
         [json!(member.address), status, json!(record.incarnation), json!(joined), json!(gone)];
-    let fields = MEMBER_FIELDS.into_iter().map(str::to_owned).zip(values);
-    let tags = (!member.tags.is_empty()).then(|| ("tags".to_owned(), tags(&member.tags)));
-    fields.chain(tags).collect::<Map<_, _>>().into()
+    let mut object: Map<_, _> = MEMBER_FIELDS.into_iter().map(str::to_owned).zip(values).collect();
+    if !member.tags.is_empty() {
+        object.insert("tags".to_owned(), tags(&member.tags));
+    }
+    object.into()
 }
 
 /// Formats the members that lag, or have a slow disk.
 pub(crate) fn slow_members(members: &[(Addr, Slowness)]) -> Value {
-    let member = |(address, Slowness { lag, unsent, sync }): &(Addr, Slowness)| {
-        let [lag, unsent, sync] =
-            [lag, unsent, sync].map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-        json!({ "address": address, "lag_ms": lag, "unsent_ms": unsent, "sync_ms": sync })
-    };
-    json!({ "members": members.iter().map(member).collect::<Value>() })
+    let members = members.iter().map(|(address, slowness)| slow_member(address, slowness));
+    json!({ "members": members.collect::<Value>() })
+}
+
+fn slow_member(address: &Addr, slowness: &Slowness) -> Value {
+    json!({
+        "address": address,
+        "lag_ms": millis(slowness.lag),
+        "unsent_ms": millis(slowness.unsent),
+        "sync_ms": millis(slowness.sync),
+    })
+}
+
+/// A time in whole milliseconds, and at most `u32::MAX`.
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Formats the tags of a member as an object.
@@ -54,15 +69,16 @@ pub fn tags(tags: &TagMap) -> Value {
 
 /// Formats the current seed list, with the state of each.
 pub fn seeds(view: &SeedsView) -> Value {
-    let seed = |seed: &SeedView| {
-        json!({
-            "address": seed.address.to_string(),
-            "identity": seed.identity.map(|identity| identity.to_string()),
-            "reachable": seed.reachable,
-            "number": seed.number,
-        })
-    };
     json!({ "number": view.number, "seeds": view.seeds.iter().map(seed).collect::<Value>() })
+}
+
+fn seed(seed: &SeedView) -> Value {
+    json!({
+        "address": seed.address.to_string(),
+        "identity": seed.identity.map(|identity| identity.to_string()),
+        "reachable": seed.reachable,
+        "number": seed.number,
+    })
 }
 
 /// Formats a link of a peer, with the number of queued bytes.
@@ -84,6 +100,7 @@ pub(crate) fn round_trip(link: &LinkView) -> Option<u64> {
     link.flow.round_trip.map(|time| time.as_micros().min(u64::MAX.into()) as u64)
 }
 
+/// Formats a gossip message. Bytes of its payload that are not UTF-8 are replaced.
 pub fn message(message: &MessageView) -> Value {
     let mut shown = json!({
         "id": message.id.to_string(),
@@ -106,8 +123,9 @@ pub(crate) fn marked(mut shown: Value, is_incomplete: bool) -> Value {
     shown
 }
 
-/// Whether an optional field counts as left out: it is null, an empty text or an empty list. Generated clients send
-/// those for fields that their program has not set. An empty object is no such case, because it is valid metadata.
+/// Whether an optional field counts as left out: it is null, an empty text or an empty list.
+/// Generated clients send those for fields that their program has not set. An empty object is no
+/// such case, because it is valid metadata.
 pub(crate) fn is_unset(field: &Value) -> bool {
     field.is_null() || field == "" || field.as_array().is_some_and(Vec::is_empty)
 }
@@ -129,21 +147,31 @@ pub fn format_ttl(ttl: Duration) -> Value {
     humantime::format_duration(ttl).to_string().into()
 }
 
-/// Parses a time with its units, such as `1h 30m`. The terms are added here, because humantime panics
-/// if their sum is exactly 2^64 s.
+/// Parses a time with its units, such as `1h 30m`. The terms are added here, because humantime
+/// panics if their sum is exactly 2^64 s.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, humantime::DurationError> {
-    let (mut rest, mut sum) = (text.trim(), Duration::ZERO);
+    let mut rest = text.trim();
+    let mut sum = Duration::ZERO;
+
     loop {
-        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
-        let next = rest.char_indices().find(|(at, c)| *at > unit && c.is_ascii_digit());
-        let (term, after) = rest.split_at(next.map_or(rest.len(), |(at, _)| at));
+        let (term, after) = rest.split_at(first_term_length(rest));
         let time = humantime::parse_duration(term)?;
         sum = sum.checked_add(time).ok_or(humantime::DurationError::NumberOverflow)?;
+
         if after.is_empty() {
             return Ok(sum);
         }
         rest = after;
     }
+}
+
+/// Bytes of the first term of a time, such as `1h ` in `1h 30m`. The next term begins with the
+/// first digit after a unit.
+fn first_term_length(text: &str) -> usize {
+    let unit_start = text.find(char::is_alphabetic).unwrap_or(text.len());
+    let next_number =
+        text.char_indices().find(|(at, character)| *at > unit_start && character.is_ascii_digit());
+    next_number.map_or(text.len(), |(at, _)| at)
 }
 
 /// The fields `ttl` and `expires_in` of a value that expires.
@@ -158,19 +186,24 @@ pub(crate) fn lifetime(value: &value::Value) -> impl Iterator<Item = (String, Va
 ///
 /// If the value cannot be stored or the time to live is invalid.
 pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, String> {
-    with_ttl(value::Value::new(json).map_err(|error| error.to_string())?, ttl)
+    let value = value::Value::new(json).map_err(|error| error.to_string())?;
+    with_ttl(value, ttl)
 }
 
 /// Gives a value the time to live in a field, if there is one.
 fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, String> {
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
-    let Some(ttl) = ttl.filter(|ttl| !is_unset(ttl)) else { return Ok(value) };
-    let ttl = ttl.as_str().and_then(|text| parse_duration(text).ok());
-    match ttl.ok_or(HOW)? {
-        ttl if ttl < Duration::from_millis(1) => Err(format!("{HOW}; at least 1ms")),
-        ttl if ttl > value::MAX_TTL => Err("ttl is over 100 years; leave it out".to_owned()),
-        ttl => Ok(value.with_ttl(ttl)),
+
+    let Some(field) = ttl.filter(|field| !is_unset(field)) else { return Ok(value) };
+    let ttl = field.as_str().and_then(|text| parse_duration(text).ok()).ok_or(HOW)?;
+
+    if ttl < Duration::from_millis(1) {
+        return Err(format!("{HOW}; at least 1ms"));
     }
+    if ttl > value::MAX_TTL {
+        return Err("ttl is over 100 years; leave it out".to_owned());
+    }
+    Ok(value.with_ttl(ttl))
 }
 
 /// Formats a version with its metadata (docs/reference/console.md).
@@ -189,7 +222,9 @@ pub(crate) fn about_version(version: &Version) -> Value {
         "ts": version.at.to_string(),
         "cid": version.value.cid().to_string(),
     });
-    lifetime(&version.value).for_each(|(name, time)| shown[name] = time);
+    for (name, time) in lifetime(&version.value) {
+        shown[name] = time;
+    }
     shown
 }
 
@@ -222,39 +257,54 @@ pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
     Ok(value)
 }
 
-/// Checks that each number of a valid JSON text survives parsing.
+/// Checks that each number of a valid JSON text survives parsing. It reads the text, because a
+/// parsed tree has only the rounded numbers.
 fn check_numbers(text: &[u8]) -> Result<(), NotExactly> {
-    // Outside strings a digit or `-` always starts a number.
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
         match first {
             b'"' => rest = after_string(after),
+            // Outside strings a digit or `-` always starts a number.
             b'-' | b'0'..=b'9' => {
-                let is_part =
-                    |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-                let end = rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
-                let (number, after) = rest.split_at(end);
-                // Up to 18 digits fit an integer, and a short fraction cannot underflow.
-                let is_short =
-                    number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'));
-                if !is_short {
+                let (number, after_number) = split_number(rest);
+                if !is_short(number) {
                     check_number(&String::from_utf8_lossy(number))?;
                 }
-                rest = after;
+                rest = after_number;
             }
             _ => rest = after,
         }
     }
+
     Ok(())
+}
+
+/// Splits a text into the number with which it begins, and the rest.
+fn split_number(text: &[u8]) -> (&[u8], &[u8]) {
+    let end = text
+        .iter()
+        .position(|byte| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+/// Whether a number is so short that it needs no check. Up to 18 digits fit an integer, and a short
+/// fraction without an exponent cannot underflow.
+fn is_short(number: &[u8]) -> bool {
+    number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'))
 }
 
 /// Splits a valid JSON array into the texts of its items, without building a tree. For an object,
 /// names and values alternate.
 pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
+    // The items are between the two outer brackets.
     let json = json.trim_ascii();
     let mut rest = json.get(1..json.len().saturating_sub(1)).unwrap_or_default().trim_ascii();
+
     std::iter::from_fn(move || {
-        let (whole, mut depth) = (rest, 0_usize);
+        let from_item = rest;
+        let mut depth = 0_usize;
+
+        // An item ends at the next separator that is outside of strings and nested brackets.
         while let Some((first, after)) = rest.split_first() {
             rest = after;
             match first {
@@ -262,12 +312,16 @@ pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
                 b'[' | b'{' => depth += 1,
                 b']' | b'}' => depth = depth.saturating_sub(1),
                 b',' | b':' if depth == 0 => {
-                    return whole.get(..whole.len() - rest.len() - 1).map(<[u8]>::trim_ascii);
+                    let item_length = from_item.len() - rest.len() - 1;
+                    return from_item.get(..item_length).map(<[u8]>::trim_ascii);
                 }
                 _ => {}
             }
         }
-        Some(whole.trim_ascii()).filter(|last| !last.is_empty())
+
+        // The last item has no separator after it. Then nothing is left, which ends the iteration.
+        let last = from_item.trim_ascii();
+        if last.is_empty() { None } else { Some(last) }
     })
 }
 
@@ -275,21 +329,31 @@ pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[cfg(feature = "http")]
 pub(crate) type Taken<'a> = (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>);
 
-/// Takes a field out of valid JSON.
+/// Takes a field out of valid JSON, without building a tree.
 #[cfg(feature = "http")]
 pub(crate) fn take_field<'a>(json: &'a [u8], name: &str) -> Taken<'a> {
     let Some((_, text)) = fields(json).find(|(field, _)| field == name) else {
         return (None, json.into());
     };
+
+    // `text` is a slice of `json`, so the two addresses give its offset.
     let start = text.as_ptr().addr() - json.as_ptr().addr();
-    (Some(text), [&json[..start], b"null", &json[start + text.len()..]].concat().into())
+    let end = start + text.len();
+    let without_field = [&json[..start], b"null", &json[end..]].concat();
+    (Some(text), without_field.into())
 }
 
 /// The name and the text of each field, if valid JSON is an object.
 #[cfg(feature = "http")]
 pub(crate) fn fields(json: &[u8]) -> impl Iterator<Item = (String, &[u8])> {
-    let mut items = items(if json.trim_ascii().starts_with(b"{") { json } else { b"" });
-    std::iter::from_fn(move || Some((serde_json::from_slice(items.next()?).ok()?, items.next()?)))
+    let is_object = json.trim_ascii().starts_with(b"{");
+    let mut items = items(if is_object { json } else { b"" });
+
+    std::iter::from_fn(move || {
+        let name = serde_json::from_slice(items.next()?).ok()?;
+        let text = items.next()?;
+        Some((name, text))
+    })
 }
 
 /// Makes a value of valid JSON text, as [`exactly`] and [`parse_value`] would together.
@@ -303,25 +367,37 @@ pub(crate) fn value_of_text(text: &[u8], ttl: Option<&Value>) -> Result<value::V
 /// The measures of a JSON text that bound the size of its tree.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Structure {
+    /// Number of its objects, nested ones included.
     pub objects: usize,
     /// Its length without white space, and without the content of strings and numbers.
     pub bytes: usize,
 }
 
 impl Structure {
+    /// Measures a JSON text without parsing it. A tree takes much more memory than its text, so the
+    /// caller checks these measures before it builds one.
     pub fn of(mut json: &[u8]) -> Self {
-        let (mut structure, mut is_in_word) = (Self::default(), false);
+        let mut structure = Self::default();
+        let mut is_in_word = false;
+
         while let Some((first, after)) = json.split_first() {
             json = if *first == b'"' { after_string(after) } else { after };
+            if *first == b'{' {
+                structure.objects += 1;
+            }
+
+            // A string counts as its two quotes. A *word*, which is a number or a literal such as
+            // `true`, counts as one byte.
             let is_word = first.is_ascii_alphanumeric() || matches!(first, b'+' | b'-' | b'.');
-            structure.objects += usize::from(*first == b'{');
-            structure.bytes += match first {
-                b'"' => 2,
-                _ if is_word => usize::from(!is_in_word),
-                _ => usize::from(!first.is_ascii_whitespace()),
-            };
+            let continues_word = is_word && is_in_word;
+            if *first == b'"' {
+                structure.bytes += 2;
+            } else if !continues_word && !first.is_ascii_whitespace() {
+                structure.bytes += 1;
+            }
             is_in_word = is_word;
         }
+
         structure
     }
 }
@@ -343,50 +419,92 @@ fn after_string(mut text: &[u8]) -> &[u8] {
 /// section 6). Programs often print doubles with more digits than necessary.
 fn check_number(text: &str) -> Result<(), NotExactly> {
     let number: Number = serde_json::from_str(text).map_err(NotExactly::NotJson)?;
-    let back = number.to_string();
-    let (was, is) = (decimal(text), decimal(&back));
-    let is_zero = |number: &Option<(bool, String, i64)>| {
-        number.as_ref().is_some_and(|(_, digits, _)| digits.is_empty())
-    };
-    let is_double = text.contains(['.', 'e', 'E']) && is_zero(&was) == is_zero(&is);
-    if back == text || was == is || is_double {
+    let returned = number.to_string();
+
+    // The spelling may change, as from `1e2` to `100.0`, so the values are compared too.
+    let before = decimal(text);
+    let after = decimal(&returned);
+    if returned == text || before == after {
         return Ok(());
     }
+
+    // A double may be rounded, but not to 0.
+    let is_double = text.contains(['.', 'e', 'E']);
+    let was_zero = before.as_ref().is_some_and(Decimal::is_zero);
+    let is_zero = after.as_ref().is_some_and(Decimal::is_zero);
+    if is_double && was_zero == is_zero {
+        return Ok(());
+    }
+
     // An error shows only the first digits.
     let shown = text.chars().take(40).collect();
-    Err(NotExactly::Number(shown, back))
+    Err(NotExactly::Number(shown, returned))
 }
 
-/// Splits a number into its sign, its digits without zeros at either end, and an exponent of ten.
-fn decimal(text: &str) -> Option<(bool, String, i64)> {
-    let (sign, text) = text.strip_prefix('-').map_or((false, text), |text| (true, text));
-    let (digits, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
-    let all = [whole, part].concat();
-    let significant = all.trim_end_matches('0');
-    if significant.trim_start_matches('0').is_empty() {
-        return Some((false, String::new(), 0));
+/// A number in the one form that all its spellings share. `-1.50` is negative, with the digits `15`
+/// and the exponent -1.
+#[derive(Debug, PartialEq, Eq)]
+struct Decimal {
+    is_negative: bool,
+    /// The digits without zeros at either end. Empty for 0.
+    digits: String,
+    /// The power of ten by which the digits are multiplied.
+    exponent: i64,
+}
+
+impl Decimal {
+    fn is_zero(&self) -> bool {
+        self.digits.is_empty()
     }
-    let shift = i64::try_from(all.len() - significant.len()).ok()?;
-    let power = power.parse::<i64>().ok()?.checked_sub(i64::try_from(part.len()).ok()?)?;
-    Some((sign, significant.trim_start_matches('0').to_owned(), power.checked_add(shift)?))
+}
+
+/// Splits a JSON number into its sign, its digits without zeros at either end, and an exponent of
+/// ten. So two spellings of one number, such as `1.50` and `15e-1`, give equal results. None if the
+/// exponent does not fit an `i64`.
+fn decimal(text: &str) -> Option<Decimal> {
+    let is_negative = text.starts_with('-');
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
+    // Zero has one form, whatever its sign and its exponent.
+    let all_digits = [whole, fraction].concat();
+    let without_trailing_zeros = all_digits.trim_end_matches('0');
+    let digits = without_trailing_zeros.trim_start_matches('0');
+    if digits.is_empty() {
+        return Some(Decimal { is_negative: false, digits: String::new(), exponent: 0 });
+    }
+
+    // Without the point, each digit of the fraction lowers the exponent by one. Each trailing zero
+    // that was dropped raises it by one.
+    let fraction_digits = i64::try_from(fraction.len()).ok()?;
+    let trailing_zeros = i64::try_from(all_digits.len() - without_trailing_zeros.len()).ok()?;
+    let exponent: i64 = exponent.parse().ok()?;
+    let exponent = exponent.checked_sub(fraction_digits)?.checked_add(trailing_zeros)?;
+
+    Some(Decimal { is_negative, digits: digits.to_owned(), exponent })
 }
 
 /// Escapes characters that would move a terminal's cursor, hide text or change its direction. The
 /// JSON keeps its meaning, because such characters occur only in strings.
 pub fn printable(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
-    for c in json.chars() {
-        let is_trick = matches!(c,
-            '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
-            | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}');
-        if c.is_control() || is_trick {
-            out.push_str(&format!("\\u{:04x}", u32::from(c)));
+    for character in json.chars() {
+        if character.is_control() || is_invisible_formatting(character) {
+            out.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
-            out.push(c);
+            out.push(character);
         }
     }
     out
+}
+
+/// Whether a character shows nothing itself, but can hide text, break a line or change the
+/// direction of writing.
+fn is_invisible_formatting(character: char) -> bool {
+    matches!(character,
+        '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
+        | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}')
 }
 
 #[cfg(test)]

@@ -33,20 +33,23 @@ pub struct MemberView {
 }
 
 impl MemberView {
+    /// A member as a peer sees it. `neighbours` are that peer's, in sorted order.
     fn at_peer(
         machine: &PeerMachine,
         neighbours: &[Addr],
-        (address, record): (&Addr, &Record),
+        address: &Addr,
+        record: &Record,
     ) -> Self {
         Self {
             suspected: record.status == Status::Alive && machine.suspects(address),
             neighbour: neighbours.binary_search(address).is_ok(),
             tags: machine.last_tags_of(address).cloned().unwrap_or_default(),
-            ..Self::of_record((address, record))
+            ..Self::of_record(address, record)
         }
     }
 
-    fn of_record((address, record): (&Addr, &Record)) -> Self {
+    /// A member with only the facts of its record: no suspicion, no link and no tags.
+    fn of_record(address: &Addr, record: &Record) -> Self {
         Self {
             address: *address,
             record: record.clone(),
@@ -71,12 +74,14 @@ pub struct MessageView {
 }
 
 impl MessageView {
+    /// Copies an entry of the message list, with its topic apart and its time by the wall clock.
     pub(crate) fn of(machine: &PeerMachine, entry: HeldMessage<'_>) -> Self {
         let whole = entry.payload();
         let (topic, payload) = match topic_of(&whole) {
             Some((topic, payload)) => (Some(topic.to_owned()), payload),
             None => (None, whole.clone()),
         };
+
         Self {
             id: *entry.id,
             topic,
@@ -90,7 +95,10 @@ impl MessageView {
 /// Copies a peer's member list, including former members.
 pub fn members(machine: &PeerMachine) -> Vec<MemberView> {
     let neighbours = machine.neighbours();
-    machine.members().iter().map(|entry| MemberView::at_peer(machine, &neighbours, entry)).collect()
+    let records = machine.members().iter();
+    records
+        .map(|(address, record)| MemberView::at_peer(machine, &neighbours, address, record))
+        .collect()
 }
 
 /// A member as the list shows it, except for its link. None if there is no record.
@@ -100,7 +108,7 @@ pub(crate) fn member(
     state: &crate::proto::machine::members::MemberState,
 ) -> Option<MemberView> {
     let tags = if state.alive().is_some() { &state.tags } else { &state.former_tags };
-    let view = MemberView::of_record((address, state.record.as_ref()?));
+    let view = MemberView::of_record(address, state.record.as_ref()?);
     Some(MemberView { suspected: state.is_suspected, tags: tags.clone(), ..view })
 }
 
@@ -109,24 +117,29 @@ pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
     marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
 }
 
-/// The last messages in the order of their delivery, each with its flag `incomplete`. With a `filter`,
-/// only its messages count.
+/// The last messages in the order of their delivery, at most `most`, each with its flag
+/// `incomplete`. With a `filter`, only its messages count.
 pub(crate) fn marked_messages(
     machine: &PeerMachine,
     filter: Option<&TopicFilter>,
     most: usize,
 ) -> Vec<(MessageView, Option<Incomplete>)> {
-    let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
-    let newest = deliveries.with_history(list).rev();
-    let mut messages: Vec<_> = newest
+    let list = machine.rumors().list();
+    let deliveries = machine.rumors().deliveries();
+
+    // The search begins at the newest message, so that it can stop when it has enough.
+    let newest_first = deliveries.with_history(list).rev();
+    let mut messages: Vec<_> = newest_first
         .filter(|(entry, _)| filter.is_none_or(|filter| filter.matches(&entry.payload())))
         .take(most)
-        .map(|(entry, mark)| (MessageView::of(machine, entry), mark))
+        .map(|(entry, incomplete)| (MessageView::of(machine, entry), incomplete))
         .collect();
+
     messages.reverse();
     messages
 }
 
+/// Copies one message, if the peer still holds it.
 pub fn message(machine: &PeerMachine, id: MessageId) -> Option<MessageView> {
     machine.rumors().list().find(&id).map(|entry| MessageView::of(machine, entry))
 }
@@ -141,17 +154,21 @@ pub struct LinkView {
     pub flow: Flow,
 }
 
+/// Copies the links of a peer, with their times by the wall clock.
 pub fn links(machine: &PeerMachine) -> Vec<LinkView> {
-    let view = |(address, conn, picked)| {
-        let mut flow = machine.rumors().flow(conn)?;
+    let mut views = Vec::new();
+    for (address, conn, picked) in machine.links() {
+        let Some(mut flow) = machine.rumors().flow(conn) else { continue };
         flow.since = machine.by_wall(flow.since);
-        Some(LinkView { address, conn, picked, flow })
-    };
-    machine.links().filter_map(view).collect()
+        views.push(LinkView { address, conn, picked, flow });
+    }
+    views
 }
 
+/// Copies a seed's registry, including former members.
 pub fn registry(machine: &SeedMachine) -> Vec<MemberView> {
-    machine.registry().iter().map(MemberView::of_record).collect()
+    let records = machine.registry().iter();
+    records.map(|(address, record)| MemberView::of_record(address, record)).collect()
 }
 
 /// A seed in the current seed list.
@@ -182,6 +199,7 @@ impl SeedView {
     }
 }
 
+/// Copies the seed list of a seed.
 pub fn seeds_of_seed(machine: &SeedMachine) -> SeedsView {
     let view = |seed: &Addr| SeedView::of(*seed, machine.identity_of(seed), machine.list_at(seed));
     let list = machine.seed_list();
@@ -189,6 +207,7 @@ pub fn seeds_of_seed(machine: &SeedMachine) -> SeedsView {
     SeedsView { number, seeds: list.seeds.iter().map(view).collect() }
 }
 
+/// Copies the seed list of a peer.
 pub fn seeds_of_peer(machine: &PeerMachine) -> SeedsView {
     let network = machine.network();
     let view = |seed: &Addr| SeedView::of(*seed, network.identity(seed), machine.list_at(seed));
@@ -214,7 +233,7 @@ pub struct HistoryView {
 pub fn history(machine: &SeedMachine, address: &Addr) -> Option<HistoryView> {
     let record = machine.registry().get(address)?;
     Some(HistoryView {
-        member: MemberView::of_record((address, record)),
+        member: MemberView::of_record(address, record),
         identity: record.identity,
         votes: machine.votes_for(record),
         history: machine.history(address).cloned().collect(),
@@ -236,6 +255,7 @@ pub struct VotesView {
     pub decisions: Vec<Decision>,
 }
 
+/// Copies what a seed knows of each seed's registry, its open proposals, and its last decisions.
 pub fn votes(machine: &SeedMachine) -> VotesView {
     let held = |seed: &Addr| Some((*seed, machine.held_by(seed)?));
     VotesView {
