@@ -17,19 +17,19 @@
 //! A peer never suspects a member only because another peer does. And only the suspect itself can
 //! end a suspicion, over a connection that was opened to its own address.
 
+mod departures;
 pub(super) mod inquiries;
+mod notices;
 mod probes;
+mod watch;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rand::RngExt;
-
-use self::probes::{Finding, Outcome, Probe, Probes, Reason};
-use super::connections::{Dial, Session};
-use super::context::{Context, sample};
+use self::probes::{Finding, Probes, Reason};
+use super::connections::Session;
+use super::context::Context;
 use super::event::PeerEvent;
-use super::membership::own_state::SeedQuorum;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -37,9 +37,7 @@ use crate::proto::base::time::{Backoff, Time};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
-use crate::proto::machine::{Conn, OpenResult, Remote};
-use crate::proto::membership::registry::{Record, Registry, Status};
-use crate::proto::message::{Detection, Purpose};
+use crate::proto::membership::registry::{Record, Registry};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
@@ -50,42 +48,12 @@ const FOLLOW_UP: Backoff =
 /// follow-up is a fallback in case that peer has died. The delay is long, to avoid adding load
 /// while the seeds are busy.
 const FOLLOW_UP_FOR_OTHERS: Duration = Duration::from_secs(30);
-/// Longest time for which a member is not suspected again after other peers have reached it. The first
-/// rest is two suspect timeouts, and each further one twice as long.
+/// Longest time for which a member is not suspected again after other peers have reached it. The
+/// first rest is two suspect timeouts, and each further one twice as long.
 const MAX_REST: Duration = Duration::from_secs(3_600);
-/// Number of neighbours that get a suspect notice in a large network. One witness is enough, and a
-/// hub has up to 64 neighbours.
-const NOTICED_NEIGHBOURS: usize = 3;
-/// Number of random members that get a suspect notice in a small network. Neighbours of a suspect are rarely
-/// neighbours of each other. So without random members most deaths there would have no witness.
-const NOTICED_MEMBERS_IF_SMALL: usize = 3;
-/// Number of random members that get a suspect notice in a large network.
-const NOTICED_MEMBERS_IF_LARGE: usize = 1;
-/// Size of the member sample from which the random recipients of a notice are picked.
-const DRAWN_MEMBERS: usize = 64;
 /// Maximum number of non-member witnesses per suspicion. A few may have registered so recently that
 /// their records have not arrived. More than this must be fake.
 const MAX_UNREGISTERED_WITNESSES: usize = 64;
-/// Time for which a member that announced its leave is not suspected. With a quorum of seeds the
-/// leave is committed by then.
-const DEPARTURE: Duration = Duration::from_secs(5);
-/// Time for which a member that announced its leave gets no requests.
-const DEPARTURE_KEPT: Duration = Duration::from_secs(60);
-/// Grace period after a seed quorum is reachable again. It gives the seeds time to find members
-/// that left during the outage.
-const SEEDS_SEARCH: Duration = Duration::from_secs(10);
-/// Maximum number of remembered leaves of peers that are not members. A malicious peer could
-/// announce any number under fake addresses.
-const MAX_DEPARTURES: usize = 4_096;
-/// In a large network with seeds a peer probes a random member once in this many rounds of pings.
-/// The seeds probe as well, and a probe costs as much as ten pings.
-const ROUNDS_PER_PROBE: u32 = 24;
-/// Maximum number of members that the seeds have forgotten and that one round probes. After a wipe of the
-/// seeds these are all members, at every peer.
-const FORGOTTEN_A_ROUND: usize = 32;
-/// Maximum number of log lines in one minute for suspect notices. Even a mass failure in a small
-/// network causes far fewer.
-const NOTICE_LINES_A_MINUTE: u32 = 1_000;
 
 /// This peer's finding that a member does not answer.
 #[derive(Clone, Debug)]
@@ -93,8 +61,8 @@ struct Suspicion {
     incarnation: Incarnation,
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     hard: bool,
-    /// Whether more than silence speaks for the death: a refusal, or the end of the link with the only
-    /// other member. Its address may vanish with it, as that of a container does.
+    /// Whether more than silence speaks for the death: a refusal, or the end of the link with the
+    /// only other member. Its address may vanish with it, as that of a container does.
     has_ended: bool,
     /// Whether this peer probed only because of a notice.
     asked: bool,
@@ -153,7 +121,8 @@ enum Timer {
 pub(super) struct FailureDetector {
     probes: Probes,
     suspicions: SortedMap<Addr, Suspicion>,
-    /// Members that only this peer does not reach: the number of rests so far, and the end of the last.
+    /// Members that only this peer does not reach: the number of rests so far, and the end of the
+    /// last.
     rests: SortedMap<Addr, (u32, Time)>,
     /// Members that announced their leave: in which incarnation, and when.
     departing: SortedMap<Addr, (Incarnation, Time)>,
@@ -209,180 +178,6 @@ impl FailureDetector {
         named.chain(&self.unregistered_dead).chain(self.probes.unanswered())
     }
 
-    // Silence.
-
-    /// Sets a timer for each neighbour whose suspect timeout may end before the next round of
-    /// pings. Usually there is none. Timers for all neighbours would be the most frequent reason
-    /// for an idle peer to wake up.
-    pub fn watch_silent_neighbours(&mut self, cx: &Context) {
-        let detection = &cx.config.detection;
-        let next_round = cx.now() + detection.ping_interval;
-        for (peer, neighbour) in cx.neighbours.iter() {
-            let deadline = neighbour.heard + detection.suspect_timeout;
-            if deadline <= next_round {
-                self.timers.set(Timer::Silence(*peer), deadline);
-            }
-        }
-    }
-
-    pub fn link_down(&mut self, peer: Addr) {
-        self.timers.cancel(&Timer::Silence(peer));
-    }
-
-    /// Suspects a neighbour if it has been silent for the whole suspect timeout.
-    fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
-        let Some(neighbour) = cx.neighbours.get(&peer) else { return };
-        let silence = cx.now().since(neighbour.heard);
-        if silence < cx.config.detection.suspect_timeout || cx.own.is_leaving() {
-            return;
-        }
-        let reason = "silent for the suspect timeout";
-        let finding = Finding { hard: false, is_link_lost: false, asked: false, own: true, reason };
-        if self.suspect(cx, MemberId { peer, incarnation: neighbour.incarnation }, finding) {
-            self.send_notices(cx, peer);
-        }
-        if !cx.is_scale_free() {
-            // Hub and full overlays have no vote that removes the neighbour. Close the link, so
-            // that messages take another path.
-            cx.report(PeerEvent::Unreachable(peer));
-        }
-    }
-
-    // Probes.
-
-    /// Probes one random member that is not a neighbour. This finds a peer that died before it had
-    /// links, or together with all its neighbours.
-    pub fn probe_random_member(&mut self, cx: &mut Context) {
-        let seeds_probe = cx.seeds_decide() && cx.is_large();
-        let skips = seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
-        if cx.own.is_leaving() || skips {
-            return;
-        }
-        let fits = |cx: &Context, peer: &Addr| {
-            !cx.neighbours.contains_key(peer) && !self.is_suspected(peer)
-        };
-        let Some(peer) = cx.draw_member(fits) else { return };
-        if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
-            self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
-        }
-    }
-
-    /// Probes one random suspect. Each suspicion also has its own follow-ups, but those back off.
-    /// After a long network partition, the first suspect that answers reconnects the two sides.
-    pub fn probe_random_suspect(&mut self, cx: &mut Context) {
-        if cx.own.is_leaving() || self.suspicions.is_empty() {
-            return;
-        }
-        let index = cx.rng.random_range(0..self.suspicions.len());
-        if let Some((&peer, suspicion)) = self.suspicions.iter().nth(index) {
-            self.probes.start(
-                cx,
-                MemberId { peer, incarnation: suspicion.incarnation },
-                Reason::Suspected,
-            );
-        }
-    }
-
-    /// Probes some of the members that the seeds have forgotten, because no vote may ever end them.
-    pub fn probe_forgotten(&mut self, cx: &mut Context, forgotten: impl Iterator<Item = Addr>) {
-        let all: Vec<Addr> = forgotten.filter(|peer| *peer != cx.me()).collect();
-        if all.is_empty() || cx.own.is_leaving() {
-            return;
-        }
-        let drawn = sample(&mut cx.rng, all.len(), FORGOTTEN_A_ROUND);
-        for &peer in drawn.into_iter().filter_map(|index| all.get(index)) {
-            let incarnation = cx.members.get(&peer).map_or(0, |record| record.incarnation);
-            self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
-        }
-    }
-
-    /// Probes all suspects.
-    pub fn probe_suspects(&mut self, cx: &mut Context) {
-        for (&peer, suspicion) in &self.suspicions {
-            self.probes.start(
-                cx,
-                MemberId { peer, incarnation: suspicion.incarnation },
-                Reason::Suspected,
-            );
-        }
-    }
-
-    /// Probes a member whose link broke without a `Parting` message.
-    pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
-        if cx.members.get(&peer).is_some() || self.probes.has_room_for_unknown(&cx.members) {
-            self.probes.link_lost(cx, MemberId { peer, incarnation });
-        } else {
-            self.add_unregistered_dead(peer);
-        }
-    }
-
-    /// Probes a member that had left, because it may be back.
-    pub fn probe_past_member(&mut self, cx: &mut Context, member: MemberId) {
-        self.probes.start(cx, member, Reason::Drawn);
-    }
-
-    /// Handles the end of a probe.
-    pub fn probe_ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) {
-        match self.probes.ended(cx, conn, result) {
-            Some(Outcome::Alive(probe, welcome)) => {
-                let peer = probe.peer;
-                self.end_rest(&peer);
-                if welcome.leaving {
-                    self.departs(cx, peer, None);
-                }
-                cx.report(PeerEvent::Answered(MemberId { peer, incarnation: welcome.incarnation }));
-                if self.is_suspected(&peer) {
-                    self.refuted(cx, MemberId { peer, incarnation: welcome.incarnation }, peer);
-                }
-                self.answer_notices_alive(cx, &probe, welcome.incarnation);
-            }
-            Some(Outcome::NotFound(probe, finding)) => {
-                let suspect = MemberId { peer: probe.peer, incarnation: probe.incarnation };
-                if self.suspect(cx, suspect, finding) && !finding.asked {
-                    self.send_notices(cx, probe.peer);
-                }
-                self.answer_notices_dead(cx, &probe);
-                self.check_consensus(cx, probe.peer);
-                if self.is_suspected(&probe.peer) || !cx.neighbours.contains_key(&probe.peer) {
-                    cx.report(PeerEvent::NotFound(probe.peer));
-                }
-            }
-            None => {}
-        }
-    }
-
-    /// Handles a successful probe that suspect notices triggered: sends `Refute` to each sender.
-    /// Also notifies the suspect, because only the suspect can clear the suspicion at every peer.
-    fn answer_notices_alive(&mut self, cx: &mut Context, probe: &Probe, incarnation: Incarnation) {
-        let peer = probe.peer;
-        for reason in &probe.reasons {
-            if let Reason::Notice { conn, .. } = reason {
-                if cx.connections.get(*conn).is_some() {
-                    cx.turn().send(*conn, Detection::Refute { peer, incarnation });
-                }
-                notify_suspect(cx, MemberId { peer, incarnation });
-            }
-        }
-    }
-
-    /// Handles a failed probe that suspect notices triggered: sends `Witness` to each sender, and
-    /// counts the senders as witnesses too.
-    fn answer_notices_dead(&mut self, cx: &mut Context, probe: &Probe) {
-        let peer = probe.peer;
-        for reason in &probe.reasons {
-            let Reason::Notice { conn, from, incarnation } = *reason else { continue };
-            // A notice about another incarnation proves nothing about this one.
-            if let Some(suspicion) = self.suspicions.get_mut(&peer)
-                && suspicion.incarnation == incarnation
-            {
-                suspicion.add_witness(from, &cx.members);
-                if cx.connections.get(conn).is_some() {
-                    cx.turn().send(conn, Detection::Witness { peer, incarnation });
-                }
-            }
-        }
-    }
-
     // Suspicions.
 
     /// Starts a suspicion based on this peer's own finding. Returns false if `peer` is already
@@ -420,7 +215,8 @@ impl FailureDetector {
             cx.report(PeerEvent::Unreachable(peer));
             return false;
         };
-        // A member may be out of descriptors, or behind a firewall that passes only open connections.
+        // A member may be out of descriptors, or behind a firewall that passes only open
+        // connections.
         let recently = cx.config.detection.suspect_timeout / 2;
         let is_heard =
             cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.heard) < recently);
@@ -482,89 +278,6 @@ impl FailureDetector {
     fn may_start_until(&self, cx: &Context, peer: &Addr, record: &Record) -> Option<Time> {
         let until = *self.expected.get(peer)? + cx.config.detection.suspect_timeout;
         (record.incarnation == 0 && cx.now() < until).then_some(until)
-    }
-
-    /// Sends suspect notices to neighbours, to the suspect, and to a few random members.
-    fn send_notices(&mut self, cx: &mut Context, peer: Addr) {
-        let Some(suspicion) = self.suspicions.get(&peer) else { return };
-        let is_decided = suspicion.reported.is_some() && cx.peers_decide();
-        if !cx.is_scale_free() || is_decided {
-            return;
-        }
-        let (incarnation, is_large) = (suspicion.incarnation, cx.is_large());
-        let others = cx.neighbours.iter().filter(|(other, _)| **other != peer);
-        let mut conns: Vec<Conn> = others.map(|(_, neighbour)| neighbour.conn).collect();
-        if is_large {
-            let some = sample(&mut cx.rng, conns.len(), NOTICED_NEIGHBOURS).into_iter();
-            conns = some.filter_map(|index| conns.get(index).copied()).collect();
-        }
-        cx.turn().send_many(conns, Detection::SuspectNotice { peer, incarnation });
-        if !suspicion.hard {
-            notify_suspect(cx, MemberId { peer, incarnation });
-        }
-        let wanted = if is_large { NOTICED_MEMBERS_IF_LARGE } else { NOTICED_MEMBERS_IF_SMALL };
-        let members = draw_members(cx).into_iter();
-        let chosen = members.filter(|other| {
-            self.could_witness(cx, other, &peer)
-                && !cx.neighbours.contains_key(other)
-                && !suspicion.witnesses.contains(other)
-        });
-        for other in chosen.take(wanted).collect::<Vec<_>>() {
-            let dial = Dial::Notice { to: other, suspect: peer };
-            cx.dial(other, Purpose::Errand, dial);
-        }
-    }
-
-    fn could_witness(&self, cx: &Context, other: &Addr, suspect: &Addr) -> bool {
-        other != suspect
-            && *other != cx.me()
-            && !self.is_suspected(other)
-            && !self.has_announced_leave(cx, other)
-    }
-
-    /// Handles the result of dialling a peer to send a suspect notice.
-    pub fn notice_dial_ended(
-        &mut self,
-        cx: &mut Context,
-        conn: Conn,
-        to: Addr,
-        suspect: Addr,
-        result: OpenResult,
-    ) {
-        match result {
-            Ok(welcome) => {
-                // A suspect that answers still gets the notice. Other peers suspect it too, and
-                // only the suspect can refute that to all.
-                let incarnation = match self.suspicions.get(&suspect) {
-                    Some(suspicion) => suspicion.incarnation,
-                    None if to == suspect => welcome.incarnation,
-                    None => return cx.turn().close(conn),
-                };
-                let since = cx.now();
-                cx.connections.insert_short(
-                    since,
-                    conn,
-                    Session::NoticeSent { to, suspect, since },
-                );
-                cx.turn().send(conn, Detection::SuspectNotice { peer: suspect, incarnation });
-                if to == suspect && self.is_suspected(&suspect) {
-                    self.refuted(
-                        cx,
-                        MemberId { peer: suspect, incarnation: welcome.incarnation },
-                        suspect,
-                    );
-                }
-            }
-            Err(error) if to == suspect || cx.proves_nothing(&to, &error) => {}
-            Err(_) => self.not_linked(cx, to),
-        }
-    }
-
-    /// Probes a member to which no connection could be opened.
-    pub fn not_linked(&mut self, cx: &mut Context, peer: Addr) {
-        if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
-            self.probes.start(cx, MemberId { peer, incarnation }, Reason::NotLinked);
-        }
     }
 
     /// Ends a suspicion, because the member is alive.
@@ -641,7 +354,8 @@ impl FailureDetector {
     }
 
     /// Returns the witnesses of a suspicion, or None if one is still needed. One witness is enough.
-    /// The list may be empty if no other peer could act as a witness, unless this peer may be cut off.
+    /// The list may be empty if no other peer could act as a witness, unless this peer may be cut
+    /// off.
     fn enough_witnesses(
         &self,
         cx: &Context,
@@ -690,155 +404,11 @@ impl FailureDetector {
         }
     }
 
-    // Messages of other peers.
-
-    /// Handles a message about a suspect.
-    pub fn received(
-        &mut self,
-        cx: &mut Context,
-        Remote { conn, addr: from }: Remote,
-        message: Detection,
-    ) {
-        match message {
-            Detection::SuspectNotice { peer, incarnation } => {
-                let is_valid = from != peer && cx.has_peer(&from);
-                if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
-                    cx.turn().log(Event::SuspectNotice { peer, from });
-                }
-                self.check_report(cx, Remote { conn, addr: from }, MemberId { peer, incarnation });
-                return;
-            }
-            Detection::Witness { peer, incarnation } => {
-                if cx.has_peer(&from)
-                    && from != peer
-                    && let Some(suspicion) = self.suspicions.get_mut(&peer)
-                    && suspicion.incarnation == incarnation
-                {
-                    suspicion.add_witness(from, &cx.members);
-                    self.check_consensus(cx, peer);
-                }
-            }
-            Detection::Refute { peer, incarnation } => {
-                // Only a connection that was opened to the suspect's own address is certain to lead
-                // to the suspect.
-                let is_suspect_itself = matches!(
-                    cx.connections.get(conn),
-                    Some(Session::NoticeSent { to, suspect, .. }) if to == peer && suspect == peer
-                );
-                if is_suspect_itself {
-                    self.refuted(cx, MemberId { peer, incarnation }, from);
-                } else if let Some(suspicion) = self.suspicions.get_mut(&peer) {
-                    suspicion.is_contested = true;
-                    // A third party's refutation only triggers a probe. So a lying peer can neither
-                    // cause nor clear a suspicion.
-                    let suspect = MemberId { peer, incarnation: suspicion.incarnation };
-                    self.probes.start(cx, suspect, Reason::Suspected);
-                }
-            }
-        }
-        if matches!(cx.connections.get(conn), Some(Session::NoticeSent { .. })) {
-            cx.connections.remove(conn);
-            cx.turn().close(conn);
-        }
-    }
-
-    /// Handles a suspect notice or the record of a death: probes the suspect, or answers at once if this
-    /// peer has the result already.
-    pub fn check_report(
-        &mut self,
-        cx: &mut Context,
-        Remote { conn, addr: from }: Remote,
-        MemberId { peer, incarnation }: MemberId,
-    ) {
-        let is_valid = from != peer && cx.has_peer(&from);
-        if peer == cx.me() {
-            let by = is_valid.then_some(from);
-            cx.report(PeerEvent::Accused { conn, by, incarnation });
-            return;
-        }
-        let known = cx.members.get(&peer);
-        let is_dead =
-            |record: &Record| record.status == Status::Dead && record.incarnation >= incarnation;
-        if cx.peers_decide() && known.is_some_and(is_dead) {
-            // This peer has probed the suspect before, and the death has since been recorded.
-            cx.turn().send(conn, Detection::Witness { peer, incarnation });
-            return;
-        }
-        if !is_valid || cx.members.alive(&peer).is_none() || cx.own.is_leaving() {
-            return;
-        }
-        let present = known.map_or(0, |record| record.incarnation);
-        if incarnation < present {
-            // The notice is about an earlier incarnation.
-            cx.turn().send(conn, Detection::Refute { peer, incarnation: present });
-            return;
-        }
-        match self.suspicions.get_mut(&peer) {
-            Some(suspicion) if suspicion.incarnation == incarnation => {
-                suspicion.add_witness(from, &cx.members);
-                cx.turn().send(conn, Detection::Witness { peer, incarnation });
-                self.check_consensus(cx, peer);
-            }
-            // The suspect may run in a later incarnation than the one that this peer suspects.
-            _ => {
-                let reason = Reason::Notice { conn, from, incarnation };
-                self.probes.start(cx, MemberId { peer, incarnation }, reason);
-            }
-        }
-    }
-
-    /// Answers a suspect notice about this peer. A new incarnation goes to all neighbours.
-    pub fn refute(cx: &mut Context, conn: Conn, has_raised: bool) {
-        let refute = Detection::Refute { peer: cx.me(), incarnation: cx.own.incarnation() };
-        if has_raised {
-            let links = cx.links();
-            cx.turn().send_many(links, refute.clone());
-        }
-        cx.turn().send(conn, refute);
-    }
-
     // News of members.
-
-    /// Notes that a member announced its leave. `given` defaults to the incarnation in the member
-    /// list.
-    pub fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
-        let known = || cx.members.get(&peer).map_or(0, |record| record.incarnation);
-        let incarnation = given.unwrap_or_else(known);
-        if self.departing.len() >= MAX_DEPARTURES {
-            self.departing.retain(|_, (_, since)| cx.now().since(*since) < DEPARTURE_KEPT);
-        }
-        let is_member = cx.members.alive(&peer).is_some();
-        if is_member || self.departing.len() < MAX_DEPARTURES {
-            self.departing.insert(peer, (incarnation, cx.now()));
-        }
-    }
 
     /// Watches a member as usual again, because this peer has reached it or it is gone.
     pub fn end_rest(&mut self, peer: &Addr) {
         self.rests.remove(peer);
-    }
-
-    /// Forgets that a peer announced its leave, because it is gone or back.
-    pub fn forget_departure(&mut self, peer: &Addr) {
-        self.departing.remove(peer);
-    }
-
-    /// Whether a member has announced its leave in its present incarnation, and the seeds may still
-    /// commit it.
-    pub fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
-        let known = cx.members.get(peer).map_or(0, |record| record.incarnation);
-        self.departing.get(peer).is_some_and(|(incarnation, since)| {
-            let is_recent = cx.now().since(*since) < DEPARTURE;
-            *incarnation >= known && (is_recent || waits_for_quorum(cx, *since))
-        })
-    }
-
-    /// Whether a member has announced its leave within the last minute, or since a quorum of seeds
-    /// was last connected.
-    pub fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
-        self.departing.get(peer).is_some_and(|(_, since)| {
-            cx.now().since(*since) < DEPARTURE_KEPT || waits_for_quorum(cx, *since)
-        })
     }
 
     /// Handles news that a member is dead or has left.
@@ -872,7 +442,8 @@ impl FailureDetector {
         if suspicion.incarnation >= incarnation {
             return;
         }
-        // If only this peer fails to reach the member, each new suspicion would make it register again.
+        // If only this peer fails to reach the member, each new suspicion would make it register
+        // again.
         let mut pause = FOLLOW_UP.first;
         if suspicion.is_contested && suspicion.witnesses.is_empty() {
             let (count, until) = self.rests.entry(peer).or_default();
@@ -922,46 +493,12 @@ fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
     suspicion.asked && cx.is_large() && !cx.peers_decide()
 }
 
-/// Whether this peer's own finding is enough when it has lost everybody. Seeds would check it. Without
-/// them silence is no evidence, because it is what a peer observes that is cut off. An open link is silent
-/// too. A named peer that has never been seen is in nobody's list as a running member.
+/// Whether this peer's own finding is enough when it has lost everybody. Seeds would check it.
+/// Without them silence is no evidence, because it is what a peer observes that is cut off. An open
+/// link is silent too. A named peer that has never been seen is in nobody's list as a running
+/// member.
 fn may_be_sole_witness(cx: &Context, peer: &Addr, suspicion: &Suspicion) -> bool {
     !cx.peers_decide() || suspicion.has_ended && cx.neighbours.is_empty() || !cx.has_seen(peer)
-}
-
-/// Whether a leave that was announced at this time may still wait for a quorum of seeds.
-fn waits_for_quorum(cx: &Context, announced: Time) -> bool {
-    match cx.own.seed_quorum() {
-        SeedQuorum::Missing => true,
-        SeedQuorum::Since(back) => announced < back && cx.now().since(back) < SEEDS_SEARCH,
-    }
-}
-
-/// Sends a suspect notice to the suspect itself: over the link, and over a new connection, because
-/// the link may be broken.
-fn notify_suspect(cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
-    if let Some(conn) = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn) {
-        cx.turn().send(conn, Detection::SuspectNotice { peer, incarnation });
-    }
-    let dial = Dial::Notice { to: peer, suspect: peer };
-    let is_sent = |session| matches!(session, Session::NoticeSent { to, suspect, .. } if to == peer && suspect == peer);
-    // One connection to the suspect at a time is enough, however many peers accuse it.
-    if !cx.connections.is_dialling(dial) && cx.connections.matching(is_sent).is_empty() {
-        cx.dial(peer, Purpose::Errand, dial);
-    }
-}
-
-/// Returns living members in random order: all in a small network, otherwise some. When thousands
-/// of members vanish, each of them causes a notice. A search through all members for each notice
-/// would take most of this peer's time.
-fn draw_members(cx: &mut Context) -> Vec<Addr> {
-    // The registry also holds past members, so sample all records to get every live member.
-    let is_small = cx.members.size() <= DRAWN_MEMBERS;
-    let many = if is_small { cx.members.len() } else { DRAWN_MEMBERS };
-    let drawn = sample(&mut cx.rng, cx.members.len(), many).into_iter();
-    let drawn = drawn.filter_map(|index| cx.members.nth(index));
-    let alive = drawn.filter(|(_, record)| record.status == Status::Alive);
-    alive.map(|(member, _)| *member).collect()
 }
 
 /// The text of a death report: the dead peer, the time, and the reporter.
@@ -978,9 +515,12 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::SmallRng;
 
+    use super::departures::{DEPARTURE, DEPARTURE_KEPT, MAX_DEPARTURES, SEEDS_SEARCH};
     use super::*;
     use crate::proto::machine::config::PeerConfig;
     use crate::proto::machine::network::Network;
+    use crate::proto::membership::registry::Status;
+    use crate::proto::peer::membership::own_state::SeedQuorum;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

@@ -1,0 +1,71 @@
+//! The members that have announced their leave.
+//!
+//! Such a member stops answering before the seeds have committed its leave. It must not be
+//! suspected in between.
+
+use std::time::Duration;
+
+use super::FailureDetector;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::time::Time;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::membership::own_state::SeedQuorum;
+
+/// Time for which a member that announced its leave is not suspected. With a quorum of seeds the
+/// leave is committed by then.
+pub(super) const DEPARTURE: Duration = Duration::from_secs(5);
+/// Time for which a member that announced its leave gets no requests.
+pub(super) const DEPARTURE_KEPT: Duration = Duration::from_secs(60);
+/// Grace period after a seed quorum is reachable again. It gives the seeds time to find members
+/// that left during the outage.
+pub(super) const SEEDS_SEARCH: Duration = Duration::from_secs(10);
+/// Maximum number of remembered leaves of peers that are not members. A malicious peer could
+/// announce any number under fake addresses.
+pub(super) const MAX_DEPARTURES: usize = 4_096;
+
+impl FailureDetector {
+    /// Notes that a member announced its leave. `given` defaults to the incarnation in the member
+    /// list.
+    pub fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
+        let known = || cx.members.get(&peer).map_or(0, |record| record.incarnation);
+        let incarnation = given.unwrap_or_else(known);
+        if self.departing.len() >= MAX_DEPARTURES {
+            self.departing.retain(|_, (_, since)| cx.now().since(*since) < DEPARTURE_KEPT);
+        }
+        let is_member = cx.members.alive(&peer).is_some();
+        if is_member || self.departing.len() < MAX_DEPARTURES {
+            self.departing.insert(peer, (incarnation, cx.now()));
+        }
+    }
+
+    /// Forgets that a peer announced its leave, because it is gone or back.
+    pub fn forget_departure(&mut self, peer: &Addr) {
+        self.departing.remove(peer);
+    }
+
+    /// Whether a member has announced its leave in its present incarnation, and the seeds may still
+    /// commit it.
+    pub fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
+        let known = cx.members.get(peer).map_or(0, |record| record.incarnation);
+        self.departing.get(peer).is_some_and(|(incarnation, since)| {
+            let is_recent = cx.now().since(*since) < DEPARTURE;
+            *incarnation >= known && (is_recent || waits_for_quorum(cx, *since))
+        })
+    }
+
+    /// Whether a member has announced its leave within the last minute, or since a quorum of seeds
+    /// was last connected.
+    pub fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
+        self.departing.get(peer).is_some_and(|(_, since)| {
+            cx.now().since(*since) < DEPARTURE_KEPT || waits_for_quorum(cx, *since)
+        })
+    }
+}
+
+/// Whether a leave that was announced at this time may still wait for a quorum of seeds.
+fn waits_for_quorum(cx: &Context, announced: Time) -> bool {
+    match cx.own.seed_quorum() {
+        SeedQuorum::Missing => true,
+        SeedQuorum::Since(back) => announced < back && cx.now().since(back) < SEEDS_SEARCH,
+    }
+}
