@@ -1,6 +1,6 @@
 //! The members that have announced their leave.
 //!
-//! Such a member stops answering before the seeds have committed its leave. It must not be
+//! Such a member may stop answering before the seeds have committed its leave. It must not be
 //! suspected in between.
 
 use std::time::Duration;
@@ -23,18 +23,47 @@ pub(super) const SEEDS_SEARCH: Duration = Duration::from_secs(10);
 /// announce any number under fake addresses.
 pub(super) const MAX_DEPARTURES: usize = 4_096;
 
+/// A leave that a peer has announced.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Departure {
+    /// The incarnation that leaves.
+    pub incarnation: Incarnation,
+    announced: Time,
+}
+
+impl Departure {
+    /// Whether the leave was announced less than `span` ago, or may still wait for a quorum of
+    /// seeds.
+    fn is_current(&self, cx: &Context, span: Duration) -> bool {
+        cx.now().since(self.announced) < span || self.waits_for_quorum(cx)
+    }
+
+    /// Whether the seeds may not have had the chance to commit the leave: their quorum is missing,
+    /// or has only just returned.
+    fn waits_for_quorum(&self, cx: &Context) -> bool {
+        match cx.own.seed_quorum() {
+            SeedQuorum::Missing => true,
+            SeedQuorum::Since(back) => self.announced < back && cx.now().since(back) < SEEDS_SEARCH,
+        }
+    }
+}
+
 impl FailureDetector {
     /// Notes that a member announced its leave. `given` defaults to the incarnation in the member
     /// list.
     pub fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
-        let known = || cx.members.get(&peer).map_or(0, |record| record.incarnation);
-        let incarnation = given.unwrap_or_else(known);
+        let incarnation = given.unwrap_or_else(|| listed_incarnation(cx, &peer));
+
+        // A full table first drops the old leaves.
         if self.departing.len() >= MAX_DEPARTURES {
-            self.departing.retain(|_, (_, since)| cx.now().since(*since) < DEPARTURE_KEPT);
+            self.departing
+                .retain(|_, departure| cx.now().since(departure.announced) < DEPARTURE_KEPT);
         }
+
+        // The limit is against fake addresses, so it does not apply to a member.
         let is_member = cx.members.alive(&peer).is_some();
         if is_member || self.departing.len() < MAX_DEPARTURES {
-            self.departing.insert(peer, (incarnation, cx.now()));
+            self.departing.insert(peer, Departure { incarnation, announced: cx.now() });
         }
     }
 
@@ -46,26 +75,18 @@ impl FailureDetector {
     /// Whether a member has announced its leave in its present incarnation, and the seeds may still
     /// commit it.
     pub fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
-        let known = cx.members.get(peer).map_or(0, |record| record.incarnation);
-        self.departing.get(peer).is_some_and(|(incarnation, since)| {
-            let is_recent = cx.now().since(*since) < DEPARTURE;
-            *incarnation >= known && (is_recent || waits_for_quorum(cx, *since))
-        })
+        let Some(departure) = self.departing.get(peer) else { return false };
+        departure.incarnation >= listed_incarnation(cx, peer) && departure.is_current(cx, DEPARTURE)
     }
 
     /// Whether a member has announced its leave within the last minute, or since a quorum of seeds
     /// was last connected.
     pub fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
-        self.departing.get(peer).is_some_and(|(_, since)| {
-            cx.now().since(*since) < DEPARTURE_KEPT || waits_for_quorum(cx, *since)
-        })
+        self.departing.get(peer).is_some_and(|departure| departure.is_current(cx, DEPARTURE_KEPT))
     }
 }
 
-/// Whether a leave that was announced at this time may still wait for a quorum of seeds.
-fn waits_for_quorum(cx: &Context, announced: Time) -> bool {
-    match cx.own.seed_quorum() {
-        SeedQuorum::Missing => true,
-        SeedQuorum::Since(back) => announced < back && cx.now().since(back) < SEEDS_SEARCH,
-    }
+/// The incarnation of a peer in the member list, or 0 if it has no record.
+fn listed_incarnation(cx: &Context, peer: &Addr) -> Incarnation {
+    cx.members.get(peer).map_or(0, |record| record.incarnation)
 }

@@ -1,4 +1,5 @@
-//! Answers a seed that asks whether this peer reaches a member. The result starts no suspicion here.
+//! Answers a seed that asks whether this peer reaches a member. The result starts no suspicion
+//! here.
 
 use std::time::Duration;
 
@@ -12,25 +13,30 @@ use crate::proto::peer::context::Context;
 /// Number of connections being opened at which a question is declined. Five seeds ask fewer.
 const MAX_DIALS: usize = 1_024;
 
-/// Handles a question that has arrived over the connection `seed`.
+/// Handles a seed's question whether this peer reaches `peer`. Answers over the connection `seed`:
+/// at once, or after a probe with the time limit `within`.
 pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
+    // A neighbour's recent message makes a probe needless.
     let recently = cx.config.detection.suspect_timeout / 2;
-    let sighting = match cx.neighbours.get(&peer) {
-        Some(neighbour) if cx.now().since(neighbour.heard) < recently => Sighting::Reached,
-        _ if cx.members.alive(&peer).is_none() || cx.connections.dialled() >= MAX_DIALS => {
-            Sighting::Unknown
-        }
-        _ => {
-            let dial = Dial::Inquiry { peer, seed };
-            let within = within.min(MAX_SHORT_SESSION) + cx.limits.allowance(&peer);
-            cx.dial_within(peer, Purpose::Probe, dial, within);
-            return;
-        }
-    };
-    cx.turn().send(seed, Inquiry::Answer { peer, sighting });
+    let is_link_active =
+        cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.heard) < recently);
+    if is_link_active {
+        cx.turn().send(seed, Inquiry::Answer { peer, sighting: Sighting::Reached });
+        return;
+    }
+
+    let is_member = cx.members.alive(&peer).is_some();
+    if !is_member || cx.connections.dialled() >= MAX_DIALS {
+        cx.turn().send(seed, Inquiry::Answer { peer, sighting: Sighting::Unknown });
+        return;
+    }
+
+    // The allowance is for the distance between this peer and the member.
+    let within = within.min(MAX_SHORT_SESSION) + cx.limits.allowance(&peer);
+    cx.dial_within(peer, Purpose::Probe, Dial::Inquiry { peer, seed }, within);
 }
 
-/// Sends the result of the probe.
+/// Sends the seed the result of the probe that it has requested, if it is still connected.
 pub fn probe_ended(cx: &mut Context, seed: Conn, peer: Addr, result: &OpenResult) {
     let sighting = match result {
         Ok(_) => Sighting::Reached,

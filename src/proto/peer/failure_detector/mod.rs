@@ -16,6 +16,9 @@
 //!
 //! A peer never suspects a member only because another peer does. And only the suspect itself can
 //! end a suspicion, over a connection that was opened to its own address.
+//!
+//! `watch` has the first step, `notices` the next two, and this file the last two. `departures`
+//! keeps members that leave from being suspected, and `inquiries` probes a member for a seed.
 
 mod departures;
 pub(super) mod inquiries;
@@ -26,6 +29,7 @@ mod watch;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::departures::Departure;
 use self::probes::{Finding, Probes, Reason};
 use super::connections::Session;
 use super::context::Context;
@@ -60,15 +64,17 @@ const MAX_UNREGISTERED_WITNESSES: usize = 64;
 struct Suspicion {
     incarnation: Incarnation,
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
-    hard: bool,
+    is_hard: bool,
     /// Whether more than silence speaks for the death: a refusal, or the end of the link with the
     /// only other member. Its address may vanish with it, as that of a container does.
     has_ended: bool,
     /// Whether this peer probed only because of a notice.
-    asked: bool,
+    is_asked: bool,
+    /// The other peers that have probed the member without an answer.
     witnesses: SortedSet<Addr>,
     /// The `Dead Node:` text of the report, once this peer has reported the death.
     reported: Option<String>,
+    /// Number of follow-ups so far. Each probes the suspect again.
     follow_ups: u32,
     /// When another peer reported a later incarnation, and the suspicion was moved to that one.
     renewed: Option<Time>,
@@ -77,14 +83,13 @@ struct Suspicion {
 }
 
 impl Suspicion {
-    fn new(incarnation: Incarnation, hard: bool, asked: bool) -> Self {
-        let witnesses = SortedSet::new();
+    fn new(incarnation: Incarnation, is_hard: bool, is_asked: bool) -> Self {
         Self {
             incarnation,
-            hard,
-            has_ended: hard,
-            asked,
-            witnesses,
+            is_hard,
+            has_ended: is_hard,
+            is_asked,
+            witnesses: SortedSet::new(),
             reported: None,
             follow_ups: 0,
             renewed: None,
@@ -92,10 +97,11 @@ impl Suspicion {
         }
     }
 
+    /// Adds a witness. Only the number of witnesses that are no members is limited.
     fn add_witness(&mut self, witness: Addr, members: &Registry) {
-        let is_member = |peer: &Addr| members.alive(peer).is_some();
-        let unregistered = || self.witnesses.iter().filter(|peer| !is_member(peer)).count();
-        if is_member(&witness) || unregistered() < MAX_UNREGISTERED_WITNESSES {
+        let is_member = members.alive(&witness).is_some();
+        let unregistered = self.witnesses.iter().filter(|peer| members.alive(peer).is_none());
+        if is_member || unregistered.count() < MAX_UNREGISTERED_WITNESSES {
             self.witnesses.insert(witness);
         }
     }
@@ -105,6 +111,15 @@ impl Suspicion {
         self.follow_ups += 1;
         FOLLOW_UP.after(self.follow_ups)
     }
+}
+
+/// A pause in the suspicions of a member that only this peer does not reach.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rest {
+    /// Number of rests so far. Each is twice as long as the one before.
+    count: u32,
+    /// The end of the last rest.
+    until: Time,
 }
 
 /// The timers of this part. Timers that are due at the same time fire in this order.
@@ -121,11 +136,10 @@ enum Timer {
 pub(super) struct FailureDetector {
     probes: Probes,
     suspicions: SortedMap<Addr, Suspicion>,
-    /// Members that only this peer does not reach: the number of rests so far, and the end of the
-    /// last.
-    rests: SortedMap<Addr, (u32, Time)>,
-    /// Members that announced their leave: in which incarnation, and when.
-    departing: SortedMap<Addr, (Incarnation, Time)>,
+    /// Members that only this peer does not reach.
+    rests: SortedMap<Addr, Rest>,
+    /// Members that announced their leave.
+    departing: SortedMap<Addr, Departure>,
     /// Peers that were found dead before a record of their registration arrived.
     unregistered_dead: SortedSet<Addr>,
     /// Configured peers that have never been seen, and when the wait for each began. They get one
@@ -180,28 +194,32 @@ impl FailureDetector {
 
     // Suspicions.
 
-    /// Starts a suspicion based on this peer's own finding. Returns false if `peer` is already
-    /// suspected or cannot be.
+    /// Starts a suspicion based on this peer's own finding that a member does not answer.
+    ///
+    /// Returns whether a new suspicion has begun. None begins if `peer` is suspected already, or if
+    /// the finding has another explanation than the death of a member.
     fn suspect(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
         finding: Finding,
     ) -> bool {
-        let Finding { hard, is_link_lost, asked, own, reason } = finding;
+        // A further finding only strengthens an open suspicion.
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
-            suspicion.has_ended |= hard;
-            if suspicion.asked && own {
+            suspicion.has_ended |= finding.is_hard;
+            if suspicion.is_asked && finding.has_own_reason {
                 // This peer now has its own reason for the suspicion, so follow up sooner.
-                suspicion.asked = false;
+                suspicion.is_asked = false;
                 self.timers.set_earlier(Timer::Suspicion(peer), cx.now() + FOLLOW_UP.first);
             }
             return false;
         }
+
         if self.suspicions.len() >= MAX_SUSPICIONS {
             cx.turn().over_limit(Limit::Suspicions, Some(peer));
             return false;
         }
+
         if cx.members.moved_to(&peer).is_some() {
             // The member has come back at another address, and the seeds are about to retire the
             // old one.
@@ -215,37 +233,67 @@ impl FailureDetector {
             cx.report(PeerEvent::Unreachable(peer));
             return false;
         };
-        // A member may be out of descriptors, or behind a firewall that passes only open
-        // connections.
-        let recently = cx.config.detection.suspect_timeout / 2;
-        let is_heard =
-            cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.heard) < recently);
-        let rests = self.rests.get(&peer).is_some_and(|(_, until)| cx.now() < *until);
-        if self.is_departing(cx, &peer) || is_heard || rests && !asked {
+
+        if self.is_excused(cx, &peer, finding) {
             return false;
         }
         if let Some(until) = self.may_start_until(cx, &peer, record) {
-            // It was only named in the settings, and may not listen yet.
+            // The peer was only named in the settings, and may not listen yet.
             self.probes.repeat_at(peer, until);
             return false;
         }
-        let present = record.incarnation;
-        if present > incarnation && hard {
+
+        let present = MemberId { peer, incarnation: record.incarnation };
+        if present.incarnation > incarnation && finding.is_hard {
             // An earlier incarnation was found dead. The present one gets its own probe.
-            self.probes.start(cx, MemberId { peer, incarnation: present }, Reason::Drawn);
+            self.probes.start(cx, present, Reason::Drawn);
             return false;
         }
-        let has_ended = hard || is_link_lost && cx.members.size() <= 2;
-        let suspicion = Suspicion { has_ended, ..Suspicion::new(present, hard, asked) };
+
+        self.begin_suspicion(cx, present, finding);
+        true
+    }
+
+    /// Whether a member that does not answer is still no suspect: it leaves, its link shows that it
+    /// runs, or its suspicions rest.
+    fn is_excused(&self, cx: &Context, peer: &Addr, finding: Finding) -> bool {
+        // A member may be out of descriptors, or behind a firewall that passes only open
+        // connections. A probe fails then, although its messages still arrive.
+        let recently = cx.config.detection.suspect_timeout / 2;
+        let is_link_active =
+            cx.neighbours.get(peer).is_some_and(|link| cx.now().since(link.heard) < recently);
+
+        // A rest assumes that only this peer fails to reach the member. A notice shows otherwise.
+        let is_resting = self.rests.get(peer).is_some_and(|rest| cx.now() < rest.until);
+
+        self.is_departing(cx, peer) || is_link_active || (is_resting && !finding.is_asked)
+    }
+
+    /// Records and logs a new suspicion, and schedules its first follow-up.
+    fn begin_suspicion(
+        &mut self,
+        cx: &mut Context,
+        MemberId { peer, incarnation }: MemberId,
+        finding: Finding,
+    ) {
+        let Finding { is_hard, is_link_lost, is_asked, reason, .. } = finding;
+        let has_lost_last_member = is_link_lost && cx.members.size() <= 2;
+        let has_ended = is_hard || has_lost_last_member;
+        let suspicion = Suspicion { has_ended, ..Suspicion::new(incarnation, is_hard, is_asked) };
+
+        // If the sender of a notice pursues the suspicion, this peer is only the fallback.
         let pause = if is_followed_by_others(cx, &suspicion) {
             cx.jitter(FOLLOW_UP_FOR_OTHERS)
         } else {
             FOLLOW_UP.first
         };
         self.suspicions.insert(peer, suspicion);
-        let is_near = !asked || !cx.is_large();
-        cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_near));
+
+        // In a large network, a peer that is only a witness logs at debug level.
+        let is_involved = !is_asked || !cx.is_large();
+        cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_involved));
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
+
         // Suspects cannot be witnesses. If the new suspect was the last possible witness, other
         // suspicions can now be reported without one, so recheck them. Skip that while witnesses
         // certainly remain, or a mass failure would take quadratic time.
@@ -253,9 +301,9 @@ impl FailureDetector {
         if cx.members.size() <= cannot_witness {
             self.check_all(cx);
         }
-        true
     }
 
+    /// Remembers a peer that has no record yet, so that it is probed when its record arrives.
     fn add_unregistered_dead(&mut self, peer: Addr) {
         if self.unregistered_dead.len() < MAX_SUSPICIONS {
             self.unregistered_dead.insert(peer);
@@ -267,10 +315,11 @@ impl FailureDetector {
         self.expected.entry(peer).or_insert(now);
     }
 
-    /// Forgets expected peers that have started or are no longer members.
+    /// Forgets expected peers that have started or are no longer members. A peer that has never
+    /// been seen has incarnation 0.
     pub fn forget_started(&mut self, members: &Registry) {
-        let is_expected = |peer: &Addr| members.alive(peer).is_some_and(|r| r.incarnation == 0);
-        self.expected.retain(|peer, _| is_expected(peer));
+        self.expected
+            .retain(|peer, _| members.alive(peer).is_some_and(|record| record.incarnation == 0));
     }
 
     /// End of the startup grace period of a peer that has never been seen. None if there is no such
@@ -280,17 +329,18 @@ impl FailureDetector {
         (record.incarnation == 0 && cx.now() < until).then_some(until)
     }
 
-    /// Ends a suspicion, because the member is alive.
+    /// Ends a suspicion, because the member is alive. `by` is the peer that has shown that.
     pub fn refuted(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
         by: Addr,
     ) {
-        let asked = self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.asked);
+        let is_asked = self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.is_asked);
         if self.forget(&peer) {
-            let is_near = !asked || !cx.is_large();
-            cx.turn().log(Event::SuspicionRefuted { peer, by }.aside_unless(is_near));
+            // The line has the same level as that of the suspicion.
+            let is_involved = !is_asked || !cx.is_large();
+            cx.turn().log(Event::SuspicionRefuted { peer, by }.aside_unless(is_involved));
             cx.report(PeerEvent::Refuted(MemberId { peer, incarnation }));
         }
     }
@@ -316,23 +366,26 @@ impl FailureDetector {
         }
     }
 
-    /// Reports a death once another peer has witnessed it, or if no other peer is left that could.
+    /// Reports the death of a suspect once another peer has witnessed it, or if no other peer is
+    /// left that could. It does so once for each suspicion, and `follow_up` repeats the report.
     fn check_consensus(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
+
         // The sender of a notice reports the death. This peer reports it as well if the seeds have
         // not decided by the first follow-up.
         let is_for_others = suspicion.follow_ups == 0 && is_followed_by_others(cx, suspicion);
         if suspicion.reported.is_some() || is_for_others {
             return;
         }
-        let Some(witnesses) = self.enough_witnesses(cx, &peer, suspicion) else {
-            return;
-        };
-        let (votes, incarnation) = (witnesses.len(), suspicion.incarnation);
+
+        let Some(witnesses) = self.enough_witnesses(cx, &peer, suspicion) else { return };
+        let witness_count = witnesses.len();
+        let incarnation = suspicion.incarnation;
         if cx.members.alive(&peer).is_none_or(|record| record.incarnation > incarnation) {
             // The death is already decided, or the suspicion was about another incarnation.
             return;
         }
+
         if witnesses.is_empty() {
             let reason = "no other peer is left that could witness it".to_owned();
             let keys = vec![("peer", peer.to_string()), ("reason", reason)];
@@ -340,16 +393,20 @@ impl FailureDetector {
         } else {
             cx.turn().log(Event::PeerLevelConsensus { peer, witnesses });
         }
+
+        // The suspicion keeps the text, so that a follow-up can send the same report again.
         let text = dead_node_text(cx.now(), &peer, &cx.me());
         cx.turn().log(Event::DeadNodeMessage { text: text.clone() });
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
             suspicion.reported = Some(text.clone());
         }
+
+        // Seeds probe the member themselves and vote. Without seeds the death is decided now.
         let member = MemberId { peer, incarnation };
         if cx.seeds_decide() {
             cx.report(PeerEvent::DeathWitnessed { member, text });
         } else if cx.peers_decide() {
-            cx.report(PeerEvent::DeathAgreed { member, witnesses: votes });
+            cx.report(PeerEvent::DeathAgreed { member, witnesses: witness_count });
         }
     }
 
@@ -362,45 +419,53 @@ impl FailureDetector {
         peer: &Addr,
         suspicion: &Suspicion,
     ) -> Option<Vec<Addr>> {
-        let is_peer = |other: &Addr| cx.has_peer(other);
-        let witnesses: Vec<Addr> = suspicion.witnesses.iter().copied().filter(is_peer).collect();
-        let others = || {
-            let members = cx.members.members().map(|(other, _)| other);
-            members.chain(cx.neighbours.keys()).any(|other| self.could_witness(cx, other, peer))
-        };
-        (!witnesses.is_empty() || !others() && may_be_sole_witness(cx, peer, suspicion))
-            .then_some(witnesses)
+        // A witness counts only while it is a member or a neighbour.
+        let witnesses: Vec<Addr> =
+            suspicion.witnesses.iter().copied().filter(|other| cx.has_peer(other)).collect();
+        if !witnesses.is_empty() {
+            return Some(witnesses);
+        }
+
+        let members = cx.members.members().map(|(other, _)| other);
+        let has_candidate =
+            members.chain(cx.neighbours.keys()).any(|other| self.could_witness(cx, other, peer));
+        let is_sole_witness = !has_candidate && may_be_sole_witness(cx, peer, suspicion);
+        is_sole_witness.then_some(witnesses)
     }
 
     /// Follows up a suspicion that is neither confirmed nor refuted: probes the suspect again, and
     /// sends the notices or the report again.
     fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
+        // The connections of the last notices are still open if they have brought no answer.
         let is_notice =
             |session| matches!(session, Session::NoticeSent { suspect, .. } if suspect == peer);
         for conn in cx.connections.matching(is_notice) {
             cx.connections.remove(conn);
             cx.turn().close(conn);
         }
+
         let Some(suspicion) = self.suspicions.get_mut(&peer) else { return };
         let pause = suspicion.follow_up();
-        let (incarnation, reported) = (suspicion.incarnation, suspicion.reported.clone());
+        let member = MemberId { peer, incarnation: suspicion.incarnation };
+        let reported = suspicion.reported.clone();
+
         // If another peer's notice caused this suspicion, send no notices in the first follow-up.
         // Otherwise, in a partition, every peer would soon probe every peer on the other side. That
         // notice's sender is already a witness, so the death can be reported if the next probe
         // fails.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
+
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
-        self.probes.start(cx, MemberId { peer, incarnation }, Reason::Suspected);
-        match reported {
-            Some(text) if cx.seeds_decide() => {
-                cx.report(PeerEvent::DeathWitnessed {
-                    member: MemberId { peer, incarnation },
-                    text,
-                });
+        self.probes.start(cx, member, Reason::Suspected);
+
+        // A reported death waits for the vote of the seeds. Any other suspicion waits for a
+        // witness.
+        if let Some(text) = reported {
+            if cx.seeds_decide() {
+                cx.report(PeerEvent::DeathWitnessed { member, text });
             }
-            Some(_) => {}
-            None if sends_notices => self.send_notices(cx, peer),
-            None => {}
+        } else if sends_notices {
+            self.send_notices(cx, peer);
         }
     }
 
@@ -417,7 +482,9 @@ impl FailureDetector {
         self.end_rest(peer);
         self.probes.settle(peer);
         self.unregistered_dead.remove(peer);
-        if self.suspicions.get(peer).is_some_and(|s| s.incarnation <= incarnation) {
+
+        // The suspicion of a later incarnation stays.
+        if self.suspicions.get(peer).is_some_and(|suspicion| suspicion.incarnation <= incarnation) {
             self.forget(peer);
         }
     }
@@ -430,39 +497,48 @@ impl FailureDetector {
         self.forget_departure(peer);
     }
 
-    /// Handles a record that shows a member alive in this incarnation.
-    pub fn member_renewed(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
+    /// Handles a record that shows a member alive in this incarnation. The record outdates what
+    /// this peer knows of earlier incarnations: an announced leave, and a suspicion.
+    pub fn member_renewed(&mut self, cx: &mut Context, member: MemberId) {
+        let MemberId { peer, incarnation } = member;
+
+        // The peer was found dead before it had a record. Now it can be suspected, so probe it.
         if self.unregistered_dead.remove(&peer) {
-            self.probes.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
+            self.probes.start(cx, member, Reason::LinkLost);
         }
-        if self.departing.get(&peer).is_some_and(|(departed, _)| *departed < incarnation) {
+        if self.departing.get(&peer).is_some_and(|departure| departure.incarnation < incarnation) {
             self.departing.remove(&peer);
         }
+
         let Some(suspicion) = self.suspicions.get_mut(&peer) else { return };
         if suspicion.incarnation >= incarnation {
             return;
         }
+
         // If only this peer fails to reach the member, each new suspicion would make it register
-        // again.
+        // again. So the suspicions of that member rest, and longer each time.
         let mut pause = FOLLOW_UP.first;
-        if suspicion.is_contested && suspicion.witnesses.is_empty() {
-            let (count, until) = self.rests.entry(peer).or_default();
+        let is_reached_by_others = suspicion.is_contested && suspicion.witnesses.is_empty();
+        if is_reached_by_others {
+            let rest = self.rests.entry(peer).or_default();
             let first = cx.config.detection.suspect_timeout * 2;
-            pause = Backoff { first, longest: MAX_REST }.after(*count);
-            (*count, *until) = (count.saturating_add(1), cx.now() + pause);
+            pause = Backoff { first, longest: MAX_REST }.after(rest.count);
+            rest.count = rest.count.saturating_add(1);
+            rest.until = cx.now() + pause;
         }
+
         if !cx.peers_decide() {
             // A quorum of seeds has the member in a later incarnation than the suspected one.
-            self.refuted(cx, MemberId { peer, incarnation }, peer);
+            self.refuted(cx, member, peer);
             return;
         }
+
         // A single peer reports the later incarnation, and may be wrong, so the suspicion stays
         // until the suspect itself answers. Witnesses of the earlier incarnation no longer count.
-        let (hard, asked) = (suspicion.hard, suspicion.asked);
-        *suspicion = Suspicion::new(incarnation, hard, asked);
+        *suspicion = Suspicion::new(incarnation, suspicion.is_hard, suspicion.is_asked);
         suspicion.renewed = Some(cx.now());
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
-        self.probes.start(cx, MemberId { peer, incarnation }, Reason::Suspected);
+        self.probes.start(cx, member, Reason::Suspected);
     }
 
     /// Whether the suspicion of `peer` was moved to a later incarnation within the last suspect
@@ -476,29 +552,39 @@ impl FailureDetector {
     /// Logs a death that the seeds have committed. Uses debug level unless this peer was the dead
     /// peer's neighbour or helped to detect the death.
     pub fn log_death(&self, cx: &mut Context, seed: Addr, peer: Addr, record: &Record) {
-        let suspected = self.suspicions.get(&peer);
-        let suspected = suspected.filter(|s| s.incarnation <= record.incarnation);
-        let is_own = |s: &Suspicion| !s.asked || s.reported.is_some() || !cx.is_large();
-        let is_near = suspected.is_some_and(is_own) || cx.neighbours.contains_key(&peer);
-        let (votes, of) = (record.voters.len(), cx.config.network.seeds().len());
-        cx.turn().log(
-            Event::DeadNodeConfirmed { peer, seed: Some(seed), votes, of }.aside_unless(is_near),
-        );
+        let has_detected = self.suspicions.get(&peer).is_some_and(|suspicion| {
+            // In a large network it does not count if this peer was only a witness.
+            let is_only_witness = suspicion.is_asked && suspicion.reported.is_none();
+            suspicion.incarnation <= record.incarnation && !(is_only_witness && cx.is_large())
+        });
+        let is_neighbour = cx.neighbours.contains_key(&peer);
+
+        let votes = record.voters.len();
+        let seed_count = cx.config.network.seeds().len();
+        let event = Event::DeadNodeConfirmed { peer, seed: Some(seed), votes, of: seed_count };
+        cx.turn().log(event.aside_unless(has_detected || is_neighbour));
     }
 }
 
 /// Whether other peers pursue this suspicion, because this peer was only asked to be a witness.
 /// In a small network, and without seeds, every peer pursues each suspicion.
 fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
-    suspicion.asked && cx.is_large() && !cx.peers_decide()
+    suspicion.is_asked && cx.is_large() && !cx.peers_decide()
 }
 
-/// Whether this peer's own finding is enough when it has lost everybody. Seeds would check it.
-/// Without them silence is no evidence, because it is what a peer observes that is cut off. An open
-/// link is silent too. A named peer that has never been seen is in nobody's list as a running
-/// member.
+/// Whether this peer may report a death by its own finding, when no possible witness is left.
 fn may_be_sole_witness(cx: &Context, peer: &Addr, suspicion: &Suspicion) -> bool {
-    !cx.peers_decide() || suspicion.has_ended && cx.neighbours.is_empty() || !cx.has_seen(peer)
+    // Seeds would check the report.
+    if !cx.peers_decide() {
+        return true;
+    }
+
+    // Without seeds, silence is no evidence, because it is what a peer observes that is cut off. An
+    // open link is silent too.
+    let has_evidence = suspicion.has_ended && cx.neighbours.is_empty();
+
+    // A named peer that has never been seen is in nobody's list as a running member.
+    has_evidence || !cx.has_seen(peer)
 }
 
 /// The text of a death report: the dead peer, the time, and the reporter.

@@ -8,7 +8,7 @@ use super::probes::{Probe, Reason};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::{Conn, OpenResult, Remote};
-use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::registry::Status;
 use crate::proto::message::{Detection, Purpose};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::{Context, sample};
@@ -32,37 +32,48 @@ const NOTICE_LINES_A_MINUTE: u32 = 1_000;
 impl FailureDetector {
     // Notices of this peer.
 
-    /// Sends suspect notices to neighbours, to the suspect, and to a few random members.
+    /// Looks for a witness of the suspicion of `peer`: sends suspect notices to neighbours, to the
+    /// suspect, and to a few random members.
+    ///
+    /// Hub and full overlays send no notices. Without seeds, a death that this peer has reported is
+    /// decided, and needs no further witness.
     pub(super) fn send_notices(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
         let is_decided = suspicion.reported.is_some() && cx.peers_decide();
         if !cx.is_scale_free() || is_decided {
             return;
         }
-        let (incarnation, is_large) = (suspicion.incarnation, cx.is_large());
-        let others = cx.neighbours.iter().filter(|(other, _)| **other != peer);
-        let mut conns: Vec<Conn> = others.map(|(_, neighbour)| neighbour.conn).collect();
+        let incarnation = suspicion.incarnation;
+        let is_large = cx.is_large();
+
+        // One witness is enough, so in a large network only a few neighbours get the notice.
+        let other_neighbours = cx.neighbours.iter().filter(|(other, _)| **other != peer);
+        let mut conns: Vec<Conn> = other_neighbours.map(|(_, neighbour)| neighbour.conn).collect();
         if is_large {
-            let some = sample(&mut cx.rng, conns.len(), NOTICED_NEIGHBOURS).into_iter();
-            conns = some.filter_map(|index| conns.get(index).copied()).collect();
+            let drawn = sample(&mut cx.rng, conns.len(), NOTICED_NEIGHBOURS);
+            conns = drawn.into_iter().filter_map(|index| conns.get(index).copied()).collect();
         }
         cx.turn().send_many(conns, Detection::SuspectNotice { peer, incarnation });
-        if !suspicion.hard {
+
+        // A suspect that was only silent may still run, and can then refute the suspicion.
+        if !suspicion.is_hard {
             notify_suspect(cx, MemberId { peer, incarnation });
         }
+
+        // Random members get the notice over new connections, in `notice_dial_ended`.
         let wanted = if is_large { NOTICED_MEMBERS_IF_LARGE } else { NOTICED_MEMBERS_IF_SMALL };
-        let members = draw_members(cx).into_iter();
-        let chosen = members.filter(|other| {
+        let candidates = draw_members(cx).into_iter().filter(|other| {
             self.could_witness(cx, other, &peer)
                 && !cx.neighbours.contains_key(other)
                 && !suspicion.witnesses.contains(other)
         });
-        for other in chosen.take(wanted).collect::<Vec<_>>() {
-            let dial = Dial::Notice { to: other, suspect: peer };
-            cx.dial(other, Purpose::Errand, dial);
+        let chosen: Vec<Addr> = candidates.take(wanted).collect();
+        for other in chosen {
+            cx.dial(other, Purpose::Errand, Dial::Notice { to: other, suspect: peer });
         }
     }
 
+    /// Whether `other` is a third peer that can be expected to answer a notice about `suspect`.
     pub(super) fn could_witness(&self, cx: &Context, other: &Addr, suspect: &Addr) -> bool {
         other != suspect
             && *other != cx.me()
@@ -70,7 +81,8 @@ impl FailureDetector {
             && !self.has_announced_leave(cx, other)
     }
 
-    /// Handles the result of dialling a peer to send a suspect notice.
+    /// Handles the result of dialling the peer `to` for a notice about `suspect`, and sends the
+    /// notice. The receiver is a possible witness, or the suspect itself.
     pub fn notice_dial_ended(
         &mut self,
         cx: &mut Context,
@@ -79,125 +91,148 @@ impl FailureDetector {
         suspect: Addr,
         result: OpenResult,
     ) {
-        match result {
-            Ok(welcome) => {
-                // A suspect that answers still gets the notice. Other peers suspect it too, and
-                // only the suspect can refute that to all.
-                let incarnation = match self.suspicions.get(&suspect) {
-                    Some(suspicion) => suspicion.incarnation,
-                    None if to == suspect => welcome.incarnation,
-                    None => return cx.turn().close(conn),
-                };
-                let since = cx.now();
-                cx.connections.insert_short(
-                    since,
-                    conn,
-                    Session::NoticeSent { to, suspect, since },
-                );
-                cx.turn().send(conn, Detection::SuspectNotice { peer: suspect, incarnation });
-                if to == suspect && self.is_suspected(&suspect) {
-                    self.refuted(
-                        cx,
-                        MemberId { peer: suspect, incarnation: welcome.incarnation },
-                        suspect,
-                    );
+        let is_to_suspect = to == suspect;
+        let welcome = match result {
+            Ok(welcome) => welcome,
+            Err(error) => {
+                // A witness that cannot be reached may have died too, so it gets a probe.
+                if !is_to_suspect && !cx.proves_nothing(&to, &error) {
+                    self.not_linked(cx, to);
                 }
+                return;
             }
-            Err(error) if to == suspect || cx.proves_nothing(&to, &error) => {}
-            Err(_) => self.not_linked(cx, to),
+        };
+
+        let incarnation = match self.suspicions.get(&suspect) {
+            Some(suspicion) => suspicion.incarnation,
+            // A suspect that answers still gets the notice. Other peers suspect it too, and
+            // only the suspect can refute that to all.
+            None if is_to_suspect => welcome.incarnation,
+            // The suspicion has ended during the dial, so no witness is needed.
+            None => return cx.turn().close(conn),
+        };
+        let since = cx.now();
+        cx.connections.insert_short(since, conn, Session::NoticeSent { to, suspect, since });
+        cx.turn().send(conn, Detection::SuspectNotice { peer: suspect, incarnation });
+
+        // The handshake has shown that the suspect runs.
+        if is_to_suspect && self.is_suspected(&suspect) {
+            let member = MemberId { peer: suspect, incarnation: welcome.incarnation };
+            self.refuted(cx, member, suspect);
         }
     }
 
     // Messages of other peers.
 
-    /// Handles a message about a suspect.
-    pub fn received(
-        &mut self,
-        cx: &mut Context,
-        Remote { conn, addr: from }: Remote,
-        message: Detection,
-    ) {
+    /// Handles a message about a suspect: another peer's notice, or the answer to a notice of this
+    /// peer.
+    pub fn received(&mut self, cx: &mut Context, sender: Remote, message: Detection) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
-                let is_valid = from != peer && cx.has_peer(&from);
+                let is_valid = may_accuse(cx, sender.addr, peer);
                 if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
-                    cx.turn().log(Event::SuspectNotice { peer, from });
+                    cx.turn().log(Event::SuspectNotice { peer, from: sender.addr });
                 }
-                self.check_report(cx, Remote { conn, addr: from }, MemberId { peer, incarnation });
+                self.check_report(cx, sender, MemberId { peer, incarnation });
                 return;
             }
             Detection::Witness { peer, incarnation } => {
-                if cx.has_peer(&from)
-                    && from != peer
-                    && let Some(suspicion) = self.suspicions.get_mut(&peer)
-                    && suspicion.incarnation == incarnation
-                {
-                    suspicion.add_witness(from, &cx.members);
-                    self.check_consensus(cx, peer);
-                }
+                self.witness_received(cx, sender.addr, MemberId { peer, incarnation });
             }
             Detection::Refute { peer, incarnation } => {
-                // Only a connection that was opened to the suspect's own address is certain to lead
-                // to the suspect.
-                let is_suspect_itself = matches!(
-                    cx.connections.get(conn),
-                    Some(Session::NoticeSent { to, suspect, .. }) if to == peer && suspect == peer
-                );
-                if is_suspect_itself {
-                    self.refuted(cx, MemberId { peer, incarnation }, from);
-                } else if let Some(suspicion) = self.suspicions.get_mut(&peer) {
-                    suspicion.is_contested = true;
-                    // A third party's refutation only triggers a probe. So a lying peer can neither
-                    // cause nor clear a suspicion.
-                    let suspect = MemberId { peer, incarnation: suspicion.incarnation };
-                    self.probes.start(cx, suspect, Reason::Suspected);
-                }
+                self.refutation_received(cx, sender, MemberId { peer, incarnation });
             }
         }
-        if matches!(cx.connections.get(conn), Some(Session::NoticeSent { .. })) {
-            cx.connections.remove(conn);
-            cx.turn().close(conn);
+
+        // A connection that was opened for one notice ends with the answer.
+        if matches!(cx.connections.get(sender.conn), Some(Session::NoticeSent { .. })) {
+            cx.connections.remove(sender.conn);
+            cx.turn().close(sender.conn);
         }
     }
 
-    /// Handles a suspect notice or the record of a death: probes the suspect, or answers at once if
-    /// this peer has the result already.
+    /// Counts a peer as a witness, if this peer suspects the same incarnation of the member.
+    fn witness_received(&mut self, cx: &mut Context, witness: Addr, suspect: MemberId) {
+        if may_accuse(cx, witness, suspect.peer)
+            && let Some(suspicion) = self.suspicions.get_mut(&suspect.peer)
+            && suspicion.incarnation == suspect.incarnation
+        {
+            suspicion.add_witness(witness, &cx.members);
+            self.check_consensus(cx, suspect.peer);
+        }
+    }
+
+    /// Handles a report that a suspect runs. Only the suspect's own report ends the suspicion.
+    fn refutation_received(&mut self, cx: &mut Context, sender: Remote, member: MemberId) {
+        let peer = member.peer;
+
+        // Only a connection that was opened to the suspect's own address is certain to lead
+        // to the suspect.
+        if cx
+            .connections
+            .get(sender.conn)
+            .is_some_and(|session| is_notice_to_suspect(session, peer))
+        {
+            self.refuted(cx, member, sender.addr);
+            return;
+        }
+
+        // A third party's refutation only triggers a probe. So a lying peer can neither
+        // cause nor clear a suspicion.
+        if let Some(suspicion) = self.suspicions.get_mut(&peer) {
+            suspicion.is_contested = true;
+            let suspect = MemberId { peer, incarnation: suspicion.incarnation };
+            self.probes.start(cx, suspect, Reason::Suspected);
+        }
+    }
+
+    /// Handles another peer's claim that a member is dead: a suspect notice, or the record of a
+    /// death. This peer does not take the claim over. It probes the suspect, or answers at once if
+    /// it has the result already.
     pub fn check_report(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
         MemberId { peer, incarnation }: MemberId,
     ) {
-        let is_valid = from != peer && cx.has_peer(&from);
+        // If this peer is the suspect itself, its lifecycle decides on the defence.
+        let is_valid = may_accuse(cx, from, peer);
         if peer == cx.me() {
             let by = is_valid.then_some(from);
             cx.report(PeerEvent::Accused { conn, by, incarnation });
             return;
         }
-        let known = cx.members.get(&peer);
-        let is_dead =
-            |record: &Record| record.status == Status::Dead && record.incarnation >= incarnation;
-        if cx.peers_decide() && known.is_some_and(is_dead) {
+
+        let record = cx.members.get(&peer);
+        let is_listed_dead = record.is_some_and(|record| {
+            record.status == Status::Dead && record.incarnation >= incarnation
+        });
+        if cx.peers_decide() && is_listed_dead {
             // This peer has probed the suspect before, and the death has since been recorded.
             cx.turn().send(conn, Detection::Witness { peer, incarnation });
             return;
         }
+
         if !is_valid || cx.members.alive(&peer).is_none() || cx.own.is_leaving() {
             return;
         }
-        let present = known.map_or(0, |record| record.incarnation);
+
+        let present = record.map_or(0, |record| record.incarnation);
         if incarnation < present {
             // The notice is about an earlier incarnation.
             cx.turn().send(conn, Detection::Refute { peer, incarnation: present });
             return;
         }
+
         match self.suspicions.get_mut(&peer) {
+            // Both peers have failed to reach the suspect, so each is the witness of the other.
             Some(suspicion) if suspicion.incarnation == incarnation => {
                 suspicion.add_witness(from, &cx.members);
                 cx.turn().send(conn, Detection::Witness { peer, incarnation });
                 self.check_consensus(cx, peer);
             }
-            // The suspect may run in a later incarnation than the one that this peer suspects.
+            // The answer follows the probe. A suspicion of another incarnation does not replace
+            // the probe: the suspect may run in a later one than the one that this peer suspects.
             _ => {
                 let reason = Reason::Notice { conn, from, incarnation };
                 self.probes.start(cx, MemberId { peer, incarnation }, reason);
@@ -215,12 +250,11 @@ impl FailureDetector {
     ) {
         let peer = probe.peer;
         for reason in &probe.reasons {
-            if let Reason::Notice { conn, .. } = reason {
-                if cx.connections.get(*conn).is_some() {
-                    cx.turn().send(*conn, Detection::Refute { peer, incarnation });
-                }
-                notify_suspect(cx, MemberId { peer, incarnation });
+            let Reason::Notice { conn, .. } = *reason else { continue };
+            if cx.connections.get(conn).is_some() {
+                cx.turn().send(conn, Detection::Refute { peer, incarnation });
             }
+            notify_suspect(cx, MemberId { peer, incarnation });
         }
     }
 
@@ -230,6 +264,7 @@ impl FailureDetector {
         let peer = probe.peer;
         for reason in &probe.reasons {
             let Reason::Notice { conn, from, incarnation } = *reason else { continue };
+
             // A notice about another incarnation proves nothing about this one.
             if let Some(suspicion) = self.suspicions.get_mut(&peer)
                 && suspicion.incarnation == incarnation
@@ -242,7 +277,8 @@ impl FailureDetector {
         }
     }
 
-    /// Answers a suspect notice about this peer. A new incarnation goes to all neighbours.
+    /// Answers a suspect notice about this peer. If this peer `has_raised` its incarnation, all
+    /// neighbours get the refutation too.
     pub fn refute(cx: &mut Context, conn: Conn, has_raised: bool) {
         let refute = Detection::Refute { peer: cx.me(), incarnation: cx.own.incarnation() };
         if has_raised {
@@ -253,16 +289,29 @@ impl FailureDetector {
     }
 }
 
+/// Whether a notice or a witness message of `sender` counts. The sender has to be a member or a
+/// neighbour, and not the suspect itself.
+fn may_accuse(cx: &Context, sender: Addr, suspect: Addr) -> bool {
+    sender != suspect && cx.has_peer(&sender)
+}
+
+/// Whether this peer has opened the session to send `peer` a notice about `peer` itself.
+fn is_notice_to_suspect(session: Session, peer: Addr) -> bool {
+    matches!(session, Session::NoticeSent { to, suspect, .. } if to == peer && suspect == peer)
+}
+
 /// Sends a suspect notice to the suspect itself: over the link, and over a new connection, because
 /// the link may be broken.
 fn notify_suspect(cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
     if let Some(conn) = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn) {
         cx.turn().send(conn, Detection::SuspectNotice { peer, incarnation });
     }
-    let dial = Dial::Notice { to: peer, suspect: peer };
-    let is_sent = |session| matches!(session, Session::NoticeSent { to, suspect, .. } if to == peer && suspect == peer);
+
     // One connection to the suspect at a time is enough, however many peers accuse it.
-    if !cx.connections.is_dialling(dial) && cx.connections.matching(is_sent).is_empty() {
+    let dial = Dial::Notice { to: peer, suspect: peer };
+    let is_under_way = cx.connections.is_dialling(dial)
+        || !cx.connections.matching(|session| is_notice_to_suspect(session, peer)).is_empty();
+    if !is_under_way {
         cx.dial(peer, Purpose::Errand, dial);
     }
 }
@@ -273,9 +322,10 @@ fn notify_suspect(cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
 fn draw_members(cx: &mut Context) -> Vec<Addr> {
     // The registry also holds past members, so sample all records to get every live member.
     let is_small = cx.members.size() <= DRAWN_MEMBERS;
-    let many = if is_small { cx.members.len() } else { DRAWN_MEMBERS };
-    let drawn = sample(&mut cx.rng, cx.members.len(), many).into_iter();
-    let drawn = drawn.filter_map(|index| cx.members.nth(index));
+    let count = if is_small { cx.members.len() } else { DRAWN_MEMBERS };
+    let indices = sample(&mut cx.rng, cx.members.len(), count);
+
+    let drawn = indices.into_iter().filter_map(|index| cx.members.nth(index));
     let alive = drawn.filter(|(_, record)| record.status == Status::Alive);
     alive.map(|(member, _)| *member).collect()
 }

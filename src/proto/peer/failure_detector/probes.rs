@@ -57,13 +57,14 @@ pub(super) enum Reason {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finding {
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
-    pub hard: bool,
+    pub is_hard: bool,
     /// Whether the probe followed the loss of a link.
     pub is_link_lost: bool,
     /// Whether this peer probed only because another peer sent a notice.
-    pub asked: bool,
+    pub is_asked: bool,
     /// Whether this peer had its own reason to probe, other than a notice or an existing suspicion.
-    pub own: bool,
+    pub has_own_reason: bool,
+    /// The words for the log.
     pub reason: &'static str,
 }
 
@@ -75,15 +76,15 @@ pub(super) struct Probe {
     pub reasons: SortedSet<Reason>,
     started: Time,
     /// Whether this is the second attempt, after a first one that proved nothing.
-    second: bool,
+    is_second_attempt: bool,
 }
 
 impl Probe {
-    /// The result of the probe if no process answered it.
-    pub fn finding(&self, hard: bool) -> Finding {
-        let lost = self.reasons.contains(&Reason::LinkLost);
-        let notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
-        let reason = match (lost, notice, hard) {
+    /// The result of the probe if no process answered it. `is_hard` if it failed outright.
+    pub fn finding(&self, is_hard: bool) -> Finding {
+        let is_link_lost = self.reasons.contains(&Reason::LinkLost);
+        let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
+        let reason = match (is_link_lost, has_notice, is_hard) {
             (true, _, true) => "link lost and connection refused",
             (true, _, false) => "link lost and no answer to a handshake",
             (false, true, true) => "noticed by another peer and connection refused",
@@ -91,11 +92,15 @@ impl Probe {
             (false, false, true) => "connection refused",
             (false, false, false) => "no answer to handshakes for the suspect timeout",
         };
+
         // A peer that probed only because of a notice answers the notice, and sends none itself.
         // Otherwise every death would wake the whole network.
-        let asked = self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
-        let is_own = |reason: &Reason| !matches!(reason, Reason::Notice { .. } | Reason::Suspected);
-        Finding { hard, is_link_lost: lost, asked, own: self.reasons.iter().any(is_own), reason }
+        let is_asked = self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
+        let has_own_reason = self
+            .reasons
+            .iter()
+            .any(|reason| !matches!(reason, Reason::Notice { .. } | Reason::Suspected));
+        Finding { is_hard, is_link_lost, is_asked, has_own_reason, reason }
     }
 
     /// Whether a lost link, a suspicion or a suspect notice already suggested that this probe would
@@ -116,8 +121,8 @@ enum ProbeFailure {
     Later(Time),
     /// Inconclusive, and not retried because `MAX_UNANSWERED` is reached.
     NoRoom,
-    /// The member is unreachable (`hard`), or has been silent for long enough.
-    NotFound { hard: bool },
+    /// The member is unreachable (`is_hard`), or has been silent for long enough.
+    NotFound { is_hard: bool },
 }
 
 /// How a probe has ended.
@@ -184,10 +189,12 @@ impl Probes {
         if self.join(&peer, reason) {
             return;
         }
+
         if matches!(reason, Reason::Notice { .. }) && self.under_way.len() >= MAX_PROBES {
             cx.turn().over_limit(Limit::Notices, Some(peer));
             return;
         }
+
         self.open(cx, MemberId { peer, incarnation }, SortedSet::from([reason]), false);
     }
 
@@ -196,38 +203,44 @@ impl Probes {
         let Some(probe) = self.under_way.values_mut().find(|probe| probe.peer == *peer) else {
             return false;
         };
+
         // Only the last notice over each connection counts, so that no neighbour can fill this set.
         if let Reason::Notice { conn, .. } = reason {
-            let is_older =
-                |other: &Reason| matches!(other, Reason::Notice { conn: of, .. } if *of == conn);
-            probe.reasons.retain(|other| !is_older(other));
+            probe.reasons.retain(
+                |other| !matches!(other, Reason::Notice { conn: earlier, .. } if *earlier == conn),
+            );
         }
         probe.reasons.insert(reason);
         true
     }
 
+    /// Dials the member for one attempt of a probe.
     fn open(
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
         reasons: SortedSet<Reason>,
-        second: bool,
+        is_second_attempt: bool,
     ) {
-        let probe = Probe { peer, incarnation, reasons, started: cx.now(), second };
+        let probe = Probe { peer, incarnation, reasons, started: cx.now(), is_second_attempt };
+
         // A probe that confirms a failure does not wait to find out whether the member is far away.
-        let conn = match probe.is_failure_expected() {
-            true => cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), cx.probe_time(&peer)),
-            false => cx.dial(peer, Purpose::Probe, Dial::Probe(peer)),
+        let conn = if probe.is_failure_expected() {
+            cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), cx.probe_time(&peer))
+        } else {
+            cx.dial(peer, Purpose::Probe, Dial::Probe(peer))
         };
         self.under_way.insert(conn, probe);
     }
 
-    /// Handles the end of a probe. Returns its result, if it has one.
+    /// Handles the end of a probe's dial. Returns whether the member runs, or None if the attempt
+    /// is inconclusive. An inconclusive attempt may be repeated, at once or by a timer.
     pub fn ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) -> Option<Outcome> {
         let probe = self.under_way.remove(&conn)?;
         if cx.own.is_leaving() {
             return None;
         }
+
         let peer = probe.peer;
         let error = match result {
             Ok(welcome) => {
@@ -236,35 +249,32 @@ impl Probes {
             }
             Err(error) => error,
         };
+
+        // An error such as a refusal for the protocol version is no evidence of a death.
         if cx.proves_nothing(&peer, &error) {
             // Also reset the member's history of timeouts.
             self.settle(&peer);
             return None;
         }
-        let detection = &cx.config.detection;
-        match self.failed(
-            cx.now(),
-            &probe,
-            &error,
-            detection.ping_interval,
-            detection.suspect_timeout,
-        ) {
-            ProbeFailure::Repeat => self.open(
-                cx,
-                MemberId { peer, incarnation: probe.incarnation },
-                probe.reasons,
-                true,
-            ),
+
+        let interval = cx.config.detection.ping_interval;
+        let timeout = cx.config.detection.suspect_timeout;
+        match self.failed(cx.now(), &probe, &error, interval, timeout) {
+            ProbeFailure::Repeat => {
+                let member = MemberId { peer, incarnation: probe.incarnation };
+                self.open(cx, member, probe.reasons, true);
+            }
             ProbeFailure::Later(at) => self.timers.set(Timer::Again(peer), at),
             ProbeFailure::NoRoom => cx.turn().over_limit(Limit::Doubts, Some(peer)),
-            ProbeFailure::NotFound { hard } => {
-                let finding = probe.finding(hard);
+            ProbeFailure::NotFound { is_hard } => {
+                let finding = probe.finding(is_hard);
                 return Some(Outcome::NotFound(probe, finding));
             }
         }
         None
     }
 
+    /// Decides whether a failed attempt shows that the member is gone, or when to try again.
     fn failed(
         &mut self,
         now: Time,
@@ -273,28 +283,34 @@ impl Probes {
         ping_interval: Duration,
         suspect_timeout: Duration,
     ) -> ProbeFailure {
-        let hard = *error != OpenError::TimedOut;
-        let expected = probe.is_failure_expected();
+        let is_hard = *error != OpenError::TimedOut;
+        let is_expected = probe.is_failure_expected();
+
         // A time-out proves nothing if this process slept meanwhile. An unexpected refusal is
         // checked by a second probe.
-        let slept = !hard && probe.started < self.awake_since;
-        if slept || (hard && !probe.second && !expected) {
+        let has_slept = !is_hard && probe.started < self.awake_since;
+        let needs_second_attempt = is_hard && !is_expected && !probe.is_second_attempt;
+        if has_slept || needs_second_attempt {
             return ProbeFailure::Repeat;
         }
-        if hard || expected {
-            return ProbeFailure::NotFound { hard };
+
+        // The failure confirms the first attempt, or the evidence that has led to the probe.
+        if is_hard || is_expected {
+            return ProbeFailure::NotFound { is_hard };
         }
-        // As with a neighbour, silence leads to a suspicion only after the suspect timeout.
+
+        // As with a neighbour, silence leads to a suspicion only after the suspect timeout. Until
+        // then the member is probed once in each ping interval.
         if self.unanswered.len() >= MAX_UNANSWERED && !self.unanswered.contains_key(&probe.peer) {
             return ProbeFailure::NoRoom;
         }
-        let first = *self.unanswered.entry(probe.peer).or_insert(probe.started);
-        let end = first + suspect_timeout;
-        if now >= end {
+        let silent_since = *self.unanswered.entry(probe.peer).or_insert(probe.started);
+        let deadline = silent_since + suspect_timeout;
+        if now >= deadline {
             self.unanswered.remove(&probe.peer);
-            return ProbeFailure::NotFound { hard };
+            return ProbeFailure::NotFound { is_hard };
         }
-        ProbeFailure::Later((now + ping_interval).min(end))
+        ProbeFailure::Later((now + ping_interval).min(deadline))
     }
 
     /// The members that have not answered a probe.
@@ -319,9 +335,10 @@ impl Probes {
     /// before its record arrives. But an attacker could open and drop links under fake addresses,
     /// to make this peer dial them all.
     pub fn has_room_for_unknown(&self, members: &Registry) -> bool {
-        let lost = self.under_way.values().filter(|p| p.reasons.contains(&Reason::LinkLost));
-        let all = lost.map(|probe| &probe.peer).chain(self.lost.keys());
-        all.filter(|peer| members.get(peer).is_none()).count() < MAX_UNKNOWN
+        let probed =
+            self.under_way.values().filter(|probe| probe.reasons.contains(&Reason::LinkLost));
+        let lost = probed.map(|probe| &probe.peer).chain(self.lost.keys());
+        lost.filter(|peer| members.get(peer).is_none()).count() < MAX_UNKNOWN
     }
 
     /// Probes a peer whose link was lost: at once, or after a random delay in a large network.
@@ -330,12 +347,17 @@ impl Probes {
             self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
             return;
         }
-        let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
-        let last = TURN_PER_MEMBER.saturating_mul(members).min(MAX_JITTER_PER_LINK);
+
         self.lost.insert(peer, incarnation);
-        let many = u32::try_from(self.lost.len()).unwrap_or(u32::MAX);
-        let last = last.saturating_mul(many).min(MAX_JITTER);
-        let pause = cx.rng.random_range(Duration::ZERO..last);
+
+        // The delay staggers the neighbours of a dead peer, so that most of them get the record of
+        // its death before they probe. It grows with the network, and with the lost links that
+        // wait.
+        let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
+        let lost_links = u32::try_from(self.lost.len()).unwrap_or(u32::MAX);
+        let per_link = TURN_PER_MEMBER.saturating_mul(members).min(MAX_JITTER_PER_LINK);
+        let longest = per_link.saturating_mul(lost_links).min(MAX_JITTER);
+        let pause = cx.rng.random_range(Duration::ZERO..longest);
         self.timers.set(Timer::Lost(peer), cx.now() + pause);
     }
 
@@ -355,8 +377,14 @@ impl Probes {
 mod tests {
     use super::*;
 
-    fn probe(peer: Addr, reason: Reason, started: Time, second: bool) -> Probe {
-        Probe { peer, incarnation: 1, reasons: SortedSet::from([reason]), started, second }
+    fn probe(peer: Addr, reason: Reason, started: Time, is_second_attempt: bool) -> Probe {
+        Probe {
+            peer,
+            incarnation: 1,
+            reasons: SortedSet::from([reason]),
+            started,
+            is_second_attempt,
+        }
     }
 
     #[test]
@@ -367,7 +395,7 @@ mod tests {
         let notice = Reason::Notice { conn: 1, from: peer, incarnation: 1 };
         let (unreachable, silent) = (OpenError::Unreachable, OpenError::TimedOut);
         let (hard, soft) =
-            (ProbeFailure::NotFound { hard: true }, ProbeFailure::NotFound { hard: false });
+            (ProbeFailure::NotFound { is_hard: true }, ProbeFailure::NotFound { is_hard: false });
         // The reason, whether it is the second attempt, whether this process slept, the error, and
         // what follows.
         type Row = (Reason, bool, bool, OpenError, ProbeFailure);
@@ -425,7 +453,7 @@ mod tests {
                 other => break other,
             }
         };
-        assert_eq!(end, ProbeFailure::NotFound { hard: false });
+        assert_eq!(end, ProbeFailure::NotFound { is_hard: false });
         assert_eq!((now, count), (start + Duration::from_secs(12), 4));
     }
 }

@@ -3,10 +3,11 @@
 
 use rand::RngExt;
 
-use super::probes::{Finding, Outcome, Reason};
+use super::probes::{Finding, Outcome, Probe, Reason};
 use super::{FailureDetector, Timer};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::machine::{Conn, OpenResult};
+use crate::proto::message::Welcome;
 use crate::proto::peer::context::{Context, sample};
 use crate::proto::peer::event::PeerEvent;
 
@@ -40,19 +41,28 @@ impl FailureDetector {
 
     /// Suspects a neighbour if it has been silent for the whole suspect timeout.
     pub(super) fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
+        // A message may have arrived since the timer was set.
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
         let silence = cx.now().since(neighbour.heard);
         if silence < cx.config.detection.suspect_timeout || cx.own.is_leaving() {
             return;
         }
-        let reason = "silent for the suspect timeout";
-        let finding = Finding { hard: false, is_link_lost: false, asked: false, own: true, reason };
-        if self.suspect(cx, MemberId { peer, incarnation: neighbour.incarnation }, finding) {
+
+        let member = MemberId { peer, incarnation: neighbour.incarnation };
+        let finding = Finding {
+            is_hard: false,
+            is_link_lost: false,
+            is_asked: false,
+            has_own_reason: true,
+            reason: "silent for the suspect timeout",
+        };
+        if self.suspect(cx, member, finding) {
             self.send_notices(cx, peer);
         }
+
+        // Hub and full overlays have no vote that removes the neighbour. Close the link, so
+        // that messages take another path.
         if !cx.is_scale_free() {
-            // Hub and full overlays have no vote that removes the neighbour. Close the link, so
-            // that messages take another path.
             cx.report(PeerEvent::Unreachable(peer));
         }
     }
@@ -62,15 +72,16 @@ impl FailureDetector {
     /// Probes one random member that is not a neighbour. This finds a peer that died before it had
     /// links, or together with all its neighbours.
     pub fn probe_random_member(&mut self, cx: &mut Context) {
-        let seeds_probe = cx.seeds_decide() && cx.is_large();
-        let skips = seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
-        if cx.own.is_leaving() || skips {
+        // In a large network the seeds probe as well, so this peer skips most rounds.
+        let do_seeds_probe = cx.seeds_decide() && cx.is_large();
+        let skips_round = do_seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
+        if cx.own.is_leaving() || skips_round {
             return;
         }
-        let fits = |cx: &Context, peer: &Addr| {
-            !cx.neighbours.contains_key(peer) && !self.is_suspected(peer)
-        };
-        let Some(peer) = cx.draw_member(fits) else { return };
+
+        let drawn = cx
+            .draw_member(|cx, peer| !cx.neighbours.contains_key(peer) && !self.is_suspected(peer));
+        let Some(peer) = drawn else { return };
         if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
             self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
         }
@@ -82,24 +93,23 @@ impl FailureDetector {
         if cx.own.is_leaving() || self.suspicions.is_empty() {
             return;
         }
+
         let index = cx.rng.random_range(0..self.suspicions.len());
         if let Some((&peer, suspicion)) = self.suspicions.iter().nth(index) {
-            self.probes.start(
-                cx,
-                MemberId { peer, incarnation: suspicion.incarnation },
-                Reason::Suspected,
-            );
+            let suspect = MemberId { peer, incarnation: suspicion.incarnation };
+            self.probes.start(cx, suspect, Reason::Suspected);
         }
     }
 
     /// Probes some of the members that the seeds have forgotten, because no vote may ever end them.
     pub fn probe_forgotten(&mut self, cx: &mut Context, forgotten: impl Iterator<Item = Addr>) {
-        let all: Vec<Addr> = forgotten.filter(|peer| *peer != cx.me()).collect();
-        if all.is_empty() || cx.own.is_leaving() {
+        let others: Vec<Addr> = forgotten.filter(|peer| *peer != cx.me()).collect();
+        if others.is_empty() || cx.own.is_leaving() {
             return;
         }
-        let drawn = sample(&mut cx.rng, all.len(), FORGOTTEN_A_ROUND);
-        for &peer in drawn.into_iter().filter_map(|index| all.get(index)) {
+
+        let drawn = sample(&mut cx.rng, others.len(), FORGOTTEN_A_ROUND);
+        for &peer in drawn.into_iter().filter_map(|index| others.get(index)) {
             let incarnation = cx.members.get(&peer).map_or(0, |record| record.incarnation);
             self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
         }
@@ -108,20 +118,21 @@ impl FailureDetector {
     /// Probes all suspects.
     pub fn probe_suspects(&mut self, cx: &mut Context) {
         for (&peer, suspicion) in &self.suspicions {
-            self.probes.start(
-                cx,
-                MemberId { peer, incarnation: suspicion.incarnation },
-                Reason::Suspected,
-            );
+            let suspect = MemberId { peer, incarnation: suspicion.incarnation };
+            self.probes.start(cx, suspect, Reason::Suspected);
         }
     }
 
     /// Probes a member whose link broke without a `Parting` message.
-    pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
-        if cx.members.get(&peer).is_some() || self.probes.has_room_for_unknown(&cx.members) {
-            self.probes.link_lost(cx, MemberId { peer, incarnation });
+    ///
+    /// Only a few peers without a record are probed at a time. Each further one is probed when its
+    /// record arrives.
+    pub fn link_lost(&mut self, cx: &mut Context, member: MemberId) {
+        let has_record = cx.members.get(&member.peer).is_some();
+        if has_record || self.probes.has_room_for_unknown(&cx.members) {
+            self.probes.link_lost(cx, member);
         } else {
-            self.add_unregistered_dead(peer);
+            self.add_unregistered_dead(member.peer);
         }
     }
 
@@ -137,33 +148,53 @@ impl FailureDetector {
         }
     }
 
-    /// Handles the end of a probe.
+    /// Handles the end of a probe. An inconclusive probe has no consequence here.
     pub fn probe_ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) {
         match self.probes.ended(cx, conn, result) {
-            Some(Outcome::Alive(probe, welcome)) => {
-                let peer = probe.peer;
-                self.end_rest(&peer);
-                if welcome.leaving {
-                    self.departs(cx, peer, None);
-                }
-                cx.report(PeerEvent::Answered(MemberId { peer, incarnation: welcome.incarnation }));
-                if self.is_suspected(&peer) {
-                    self.refuted(cx, MemberId { peer, incarnation: welcome.incarnation }, peer);
-                }
-                self.answer_notices_alive(cx, &probe, welcome.incarnation);
-            }
-            Some(Outcome::NotFound(probe, finding)) => {
-                let suspect = MemberId { peer: probe.peer, incarnation: probe.incarnation };
-                if self.suspect(cx, suspect, finding) && !finding.asked {
-                    self.send_notices(cx, probe.peer);
-                }
-                self.answer_notices_dead(cx, &probe);
-                self.check_consensus(cx, probe.peer);
-                if self.is_suspected(&probe.peer) || !cx.neighbours.contains_key(&probe.peer) {
-                    cx.report(PeerEvent::NotFound(probe.peer));
-                }
-            }
+            Some(Outcome::Alive(probe, welcome)) => self.probe_answered(cx, &probe, &welcome),
+            Some(Outcome::NotFound(probe, finding)) => self.probe_failed(cx, &probe, finding),
             None => {}
+        }
+    }
+
+    /// Handles a probe that the member has answered. Ends this peer's suspicion of the member, and
+    /// refutes the notices of other peers that wait for the probe.
+    fn probe_answered(&mut self, cx: &mut Context, probe: &Probe, welcome: &Welcome) {
+        let peer = probe.peer;
+        let member = MemberId { peer, incarnation: welcome.incarnation };
+
+        self.end_rest(&peer);
+        if welcome.leaving {
+            self.departs(cx, peer, None);
+        }
+        cx.report(PeerEvent::Answered(member));
+
+        if self.is_suspected(&peer) {
+            self.refuted(cx, member, peer);
+        }
+        self.answer_notices_alive(cx, probe, welcome.incarnation);
+    }
+
+    /// Handles a probe that has not found its member. Suspects the member, and reports its death if
+    /// there is a witness already.
+    fn probe_failed(&mut self, cx: &mut Context, probe: &Probe, finding: Finding) {
+        let peer = probe.peer;
+
+        // A peer that probed only because of a notice sends none itself. Otherwise every death
+        // would wake the whole network.
+        let is_new_suspect =
+            self.suspect(cx, MemberId { peer, incarnation: probe.incarnation }, finding);
+        if is_new_suspect && !finding.is_asked {
+            self.send_notices(cx, peer);
+        }
+
+        // The senders of notices become witnesses, so the death may be ready for its report.
+        self.answer_notices_dead(cx, probe);
+        self.check_consensus(cx, peer);
+
+        // The link with a neighbour that is not suspected shows that it runs.
+        if self.is_suspected(&peer) || !cx.neighbours.contains_key(&peer) {
+            cx.report(PeerEvent::NotFound(peer));
         }
     }
 }
