@@ -126,10 +126,24 @@ impl Dial {
         }
     }
 
+    /// Whether the handshake is all that the dial is for.
+    pub fn is_probe(self) -> bool {
+        matches!(
+            self,
+            Dial::Probe(_)
+                | Dial::Name(_)
+                | Dial::Search(_)
+                | Dial::Back(_)
+                | Dial::Inquiry { .. }
+                | Dial::Near(_)
+        )
+    }
+
     /// Whether the intended process answered. Another one may listen at that address by now.
     pub fn is_answered_by(self, welcome: &Welcome) -> bool {
         let (to, role) = self.to();
         match self {
+            // The peer behind a host name answers with an address that is not known yet.
             Dial::Name(_) => welcome.role == role,
             _ => welcome.is_of(role, to),
         }
@@ -247,12 +261,18 @@ impl Connections {
 
     /// Returns the connections that have exceeded [`MAX_SHORT_SESSION`], which the caller closes.
     pub fn wake(&mut self, now: Time) -> Vec<Conn> {
-        let short = || self.open.iter().filter_map(|(c, session)| Some((*c, session.since()?)));
-        let is_over = |since: Time| now.since(since) >= MAX_SHORT_SESSION;
-        let rest = short().filter(|(_, since)| !is_over(*since));
         self.overdue.cancel();
-        rest.for_each(|(_, since)| self.overdue.set_earlier(since + MAX_SHORT_SESSION));
-        short().filter(|(_, since)| is_over(*since)).map(|(conn, _)| conn).collect()
+
+        let mut overdue = Vec::new();
+        for (conn, session) in &self.open {
+            let Some(since) = session.since() else { continue };
+            if now.since(since) >= MAX_SHORT_SESSION {
+                overdue.push(*conn);
+            } else {
+                self.overdue.set_earlier(since + MAX_SHORT_SESSION);
+            }
+        }
+        overdue
     }
 
     /// Removes all open connections.

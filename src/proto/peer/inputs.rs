@@ -18,7 +18,7 @@ use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{Input, OpenFailure};
-use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote, RequestId};
 use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
@@ -32,14 +32,14 @@ use crate::proto::message::{
 };
 
 impl PeerMachine {
+    /// Passes an input to the part that owns its subject.
     pub(super) fn input(&mut self, input: Input<ToPeerMachine>) {
         match input {
             Input::Start => self.start(),
             Input::Incoming { conn, hello, version } => {
                 self.incoming(conn, &hello);
-                self.cx
-                    .connections
-                    .set_handshake(conn, Handshake { version, identity: hello.identity });
+                let handshake = Handshake { version, identity: hello.identity };
+                self.cx.connections.set_handshake(conn, handshake);
             }
             Input::Opened { conn, welcome, version } => {
                 let handshake = Handshake { version, identity: welcome.identity };
@@ -50,6 +50,8 @@ impl PeerMachine {
             Input::Received { conn, message } => self.received(conn, message),
             Input::Arriving { conn, bytes } => self.part_arrived(conn, bytes),
             Input::Closed { conn } => self.connection_lost(conn, true),
+
+            // The host's send queue of a connection is full, or has room again.
             Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {
                 self.calls.congested(conn)
             }
@@ -57,19 +59,13 @@ impl PeerMachine {
                 self.calls.relieved(&mut self.cx, conn)
             }
             Input::Congested { conn } => self.gossip.set_congested(conn, true),
-            Input::Relieved { conn } => {
-                self.gossip.set_congested(conn, false);
-                // Only a link without offers has left messages out meanwhile.
-                if !self.gossip.uplink.has(conn) {
-                    self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
-                }
-                // Only links carry messages of the store.
-                if self.cx.connections.is_link(conn) {
-                    self.replica.begin_sync(&mut self.cx.turn(), conn);
-                }
-            }
-            // `handle` takes the last three, which run no timers.
+            Input::Relieved { conn } => self.link_relieved(conn),
+
+            // The timers of a tick run after each input. `handle` has taken the other three inputs,
+            // which run no timers.
             Input::Tick | Input::DiskRoom(_) | Input::DiskSynced(_) | Input::ClockSet { .. } => {}
+
+            // After news of the disk, this peer samples whether it is slow.
             Input::DiskStalled(is_stalled) => {
                 self.lag.watch(self.cx.now());
                 self.replica.set_disk_stalled(&mut self.cx.turn(), is_stalled)
@@ -80,42 +76,47 @@ impl PeerMachine {
                 self.replica.persisted(&mut self.cx.turn(), batch, &paths);
                 self.claims.writes_confirmed(&mut self.cx, &self.replica);
             }
+
             Input::Command(command) => self.command(command),
         }
     }
 
-    fn incoming(&mut self, conn: Conn, hello: &Greeting) {
-        if let Authority::Peers(seedless) = &mut self.authority
-            && self.cx.config.network.objection(hello).is_none()
-        {
-            let is_stranger = strangers::is_stranger(&self.cx, hello);
-            if is_stranger && hello.from != self.cx.me() {
-                self.data.mark_probed();
-            }
-            if is_stranger
-                && let Some(origin) = seedless.origin(&self.cx, self.replica.store(), &self.data)
-            {
-                strangers::log_refusal(&mut self.cx, hello.from, &origin);
-                return self.cx.turn().respond(conn, Response::Stranger(origin));
-            }
-            let me = self.cx.me();
-            if hello.from != me
-                && hello.introduction.as_ref().is_none_or(|caller| caller.is_sent_to(me))
-            {
-                seedless.address_reached(&mut self.cx);
-            }
+    /// Resumes gossip and the store on a connection that was congested, and compares to repair what
+    /// was left out meanwhile.
+    fn link_relieved(&mut self, conn: Conn) {
+        self.gossip.set_congested(conn, false);
+
+        // Only a link without offers has left messages out meanwhile.
+        if !self.gossip.uplink.has(conn) {
+            self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
         }
-        let refused = self.objection(hello);
-        if let Some((reason, others)) = refused {
+
+        // Only links carry messages of the store.
+        if self.cx.connections.is_link(conn) {
+            self.replica.begin_sync(&mut self.cx.turn(), conn);
+        }
+    }
+
+    // Connections that other nodes open.
+
+    /// Answers the hello of a connection that another node has opened: refuses it, or welcomes it
+    /// and begins the session for its purpose.
+    fn incoming(&mut self, conn: Conn, hello: &Greeting) {
+        if !self.check_callers_network(conn, hello) {
+            return;
+        }
+        if let Some((reason, others)) = self.objection(hello) {
             self.log_refusal(hello, reason);
             self.cx.turn().refuse(conn, reason, others);
             return;
         }
+
         // Ignore the clock in a probe, because the sender's address is not verified.
         if hello.purpose != Purpose::Probe {
             let (mut turn, clocks) = self.cx.turn_with_clocks();
             clocks.observe(&mut turn, hello.from, hello.clock);
         }
+
         let welcome = Welcome {
             role: Role::Peer,
             from: self.cx.me(),
@@ -125,12 +126,52 @@ impl PeerMachine {
             identity: None,
         };
         self.cx.turn().welcome(conn, welcome);
-        let (from, since) = (hello.from, self.cx.now());
+        self.begin_session(conn, hello);
+    }
+
+    /// Keeps networks without seeds apart. Returns false if the caller is a *stranger*, which
+    /// belongs to another such network, and has been refused.
+    fn check_callers_network(&mut self, conn: Conn, hello: &Greeting) -> bool {
+        // With seeds there are no strangers, and `objection` refuses a caller with other settings.
+        let Authority::Peers(seedless) = &mut self.authority else { return true };
+        if self.cx.config.network.objection(hello).is_some() {
+            return true;
+        }
+
+        let me = self.cx.me();
+        if strangers::is_stranger(&self.cx, hello) {
+            // The caller may belong to this peer's old network, so a starting replica waits longer.
+            if hello.from != me {
+                self.data.mark_probed();
+            }
+
+            // A peer that is alone and empty has no origin, and any network may take it in.
+            if let Some(origin) = seedless.origin(&self.cx, self.replica.store(), &self.data) {
+                strangers::log_refusal(&mut self.cx, hello.from, &origin);
+                self.cx.turn().respond(conn, Response::Stranger(origin));
+                return false;
+            }
+        }
+
+        // The connection shows that this peer's address works, unless the caller has dialled a host
+        // name or another address of this host.
+        let is_sent_here = hello.introduction.as_ref().is_none_or(|caller| caller.is_sent_to(me));
+        if hello.from != me && is_sent_here {
+            seedless.address_reached(&mut self.cx);
+        }
+        true
+    }
+
+    /// Gives a connection that this peer has welcomed to the part that serves its purpose.
+    fn begin_session(&mut self, conn: Conn, hello: &Hello) {
+        let from = hello.from;
+        let since = self.cx.now();
         match hello.purpose {
             Purpose::Link => {
                 let member = MemberId { peer: from, incarnation: hello.incarnation };
                 self.overlay.link_up(&mut self.cx, conn, member, false);
             }
+            // The caller will send a suspect notice.
             Purpose::Errand => {
                 let session = Session::NoticeReceived { from, since };
                 self.cx.connections.insert_short(since, conn, session);
@@ -143,6 +184,7 @@ impl PeerMachine {
                 let session = Session::QuestionReceived { from, since };
                 self.cx.connections.insert_short(since, conn, session);
             }
+            // Only a probe is left, and the welcome has answered it.
             _ => {
                 self.data.mark_probed();
                 self.cx.turn().close(conn);
@@ -150,12 +192,14 @@ impl PeerMachine {
         }
     }
 
-    /// Returns why this peer refuses a connection, and which other peers it suggests.
+    /// Returns why this peer refuses a connection, and which other peers it suggests instead. None
+    /// if it accepts the connection.
     fn objection(&mut self, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
         let plain = |reason| (reason, Vec::new());
         match (hello.purpose, hello.role) {
             _ if hello.from == self.cx.me() => Some(plain(Refused::Myself)),
             _ if self.network().objection(hello).is_some() => Some(plain(Refused::SeedList)),
+            // Any node may probe. All other purposes are for peers with the right identity.
             (Purpose::Probe, _) => None,
             (_, Role::Peer) if !self.can_be(&hello.from, hello.identity) => {
                 Some(plain(Refused::WrongIdentity))
@@ -168,13 +212,23 @@ impl PeerMachine {
         }
     }
 
+    /// Logs the refusal of a connection if it may need an operator, or if a limit has caused it.
     fn log_refusal(&mut self, hello: &Hello, reason: Refused) {
         use Refused::{Myself, SeedList, WrongIdentity, WrongRole};
-        // A peer dials itself if its settings have its own host name, or if it still has an earlier address.
+
+        // A peer dials itself if its settings have its own host name, or if it still has an earlier
+        // address.
         let is_own_dial = reason == Myself
             && (hello.purpose == Purpose::Probe || hello.incarnation == self.cx.own.incarnation());
-        if reason == WrongIdentity && !self.identity_conflicts.record_refusal(&self.cx, hello.from)
-        {
+        let needs_operator =
+            matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_dial;
+
+        // A conflict of identities ends by itself after a lost disk. Only one that lasts is a
+        // warning.
+        let may_heal = reason == WrongIdentity
+            && !self.identity_conflicts.record_refusal(&self.cx, hello.from);
+
+        if may_heal {
             let words = "the caller has a new identity, as after a lost disk; it is accepted \
                          once the old process is known to be gone";
             self.cx.log_reason(
@@ -184,13 +238,15 @@ impl PeerMachine {
                 hello.from,
                 words.to_owned(),
             );
-        } else if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_dial {
+        } else if needs_operator {
             let keys =
                 vec![("from", hello.from.to_string()), ("reason", reason.words().to_owned())];
             let is_logged = self.cx.allow_line_about(&hello.from);
             let severity = if is_logged { Severity::Warn } else { Severity::Debug };
             self.cx.turn().note(severity, "link refused", keys);
         }
+
+        // A peer that is behind its neighbours refuses comparisons without having reached a limit.
         match (reason, hello.purpose) {
             (Refused::Full, Purpose::Sync) if !self.cx.is_behind_neighbours() => {
                 self.cx.turn().over_limit(Limit::Guests, Some(hello.from))
@@ -208,71 +264,102 @@ impl PeerMachine {
     fn can_be(&self, member: &Addr, identity: Option<Identity>) -> bool {
         let neighbour = self.cx.neighbours.get(member);
         let linked = neighbour.and_then(|neighbour| self.cx.connections.proven(neighbour.conn));
-        linked.is_none_or(|linked| Some(linked) == identity)
-            && self.cx.members.alive(member).is_none_or(|record| record.can_be(identity))
+        let matches_link = linked.is_none_or(|linked| Some(linked) == identity);
+        let matches_record =
+            self.cx.members.alive(member).is_none_or(|record| record.can_be(identity));
+        matches_link && matches_record
     }
 
+    // Connections that this peer opens.
+
+    /// Handles the result of a dial: checks which process has answered, and passes the result to
+    /// the part that has dialled.
     fn dial_ended(&mut self, conn: Conn, result: Result<(Welcome, ProtocolVersion), OpenFailure>) {
+        // The time limits of later dials learn from this one.
         let error = result.clone().err().map(OpenFailure::into_error);
         self.cx.limits.end_dial(self.cx.now(), conn, error.as_ref());
+
+        // The part may have given the dial up meanwhile.
         let Some(dial) = self.cx.connections.end_dial(conn) else {
             if result.is_ok() {
                 self.cx.turn().close(conn);
             }
             return;
         };
-        let (to, _) = dial.to();
-        let opened = match result {
-            Ok((welcome, version))
-                if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) =>
-            {
-                let (mut turn, clocks) = self.cx.turn_with_clocks();
-                clocks.observe(&mut turn, to, welcome.clock);
-                if let Authority::Peers(seedless) = &mut self.authority {
-                    seedless.reached(&mut self.cx, &welcome);
-                }
-                Ok((welcome, version))
-            }
-            Ok(_) => {
-                self.cx.turn().close(conn);
-                Err(OpenError::Garbage)
-            }
+
+        let result = match result {
+            Ok((welcome, version)) => self.accept_welcome(conn, dial, welcome, version),
+            // Without seeds, the refusal may come from a peer of another network.
             Err(failure) => Err(match &mut self.authority {
                 Authority::Peers(seedless) => seedless.dial_failed(&mut self.cx, dial, failure),
                 _ => failure.into_error(),
             }),
         };
-        if let (Dial::Lists(to), Ok((_, version))) = (dial, &opened) {
-            list_lookup::request(&mut self.cx, Remote { conn, addr: to }, *version);
-        }
-        let result = opened.map(|(welcome, _)| welcome);
+
+        // A starting replica and a poll both wait for addresses that may have writes.
         self.data.dial_ended(&self.cx, dial, &result);
-        if let (Dial::Question { to, .. }, Err(error)) = (dial, &result)
-            && error.shows_absence()
-        {
-            // Where no process runs, there are no writes. A member that is leaving may not have handed its own over.
-            let is_leaving =
-                matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::Leaving);
-            let writes = (!is_leaving).then(VersionVector::new);
-            self.with_order(|order, cx, from| order.answered(cx, from, to, writes.as_ref()));
+        if let (Dial::Question { to, .. }, Err(error)) = (dial, &result) {
+            self.question_failed(to, error);
         }
-        let is_probe = matches!(
-            dial,
-            Dial::Probe(_)
-                | Dial::Name(_)
-                | Dial::Search(_)
-                | Dial::Back(_)
-                | Dial::Inquiry { .. }
-                | Dial::Near(_)
-        );
-        if is_probe && result.is_ok() {
+
+        // A probe needs nothing but the handshake.
+        if dial.is_probe() && result.is_ok() {
             self.cx.turn().close(conn);
         }
+
+        self.pass_dial_result(conn, dial, result);
+    }
+
+    /// Checks that the intended process has answered a dial, because another one may listen at that
+    /// address by now. Closes the connection and returns an error if it is another one.
+    fn accept_welcome(
+        &mut self,
+        conn: Conn,
+        dial: Dial,
+        welcome: Welcome,
+        version: ProtocolVersion,
+    ) -> OpenResult {
+        let (to, _) = dial.to();
+        if !dial.is_answered_by(&welcome) || !self.can_be(&to, welcome.identity) {
+            self.cx.turn().close(conn);
+            return Err(OpenError::Garbage);
+        }
+
+        let (mut turn, clocks) = self.cx.turn_with_clocks();
+        clocks.observe(&mut turn, to, welcome.clock);
+        if let Authority::Peers(seedless) = &mut self.authority {
+            seedless.reached(&mut self.cx, &welcome);
+        }
+
+        // The request for seed lists depends on the protocol version, so it is sent here.
+        if let Dial::Lists(_) = dial {
+            list_lookup::request(&mut self.cx, Remote { conn, addr: to }, version);
+        }
+        Ok(welcome)
+    }
+
+    /// Ends a poll's wait for a member whose dial has failed, if the error shows that it is absent.
+    fn question_failed(&mut self, member: Addr, error: &OpenError) {
+        if !error.shows_absence() {
+            return;
+        }
+
+        // Where no process runs, there are no writes. A member that is leaving may not have handed
+        // its own over, so its writes are unknown.
+        let is_leaving =
+            matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::Leaving);
+        let writes = if is_leaving { None } else { Some(VersionVector::new()) };
+        self.with_order(|order, cx, from| order.answered(cx, from, member, writes.as_ref()));
+    }
+
+    /// Passes the checked result of a dial to the part that has dialled.
+    fn pass_dial_result(&mut self, conn: Conn, dial: Dial, result: OpenResult) {
         let cx = &mut self.cx;
         match dial {
             Dial::Seed(seed) => {
                 let Authority::Seeds(seeds) = &mut self.authority else { return };
                 seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
+                // The claims have their own requests for that seed.
                 if seeds.connections().is_connected(&seed) {
                     self.claims.seed_connected(cx, seed);
                 }
@@ -283,17 +370,19 @@ impl PeerMachine {
             Dial::Notice { to, suspect } => {
                 self.detector.notice_dial_ended(cx, conn, to, suspect, result);
             }
-            Dial::Sync(peer) => self.sync_rounds.dial_ended(
-                cx,
-                &mut self.gossip,
-                Remote { conn, addr: peer },
-                result,
-            ),
+            Dial::Sync(peer) => {
+                let partner = Remote { conn, addr: peer };
+                self.sync_rounds.dial_ended(cx, &mut self.gossip, partner, result);
+            }
             Dial::Question { to, command } => {
                 self.inspector.dial_ended(cx, conn, to, command, result);
             }
+            // `accept_welcome` has sent the request.
             Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
+
+            // Without seeds: the probes of a host name, of a lost peer, and of a neighbour that
+            // checks its own address.
             Dial::Name(name) => {
                 if let Authority::Peers(seedless) = &mut self.authority {
                     seedless.name_answered(cx, name, result);
@@ -305,32 +394,49 @@ impl PeerMachine {
                 }
             }
             Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
+
+            // A seed has requested this probe, and gets its result.
             Dial::Inquiry { peer, seed } => inquiries::probe_ended(cx, seed, peer, &result),
         }
     }
 
-    /// Handles a message. If it does not belong on its connection, only that connection is closed.
+    // Messages.
+
+    /// Handles a message according to the session of its connection. A message that does not belong
+    /// there, or is malformed, is a *breach* of the protocol. Only that connection is closed then.
     fn received(&mut self, conn: Conn, message: Envelope) {
         let Some(session) = self.cx.connections.get(conn) else { return };
         if let Session::Seed(seed) = session {
             self.seed_heard(seed);
         }
+
         let cx = &mut self.cx;
         let result = match (session, message) {
+            // Another node has known an earlier run of this peer.
             (Session::Neighbour(_) | Session::Seed(_), Envelope::EarlierRun { ended }) => {
                 self.gossip.expect_since(cx.now(), ended);
                 Ok(())
             }
             (Session::Seed(_), Envelope::EarlierIncarnation(earlier)) => {
-                self.replica.note_earlier_incarnation(&mut self.cx.turn(), earlier);
+                self.replica.note_earlier_incarnation(&mut cx.turn(), earlier);
                 Ok(())
             }
+
+            // The lasting connections.
             (Session::Neighbour(peer), message) => {
                 self.link_received(Remote { conn, addr: peer }, message)
             }
             (Session::Seed(seed), message) => {
                 self.seed_received(Remote { conn, addr: seed }, message)
             }
+
+            // `ordered_received` checks the session itself. A plain call has an empty past.
+            (_, Envelope::Call(call)) => {
+                self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
+            }
+            (_, Envelope::Ordered(message)) => self.ordered_received(conn, session, *message),
+
+            // The connections for a single purpose.
             (
                 Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },
                 Base(Message::Detection(message)),
@@ -338,95 +444,112 @@ impl PeerMachine {
                 self.detector.received(cx, Remote { conn, addr: from }, message);
                 Ok(())
             }
-            (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
-                self.gossip_received(conn, gossip, Some(VersionVector::new()))
+            (Session::Sync { .. }, message) => self.visit_received(conn, message),
+            (Session::QuestionSent { to, command }, message) => {
+                self.answer_received(to, command, message)
             }
-            // A guest makes no offers, so it would send messages that are on their way.
-            (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))
-                if self.gossip.is_receiving(cx.now()) =>
-            {
-                cx.turn().send(conn, Envelope::SyncDeclined);
-                cx.turn().close(conn);
-                return self.connection_lost(conn, false);
-            }
-            (Session::Sync { .. }, Envelope::Custody(Custody::History(history))) => {
-                self.gossip.on_history(&mut cx.turn(), conn, history);
-                Ok(())
-            }
-            (Session::Sync { .. }, Envelope::SyncDeclined) => {
-                cx.turn().close(conn);
-                return self.connection_lost(conn, false);
-            }
-            (Session::Sync { .. }, Base(Message::AntiEntropy(message))) => {
-                self.sync_received(conn, message)
-            }
-            (Session::QuestionSent { command, .. }, Base(Message::Inspection(message))) => {
-                self.inspector.answer_received(cx, command, message)
-            }
-            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
-                self.state_received(to, &state)
-            }
-            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Blocked(is_blocked))) => {
-                self.data.set_blocked(to, is_blocked);
-                Ok(())
-            }
-            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Unconfirmed(first)))
-                if first.is_sane() =>
-            {
-                let first = [(first.replica, first.count)].into_iter().collect();
-                self.order.poll.unconfirmed_reported(to, &first);
-                Ok(())
-            }
-            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::Recovered)) => {
-                self.order.poll.recovery_reported(to);
-                Ok(())
-            }
-            (
-                Session::QuestionReceived { .. },
-                Envelope::ListLookup(ListLookup::Request { known }),
-            ) => {
-                let connected_seeds = self.seeds_reachable();
-                list_lookup::answer(&mut self.cx, connected_seeds, conn, known);
-                Ok(())
-            }
+            (Session::QuestionReceived { .. }, message) => self.question_received(conn, message),
             (Session::ListsRequested { .. }, Envelope::ListLookup(ListLookup::Lists(lists))) => {
                 match &mut self.authority {
                     Authority::Seeds(seeds) => seeds.member_lists_received(cx, conn, &lists),
                     _ => Err(Breach),
                 }
             }
-            (_, Envelope::Call(call)) => {
-                self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
-            }
-            (_, Envelope::Ordered(message)) => self.ordered_received(conn, session, *message),
-            (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
-                if message == Inspection::AskWrites {
-                    self.send_first_state(conn);
-                    if self.replica.is_recovered() {
-                        self.cx.turn().send(conn, Custody::Recovered);
-                    }
-                    for (replica, count) in self.replica.first_unconfirmed().iter() {
-                        let first = Dot { replica: replica.clone(), count };
-                        self.cx.turn().send(conn, Custody::Unconfirmed(first));
-                    }
-                }
-                inspect::question_received(
-                    &mut self.cx,
-                    &mut self.replica,
-                    self.gossip.list(),
-                    conn,
-                    message,
-                )
-            }
             _ => Err(Breach),
         };
+
         if result.is_err() {
             self.cx.turn().close_for_breach(conn, session.peer());
             self.connection_lost(conn, false);
         }
     }
 
-    /// Notes any bytes of a seed.
+    /// Handles a message of a member that is no neighbour, over a connection for one comparison of
+    /// messages.
+    fn visit_received(&mut self, conn: Conn, message: Envelope) -> Result<(), Breach> {
+        let cx = &mut self.cx;
+        match message {
+            Base(Message::Broadcast(Broadcast::Gossip(gossip))) => {
+                return self.gossip_received(conn, gossip, Some(VersionVector::new()));
+            }
+            // Such a member makes no offers, so it would send messages that are on their way.
+            Base(Message::AntiEntropy(AntiEntropy::Digest { .. }))
+                if self.gossip.is_receiving(cx.now()) =>
+            {
+                cx.turn().send(conn, Envelope::SyncDeclined);
+                self.close_on_purpose(conn);
+            }
+            Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
+            Envelope::Custody(Custody::History(history)) => {
+                self.gossip.on_history(&mut cx.turn(), conn, history)
+            }
+            Envelope::SyncDeclined => self.close_on_purpose(conn),
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Handles a part of a member's answer to the question that `command` waits for. A member that
+    /// is asked for its writes first sends the state of its replica.
+    fn answer_received(
+        &mut self,
+        member: Addr,
+        command: RequestId,
+        message: Envelope,
+    ) -> Result<(), Breach> {
+        match message {
+            Base(Message::Inspection(message)) => {
+                return self.inspector.answer_received(&mut self.cx, command, message);
+            }
+            Envelope::Custody(Custody::State(state)) => return self.state_received(member, &state),
+            Envelope::Custody(Custody::Blocked(is_blocked)) => {
+                self.data.set_blocked(member, is_blocked)
+            }
+            Envelope::Custody(Custody::Unconfirmed(first)) if first.is_sane() => {
+                let first = [(first.replica, first.count)].into_iter().collect();
+                self.order.poll.unconfirmed_reported(member, &first);
+            }
+            Envelope::Custody(Custody::Recovered) => self.order.poll.recovery_reported(member),
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Answers another peer's request for this peer's seed lists or data.
+    fn question_received(&mut self, conn: Conn, message: Envelope) -> Result<(), Breach> {
+        match message {
+            Envelope::ListLookup(ListLookup::Request { known }) => {
+                let connected_seeds = self.seeds_reachable();
+                list_lookup::answer(&mut self.cx, connected_seeds, conn, known);
+                Ok(())
+            }
+            Base(Message::Inspection(message)) => {
+                // The answer ends the connection, so all that goes with it is sent first.
+                if message == Inspection::AskWrites {
+                    self.describe_replica(conn);
+                }
+
+                let list = self.gossip.list();
+                inspect::question_received(&mut self.cx, &mut self.replica, list, conn, message)
+            }
+            _ => Err(Breach),
+        }
+    }
+
+    /// Sends what a peer needs to judge this replica's writes: the state of the replica, whether it
+    /// has restarted with all writes of its address, and which own writes still wait for the disk.
+    fn describe_replica(&mut self, conn: Conn) {
+        self.send_first_state(conn);
+        if self.replica.is_recovered() {
+            self.cx.turn().send(conn, Custody::Recovered);
+        }
+        for (replica, count) in self.replica.first_unconfirmed().iter() {
+            let first = Dot { replica: replica.clone(), count };
+            self.cx.turn().send(conn, Custody::Unconfirmed(first));
+        }
+    }
+
+    /// Notes that bytes of a seed have arrived, which shows that the seed is reachable.
     pub(super) fn seed_heard(&mut self, seed: Addr) {
         if let Authority::Seeds(seeds) = &mut self.authority {
             seeds.connections_mut().mark_answering(&seed);
@@ -434,30 +557,33 @@ impl PeerMachine {
         self.contact.seed_answered(self.cx.now());
     }
 
-    /// Handles a message of a seed.
+    /// Handles a message of a seed. Returns a breach if seeds do not send such messages to peers.
     fn seed_received(
         &mut self,
         Remote { conn, addr: seed }: Remote,
         message: Envelope,
     ) -> Result<(), Breach> {
-        let (cx, Authority::Seeds(seeds)) = (&mut self.cx, &mut self.authority) else {
-            return Err(Breach);
-        };
+        let Authority::Seeds(seeds) = &mut self.authority else { return Err(Breach) };
+
+        let cx = &mut self.cx;
         match message {
             Base(Message::ToPeer(message)) => return seeds.received(cx, seed, message),
             Envelope::ListNews(ListNews::Addresses(addresses)) => {
                 seeds.addresses_received(cx, &addresses)
             }
             Envelope::ToClaimant(message) => self.claims.received(cx, seed, message),
+            // The seed does not reach a member, and asks whether this peer does.
             Envelope::Inquiry(Inquiry::Question { peer, within }) => {
                 inquiries::asked(cx, conn, peer, within)
             }
+            // The number of a ping is the time of its sender's wall clock.
             Base(Message::Ping(number)) => {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, seed, number);
                 seeds.connections_mut().send(cx, seed, Message::Pong(number));
             }
-            // The ping followed a slow handshake, a correction of this peer's clock, or a silence of the seed.
+            // This peer's ping followed a slow handshake, a correction of its clock, or a silence
+            // of the seed.
             Base(Message::Pong(number)) => {
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     cx.limits.add_round_trip(cx.now(), seed, sample);
@@ -480,13 +606,19 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles a message that arrived over a link.
+    /// Passes a neighbour's message to the part that owns its subject. Returns a breach if the
+    /// message is malformed, or does not belong on a link.
     fn link_received(&mut self, link: Remote, message: Envelope) -> Result<(), Breach> {
-        self.neighbour_heard(link.conn);
-        let (cx, Remote { conn, addr: peer }) = (&mut self.cx, link);
+        let Remote { conn, addr: peer } = link;
+
+        // Any message is a sign of life.
+        self.neighbour_heard(conn);
+        let cx = &mut self.cx;
         self.overlay.mark_heard(cx, &peer);
         self.contact.reset(cx.now());
+
         match message {
+            // Gossip and tags.
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
             Envelope::Flow(signal) => return self.signal_received(link, signal),
             Envelope::Burst(burst) => return self.gossip.on_burst(conn, burst),
@@ -499,15 +631,17 @@ impl PeerMachine {
                 return self.ordered_received(conn, Session::Neighbour(peer), *message);
             }
             Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
-            Envelope::MemberSum(sum) => match &mut self.authority {
-                Authority::Peers(seedless) => seedless.sum_received(cx, conn, sum),
-                _ => return Err(Breach),
-            },
+
+            // The store.
             Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
             Envelope::Exchange(step) => return self.store_received(link, step.into()),
             Envelope::Progress(message) => {
                 return self.store_received(link, ReplicaMessage::Progress(message));
             }
+            Envelope::Poll(poll) => return self.poll_received(conn, poll),
+            Envelope::Custody(message) => return self.custody_received(link, message),
+
+            // Members.
             Envelope::Needs(members) => {
                 self.needs.received(cx, link, members)?;
                 self.gossip.set_checked(conn, self.needs.checks_signatures(link));
@@ -515,18 +649,23 @@ impl PeerMachine {
             }
             Envelope::Slow(report) => {
                 lag::spread(cx, Some(conn), *report);
+                // A peer whose older neighbours are slow opens a further link.
                 if report.peer == peer {
                     self.fill_links();
                 }
             }
-            Envelope::Poll(poll) => return self.poll_received(conn, poll),
-            Envelope::Custody(message) => return self.custody_received(link, message),
+            Envelope::MemberSum(sum) => match &mut self.authority {
+                Authority::Peers(seedless) => seedless.sum_received(cx, conn, sum),
+                _ => return Err(Breach),
+            },
             Base(Message::Members(message)) => {
                 return self.members_received(link, message, Vec::new());
             }
             Envelope::Members { message, foundings } => {
                 return self.members_received(link, message, foundings);
             }
+
+            // Without seeds, a peer has its neighbours check whether its address is reachable.
             Envelope::ProbeMe { address, .. } => {
                 if let Authority::Peers(seedless) = &mut self.authority
                     && address == peer
@@ -541,7 +680,8 @@ impl PeerMachine {
                     seedless.reachability.failed(cx, peer);
                 }
             }
-            // That is the same report before protocol version 12.
+            // Before protocol version 12, `NotReached` is sent as a witness message about this
+            // peer.
             Base(Message::Detection(Detection::Witness { peer: probed, incarnation }))
                 if cx.peers_decide()
                     && probed == cx.me()
@@ -550,48 +690,14 @@ impl PeerMachine {
                 let report = Envelope::NotReached { address: probed, incarnation };
                 return self.link_received(link, report);
             }
+
+            // Failure detection, and the end of the link.
             Base(Message::Detection(message)) => self.detector.received(cx, link, message),
-            Base(Message::Parting(message)) => {
-                match message {
-                    Parting::Leaving => {
-                        cx.turn().note(
-                            Severity::Info,
-                            "neighbour has left",
-                            vec![("peer", peer.to_string())],
-                        );
-                        let neighbour = cx.neighbours.get(&peer);
-                        let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
-                        self.detector.departs(cx, peer, incarnation);
-                        self.neighbour_stops(link);
-                    }
-                    Parting::Unlink => {}
-                }
-                self.cx.turn().close(conn);
-                self.connection_lost(conn, false);
-            }
-            Base(Message::Ping(number)) => {
-                self.pings.ping_received(cx.now(), conn, number);
-                self.gossip.uplink.set_return_delay(conn, self.pings.last_delay(conn));
-                let (mut turn, clocks) = cx.turn_with_clocks();
-                clocks.observe_ping(&mut turn, peer, number);
-                turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
-                if self.gossip.is_busy(cx.now())
-                    && cx.connections.has(conn, Ability::TakesDelayHints)
-                {
-                    cx.turn().send(conn, Signal::Busy);
-                }
-                cx.turn().send(conn, Message::Pong(number));
-            }
-            Base(Message::Pong(number)) => {
-                cx.turn().note(Severity::Debug, "pong received", vec![("from", peer.to_string())]);
-                self.tags.pong_received(cx.now(), conn);
-                if let Some(sample) = self.pings.round_trip(cx, number) {
-                    self.round_trip_measured(link, sample);
-                    self.with_hand_over(|hand_over, cx, own| {
-                        hand_over.ping_answered(cx, own, link, sample)
-                    });
-                }
-            }
+            Base(Message::Ping(number)) => self.ping_received(link, number),
+            Base(Message::Pong(number)) => self.pong_received(link, number),
+            Base(Message::Parting(message)) => self.parting_received(link, message),
+
+            // These messages belong on other connections.
             Base(
                 Message::ToSeed(_)
                 | Message::ToPeer(_)
@@ -618,8 +724,73 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles the end of a connection. `unexpected` if neither side closed it on purpose.
-    pub(super) fn connection_lost(&mut self, conn: Conn, unexpected: bool) {
+    /// Answers a neighbour's ping. Its `number` is the time of the neighbour's wall clock.
+    fn ping_received(&mut self, Remote { conn, addr: peer }: Remote, number: u64) {
+        // The ping shows the queue in the direction from the neighbour, in which receipts wait too.
+        let cx = &mut self.cx;
+        self.pings.ping_received(cx.now(), conn, number);
+        self.gossip.uplink.set_return_delay(conn, self.pings.last_delay(conn));
+
+        let (mut turn, clocks) = cx.turn_with_clocks();
+        clocks.observe_ping(&mut turn, peer, number);
+        turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
+
+        // The pong may wait behind payloads. The neighbour must not take that wait for distance.
+        if self.gossip.is_busy(cx.now()) && cx.connections.has(conn, Ability::TakesDelayHints) {
+            cx.turn().send(conn, Signal::Busy);
+        }
+        cx.turn().send(conn, Message::Pong(number));
+    }
+
+    /// Handles a neighbour's answer to the ping with this number.
+    fn pong_received(&mut self, link: Remote, number: u64) {
+        let cx = &mut self.cx;
+        cx.turn().note(Severity::Debug, "pong received", vec![("from", link.addr.to_string())]);
+
+        // A neighbour with tags would have sent their sum before its first pong.
+        self.tags.pong_received(cx.now(), link.conn);
+
+        if let Some(took) = self.pings.round_trip(cx, number) {
+            self.round_trip_measured(link, took);
+            self.with_hand_over(|hand_over, cx, own| hand_over.ping_answered(cx, own, link, took));
+        }
+    }
+
+    /// Closes a link that the neighbour ends on purpose: because it leaves the network, or only
+    /// drops this link.
+    fn parting_received(&mut self, link: Remote, message: Parting) {
+        let Remote { conn, addr: peer } = link;
+        let cx = &mut self.cx;
+        match message {
+            Parting::Leaving => {
+                cx.turn().note(
+                    Severity::Info,
+                    "neighbour has left",
+                    vec![("peer", peer.to_string())],
+                );
+
+                // The neighbour must not be suspected, and can no longer be relied on for data.
+                let incarnation = cx.neighbours.get(&peer).map(|neighbour| neighbour.incarnation);
+                self.detector.departs(cx, peer, incarnation);
+                self.neighbour_stops(link);
+            }
+            Parting::Unlink => {}
+        }
+
+        self.close_on_purpose(conn);
+    }
+
+    // The end of a connection.
+
+    /// Closes a connection, and ends its session.
+    pub(super) fn close_on_purpose(&mut self, conn: Conn) {
+        self.cx.turn().close(conn);
+        self.connection_lost(conn, false);
+    }
+
+    /// Passes the end of a connection to the part that owns its session. `unexpected` if neither
+    /// side closed it on purpose.
+    fn connection_lost(&mut self, conn: Conn, unexpected: bool) {
         let cx = &mut self.cx;
         match cx.connections.remove(conn) {
             Some(Session::Neighbour(peer)) => {
@@ -637,6 +808,7 @@ impl PeerMachine {
             Some(Session::CallsSent(_) | Session::CallsReceived { .. }) => {
                 self.calls.connection_lost(cx, conn, "it hung up without an answer");
             }
+            // No part keeps state for these sessions.
             Some(
                 Session::NoticeSent { .. }
                 | Session::NoticeReceived { .. }

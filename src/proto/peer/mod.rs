@@ -1,8 +1,8 @@
 //! The peer machine: it registers with the seeds, links up, gossips, watches its neighbours, and
 //! keeps a replica of the store (docs/architecture.md).
 //!
-//! It is made of parts. Each owns its state, handles its own messages and timers, and reports facts as
-//! a `PeerEvent`. A method that reads another part has it as an argument.
+//! It is made of parts. Each owns its state, handles its own messages and timers, and reports facts
+//! as a `PeerEvent`. A method that reads another part has it as an argument.
 //!
 //! | part | job |
 //! | --- | --- |
@@ -14,7 +14,8 @@
 //! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect`, `poll_relay` | requests for the data of other peers, over new connections or over the links |
-//! | `tag_table`, `tag_fetch`, `waiting_tags` | the tags of all members; when a starting peer has them; which of them the program sees |
+//! | `tag_table` | the tags of all members |
+//! | `tag_fetch`, `waiting_tags` | when a starting peer has the tags; which the program sees |
 //! | `member_needs` | the signatures and the form of metadata that some member needs of all |
 //! | `lag` | whether this peer is behind, or has a slow disk |
 //! | `member_watch` | the changes of members, for a host that follows them |
@@ -26,9 +27,10 @@
 //! `context`, which has the `connections`.
 //!
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
-//! `reactions` each event. `flow` shares the room on the links between gossip and the store. `custody`
-//! connects the parts that keep data safe, `deliveries` those that serve the program in order, and `holder_store` the
-//! claims with the store. `readiness` lists the conditions for being ready.
+//! `reactions` each event. `flow` shares the room on the links between gossip and the store.
+//! `custody` connects the parts that keep data safe, `deliveries` those that serve the program in
+//! order, and `holder_store` the claims with the store. `readiness` lists the conditions for being
+//! ready.
 
 mod calls;
 mod claims;
@@ -97,7 +99,7 @@ use self::overlay::neighbours::Neighbour;
 use self::own_messages::OwnMessages;
 use self::peer_states::PeerStates;
 use self::pings::{Pings, ping};
-use self::sync_rounds::SyncRounds;
+use self::sync_rounds::{Round, SyncRounds};
 use self::tag_table::TagTable;
 use self::tree::Tree;
 use crate::proto::base::address::{Addr, Incarnation};
@@ -139,25 +141,26 @@ const STALE_LINKS: Duration = Duration::from_secs(600);
 
 /// The whole protocol of one peer, as a state machine without I/O.
 ///
-/// The machine has no socket, file, clock or thread. A *host* owns those: `node::host` on tokio, the
-/// simulator in tests, or the adapter for Maelstrom. Given the same `rng_seed`, inputs and times, the
-/// machine returns the same effects, which is why a simulated failure can be replayed. An application
-/// normally uses `Peer`, which comes with a host.
+/// The machine has no socket, file, clock or thread. A *host* owns those: `node::host` on tokio,
+/// the simulator in tests, or the adapter for Maelstrom. Given the same `rng_seed`, inputs and
+/// times, the machine returns the same effects, which is why a simulated failure can be replayed.
+/// An application normally uses `Peer`, which comes with a host.
 ///
 /// # Driving it
 ///
-/// Create the machine with `new`, add the store from disk with `recovered`, and pass `Input::Start` as the
-/// first input. Then repeat these steps until the machine returns `Effect::Stopped`:
+/// Create the machine with `new`, add the store from disk with `recovered`, and pass `Input::Start`
+/// as the first input. Then repeat these steps until the machine returns `Effect::Stopped`:
 ///
-/// 1. Wait for an input: a message, a connection that has opened or closed, a finished disk write, or a
-///    command of the program. If the time of `wake_at` comes first, the input is `Input::Tick`.
+/// 1. Wait for an input: a message, a connection that has opened or closed, a finished disk write,
+///    or a command of the program. If the time of `wake_at` comes first, the input is
+///    `Input::Tick`.
 /// 2. Call `StateMachine::handle` with the input and the current time. One such call is a *turn*.
-/// 3. Carry out the effects in their order. `Effect::Open` and `Effect::Persist` only start their work,
-///    and the host reports the outcome later, as another input.
+/// 3. Carry out the effects in their order. `Effect::Open` and `Effect::Persist` only start their
+///    work, and the host reports the outcome later, as another input.
 /// 4. Read `wake_at` again, because any input may have moved the next timer.
 ///
-/// A turn never waits. A client's write, for example, takes two turns, and the machine handles other
-/// inputs in between:
+/// A turn never waits. A client's write, for example, takes two turns, and the machine handles
+/// other inputs in between:
 ///
 /// ```text
 /// input                       effects
@@ -169,18 +172,19 @@ const STALE_LINKS: Duration = Duration::from_secs(600);
 /// # Inside a turn
 ///
 /// The input goes to the part that owns its subject. That part reports what it has found as a
-/// `PeerEvent`, and `react` passes each event to the other parts that depend on it. When a link breaks,
-/// for example, the overlay reports `LinkDown`. In reaction the tree chooses a parent again, the failure
-/// detector checks on that neighbour, and the overlay looks for a replacement. Due timers run next. The
-/// last steps of `run_turn` then do the work that any input may have made possible, such as a delivery
-/// that was waiting for a write.
+/// `PeerEvent`, and `react` passes each event to the other parts that depend on it. When a link
+/// breaks, for example, the overlay reports `LinkDown`. In reaction the tree chooses a parent
+/// again, the failure detector checks on that neighbour, and the overlay looks for a replacement.
+/// Due timers run next. `finish_turn` then does the work that any input may have made
+/// possible, such as a delivery that was waiting for a write.
 ///
 /// # What a host must get right
 ///
 /// The time must never go back. A correction of the wall clock is reported with `Input::ClockSet`
-/// instead. `Input::Persisted` must mean that the batch survives a power cut, because the machine then
-/// confirms its writes to clients. A late tick is safe: if a timer is overdue by more than `ASLEEP`, the
-/// machine assumes that its own process was suspended, and does not blame its neighbours for the silence.
+/// instead. `Input::Persisted` must mean that the batch survives a power cut, because the machine
+/// then confirms its writes to clients. A late tick is safe: if a timer is overdue by more than
+/// `ASLEEP`, the machine assumes that its own process was suspended, and does not blame its
+/// neighbours for the silence.
 #[derive(Debug)]
 pub struct PeerMachine {
     cx: Context,
@@ -234,8 +238,8 @@ impl PeerMachine {
         self.tags.last_of(&self.cx.members, member)
     }
 
-    /// Whether this peer has received the list of members and their tags since its start. Until then
-    /// [`members`](Self::members) and [`tags_of`](Self::tags_of) may lack some.
+    /// Whether this peer has received the list of members and their tags since its start. Until
+    /// then [`members`](Self::members) and [`tags_of`](Self::tags_of) may lack some.
     pub fn knows_members(&self) -> bool {
         self.tags.is_fetched()
     }
@@ -249,7 +253,7 @@ impl PeerMachine {
         self.member_watch.get_or_insert_default();
     }
 
-    /// Whether this peer was told to stop.
+    /// Whether this peer has received the command to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.cx.own.is_stopping()
     }
@@ -349,7 +353,8 @@ impl PeerMachine {
         self
     }
 
-    /// Continues with the notes and the pinned identities from before a restart, the oldest pin first.
+    /// Continues with the notes and the pinned identities from before a restart, the oldest pin
+    /// first.
     #[doc(hidden)]
     #[must_use]
     pub fn recalling(
@@ -443,9 +448,13 @@ impl PeerMachine {
     /// Number of the seed list that `seed` last reported, or else of this peer's list.
     /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {
-        let (seeds, ours) = (self.authority.seeds()?, self.cx.config.network.told_number());
-        let last = || seeds.lists.last_list_of(seed).unwrap_or(ours);
-        seeds.connections().is_connected(seed).then(last)
+        let seeds = self.authority.seeds()?;
+        if !seeds.connections().is_connected(seed) {
+            return None;
+        }
+
+        let own_number = self.cx.config.network.told_number();
+        Some(seeds.lists.last_list_of(seed).unwrap_or(own_number))
     }
 
     /// Whether seeds decide about membership.
@@ -493,8 +502,8 @@ impl PeerMachine {
 
     /// The neighbours, each with its connection and whether this peer has opened it.
     pub fn links(&self) -> impl Iterator<Item = (Addr, Conn, bool)> {
-        let all = self.cx.neighbours.iter();
-        all.map(|(peer, neighbour)| (*peer, neighbour.conn, neighbour.opened_here))
+        let neighbours = self.cx.neighbours.iter();
+        neighbours.map(|(peer, neighbour)| (*peer, neighbour.conn, neighbour.opened_here))
     }
 
     /// Time by which this peer is behind the writes or messages of its neighbours.
@@ -584,52 +593,72 @@ impl PeerMachine {
 
 /// Turns and timers.
 impl PeerMachine {
-    /// Handles an input, and then all timers that are due.
+    /// Runs one turn: handles an input, then all timers that are due, and then the work that either
+    /// may have made possible.
     fn run_turn(&mut self, input: Input<ToPeerMachine>) {
         let now = self.cx.now();
+
+        // A lock may be won or released in this turn, so the claims need the state of the replica.
         self.claims.follow_replica(&mut self.replica, self.data.is_synced());
+
+        // An overdue timer shows how long this process has had no processor.
         let late = match self.next_due {
             Some(due) if self.cx.own.has_started() => now.since(due),
             _ => Duration::ZERO,
         };
         self.cx.own_delay.add(now, late);
+
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
         if late > ASLEEP {
             self.step(|peer| peer.wake_up(late));
         }
-        let is_publishing = matches!(
-            input,
-            Input::Command(
-                ToPeerMachine::Base(PeerCommand::Publish { .. })
-                    | ToPeerMachine::PublishUnordered { .. }
-            )
-        );
-        // Messages come by the thousand. A timer that one of them sets to now gets a turn of its own.
-        let is_message = is_publishing
-            || matches!(&input, Input::Received { message, .. } if message.gossip().is_some());
-        let is_small_message = matches!(&input, Input::Received { message, .. } if message.gossip().is_some_and(|gossip| gossip.payload.len() < LARGE));
-        let has_timers = !is_message || self.next_due.is_some_and(|due| due <= now);
+
+        // Messages come by the thousand, so their turns run timers only if one was due before. A
+        // timer that such a message sets to now gets a turn of its own.
+        let is_publishing = is_publish_command(&input);
+        let gossip_bytes = received_gossip_bytes(&input);
+        let is_message = is_publishing || gossip_bytes.is_some();
+        let is_small_message = gossip_bytes.is_some_and(|bytes| bytes < LARGE);
+        let runs_timers = !is_message || self.next_due.is_some_and(|due| due <= now);
+
         self.step(|peer| peer.input(input));
+
+        // Messages that are published in a row form a burst, which is signed and sent as a whole.
         if !is_publishing {
             self.gossip.send_due_burst(&mut self.cx.turn());
         }
-        while has_timers
+
+        while runs_timers
             && let Some((due, part)) = self.next_timer()
             && due <= now
         {
             self.step(|peer| peer.wake(part));
         }
-        // Each of the next steps needs what the one before may have done in this turn. Gossip and the store apply what is due.
-        // Deliveries that have waited for it are made. The replica may be synced now, which ends the wait for the first tags.
-        // Neighbours are told the resulting state. The room on the links is shared last, when all payloads are known.
+
+        self.finish_turn(is_small_message);
+    }
+
+    /// Does the work that any input or timer may have made possible. Each step needs what the one
+    /// before may have done in this turn.
+    fn finish_turn(&mut self, was_small_message: bool) {
+        // Gossip and the store apply what is due.
         self.step(Self::tick);
+
+        // The deliveries and the requests of holders that have waited for that data can go on.
         self.step(|peer| peer.with_order(DeliveryOrder::end_turn));
         self.step(Self::serve_waiting_holders);
+
+        // The replica may be synced now, which ends the wait for the first tags.
         self.step(Self::check_data);
         self.step(Self::check_tags);
+
+        // The neighbours are sent the resulting state.
         self.step(Self::tick_custody);
-        self.control_flow(is_small_message);
+
+        // The room on the links is shared last, when all payloads are known.
+        self.control_flow(was_small_message);
+
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
@@ -638,6 +667,7 @@ impl PeerMachine {
     /// Asserts what has to hold between the parts at the end of a turn.
     fn assert_invariants(&self) {
         self.data.assert_invariants();
+
         let cx = &self.cx;
         debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
         debug_assert_eq!(self.authority.seeds().is_some(), cx.config.network.has_seeds());
@@ -654,6 +684,7 @@ impl PeerMachine {
             !(self.data.is_synced() && self.replica.is_on_hold()),
             "a synced replica does not serve"
         );
+
         // The end of a leave closes all connections at once.
         if cx.own.is_leaving() {
             return;
@@ -667,7 +698,8 @@ impl PeerMachine {
         }
     }
 
-    /// Handles one input or timer, and then delivers the events that follow from it.
+    /// Handles one input or timer, and then delivers the events that follow from it. Messages that
+    /// gossip has accepted meanwhile go to the order of deliveries before each event.
     fn step(&mut self, act: impl FnOnce(&mut Self)) {
         act(self);
         self.order_arrivals();
@@ -677,7 +709,7 @@ impl PeerMachine {
         }
     }
 
-    /// The time of the next timer, and its part.
+    /// The time of the earliest timer of all parts, and the part that has set it.
     fn next_timer(&self) -> Option<(Time, Part)> {
         let timers = [
             (self.authority.wake_at(), Part::Authority),
@@ -701,12 +733,13 @@ impl PeerMachine {
             (self.next_offer.next(), Part::Flow),
             (self.lag.wake_at(), Part::Lag),
         ];
-        let set = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
+
         // Of timers due at the same time, `min_by_key` returns the first in the list.
-        set.min_by_key(|(at, _)| *at)
+        let pending = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
+        pending.min_by_key(|(at, _)| *at)
     }
 
-    /// Makes a part handle its timer.
+    /// Makes a part handle its timer, which is due.
     fn wake(&mut self, part: Part) {
         let cx = &mut self.cx;
         match part {
@@ -727,13 +760,7 @@ impl PeerMachine {
             }
             Part::Calls => self.calls.wake(cx),
             Part::Claims => self.claims.wake(cx),
-            Part::Connections => {
-                for conn in cx.connections.wake(cx.now()) {
-                    self.cx.turn().timed_out("end of a session");
-                    self.cx.turn().close(conn);
-                    self.connection_lost(conn, false);
-                }
-            }
+            Part::Connections => self.close_overdue_sessions(),
             Part::Data => {
                 self.data.wake();
                 // A request whose own wait ends in this turn is served first.
@@ -745,31 +772,52 @@ impl PeerMachine {
             }
             Part::Copies => self.copies.wake(cx, self.replica.store()),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
-            // Each turn ends with the offers that are due.
+            // Each turn ends with the offers that are due, so this timer only has to cause a turn.
             Part::Flow => self.next_offer.cancel(),
             Part::Tags => self.tags.wake(&mut self.cx),
-            Part::Lag => {
-                if let Some(report) = self.lag.wake(cx, &self.gossip, &self.replica, &self.copies) {
-                    let seeds =
-                        cx.connections.matching(|session| matches!(session, Session::Seed(_)));
-                    cx.turn().send_many(seeds, Envelope::Slow(Box::new(report)));
-                    lag::spread(cx, None, report);
-                }
-                let lags = cx.lags_alone();
-                self.gossip.set_lagging(&mut cx.turn(), lags);
-            }
+            Part::Lag => self.sample_lag(),
         }
     }
 
-    /// Runs all work that is due once in a ping interval.
+    /// Closes the connections for a single purpose that have lasted too long.
+    fn close_overdue_sessions(&mut self) {
+        let now = self.cx.now();
+        for conn in self.cx.connections.wake(now) {
+            self.cx.turn().timed_out("end of a session");
+            self.close_on_purpose(conn);
+        }
+    }
+
+    /// Measures whether this peer is slow. A report that is due goes to the seeds and the
+    /// neighbours.
+    fn sample_lag(&mut self) {
+        let cx = &mut self.cx;
+        if let Some(report) = self.lag.wake(cx, &self.gossip, &self.replica, &self.copies) {
+            let seeds = cx.connections.matching(|session| matches!(session, Session::Seed(_)));
+            cx.turn().send_many(seeds, Envelope::Slow(Box::new(report)));
+            lag::spread(cx, None, report);
+        }
+
+        // A peer that lags while most do not requests offers, so that its links carry fewer copies.
+        let lags_alone = cx.lags_alone();
+        self.gossip.set_lagging(&mut cx.turn(), lags_alone);
+    }
+
+    /// Runs all work that is due once in a ping interval. It shares one timer, so that an idle peer
+    /// rarely wakes up.
     fn ping_round(&mut self) {
         let cx = &mut self.cx;
+
+        // Each part checks for what is overdue: a neighbour's message, a receipt, a registration.
         self.detector.watch_silent_neighbours(cx);
         self.gossip.uplink.repeat_marks(&mut cx.turn());
         self.contact.check(cx, &self.authority);
         self.overlay.unlink_unregistered(cx);
         self.authority.ping_round(cx, &mut self.detector);
+
         self.pings.wake(cx, self.gossip.is_busy(cx.now()));
+
+        // Hub and full overlays save messages, so they leave out the probe of a random member.
         if cx.is_scale_free() {
             self.sync_rounds.run_with_pings(cx);
             self.detector.probe_random_member(cx);
@@ -784,13 +832,19 @@ impl PeerMachine {
     /// partners.
     fn start_sync_round(&mut self) -> usize {
         let cx = &mut self.cx;
-        let (partners, count) = self.sync_rounds.start_round(cx, &self.detector, &mut self.gossip);
-        partners.iter().for_each(|conn| self.replica.begin_sync(&mut cx.turn(), *conn));
-        self.tags.compare(cx, partners.clone());
-        if cx.peers_decide() {
-            Seedless::compare(cx, partners);
+        let Round { links, partner_count } =
+            self.sync_rounds.start_round(cx, &self.detector, &mut self.gossip);
+
+        // The round has begun to compare messages. The other data is compared over the same links.
+        for conn in &links {
+            self.replica.begin_sync(&mut cx.turn(), *conn);
         }
-        count
+        self.tags.compare(cx, links.clone());
+        if cx.peers_decide() {
+            Seedless::compare(cx, links);
+        }
+
+        partner_count
     }
 
     /// Ends a turn for the parts whose work any input may have made due: gossip and the store.
@@ -800,20 +854,32 @@ impl PeerMachine {
         if let Some(conn) = self.gossip.take_hanging_parent() {
             self.overlay.mark_hanging(&mut self.cx, conn);
         }
-        if std::mem::take(&mut self.lifecycle.is_leave_over) {
+
+        let is_leave_over = std::mem::take(&mut self.lifecycle.is_leave_over);
+        if is_leave_over {
             self.stop();
         }
+
         if self.replica.wake_at().is_some_and(|at| at <= self.cx.now()) {
-            let (me, members) = (self.cx.me(), self.cx.members.clone());
-            // Without the list, all writers would seem to have ended.
-            let is_unknown = self.cx.is_starting && !self.has_member_list();
-            let is_member =
-                |at: SocketAddr| is_unknown || me == at.into() || members.lives_on(&at.into());
-            let paths = self.paths();
-            self.replica.tick(&mut self.cx.turn(), &paths, is_member);
+            self.tick_replica();
         }
     }
 
+    /// Runs the due timers of the replica, which needs to know which writers are still members.
+    fn tick_replica(&mut self) {
+        let me = self.cx.me();
+        let members = self.cx.members.clone();
+
+        // Without the member list, all writers would seem to have ended. So all count as members.
+        let lacks_list = self.cx.is_starting && !self.has_member_list();
+        let is_member =
+            |at: SocketAddr| lacks_list || me == at.into() || members.lives_on(&at.into());
+
+        let paths = self.paths();
+        self.replica.tick(&mut self.cx.turn(), &paths, is_member);
+    }
+
+    /// Checks whether a starting peer has the tags of all members, once it has the member list.
     fn check_tags(&mut self) {
         if !self.knows_members() && self.has_member_list() {
             self.tags.check_fetch(&mut self.cx);
@@ -823,28 +889,35 @@ impl PeerMachine {
     /// Recovers after this process was suspended. It could not receive meanwhile, so every
     /// neighbour's suspect timeout restarts.
     ///
-    /// The sleep extends no wait for a seed, because leases run on meanwhile. A needless new connection costs a
-    /// handshake, and a dead one that is kept can cost a lock.
+    /// The sleep extends no wait for a seed, because leases run on meanwhile. A needless new
+    /// connection costs a handshake, and a dead one that is kept can cost a lock.
     fn wake_up(&mut self, late: Duration) {
-        let (now, cx) = (self.cx.now(), &mut self.cx);
+        let now = self.cx.now();
+        let cx = &mut self.cx;
         let (mut turn, clocks) = cx.turn_with_clocks();
         turn.note(Severity::Warn, "was asleep", vec![("for", format!("{}ms", late.as_millis()))]);
+
+        // What this peer has measured across the sleep proves nothing about other nodes.
         clocks.pause_after_sleep(now);
         self.detector.mark_awake(now);
         self.order.mark_awake(now);
         self.contact.reset(now);
         self.overlay.mark_all_heard(cx);
+
+        // After a long sleep, the other sides have closed the links.
         if late > STALE_LINKS {
             // Each new link begins with a comparison, which fetches missing messages.
             self.overlay.unlink_all(cx);
         }
+
+        // Find out at once which neighbours and seeds are still there.
         ping(cx, cx.links());
         self.pings.start(cx);
         self.authority.wake_up(cx);
     }
 
-    /// Handles a correction of the wall clock. The seeds may have refused this peer because its clock
-    /// was wrong, so it registers again at once.
+    /// Handles a correction of the wall clock, which is now `ahead` of the machine's own time by so
+    /// many microseconds.
     fn clock_set(&mut self, ahead: i64) {
         let cx = &mut self.cx;
         let by = cx.set_clock(ahead);
@@ -852,13 +925,37 @@ impl PeerMachine {
         if by.unsigned_abs() < MIN_CLOCK_CORRECTION || !cx.own.has_started() {
             return;
         }
+
+        // A ping carries the new time to the neighbours and seeds.
         cx.turn().note(Severity::Info, "clock set", vec![("by", offset_words(by / 1_000))]);
-        let is_lasting = |session| matches!(session, Session::Neighbour(_) | Session::Seed(_));
-        ping(cx, cx.connections.matching(is_lasting));
+        let conns = cx
+            .connections
+            .matching(|session| matches!(session, Session::Neighbour(_) | Session::Seed(_)));
+        ping(cx, conns);
+
+        // The seeds may have refused this peer because its clock was wrong, so it registers again
+        // at once.
         if let Authority::Seeds(seeds) = &mut self.authority {
             seeds.register(cx);
         }
     }
+}
+
+/// Whether an input is the program's command to publish one message.
+fn is_publish_command(input: &Input<ToPeerMachine>) -> bool {
+    matches!(
+        input,
+        Input::Command(
+            ToPeerMachine::Base(PeerCommand::Publish { .. })
+                | ToPeerMachine::PublishUnordered { .. }
+        )
+    )
+}
+
+/// The length of the payload, if the input is a published message that has arrived.
+fn received_gossip_bytes(input: &Input<ToPeerMachine>) -> Option<usize> {
+    let Input::Received { message, .. } = input else { return None };
+    message.gossip().map(|gossip| gossip.payload.len())
 }
 
 impl StateMachine for PeerMachine {
@@ -872,19 +969,24 @@ impl StateMachine for PeerMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
+        // Measurements of the disk are only noted. They have no effects, and run no timers.
         match input {
             Input::DiskRoom(room) => return self.replica.set_disk_room(room),
             Input::DiskSynced(took) => return self.lag.disk_synced(now, took),
             _ => {}
         }
+
         self.cx.begin_turn(now, effects);
         match input {
             Input::ClockSet { ahead } => self.step(|peer| peer.clock_set(ahead)),
             input => self.run_turn(input),
         }
+
+        // Comparing the members after each turn finds their changes, whichever part has made them.
         if let Some(watch) = &mut self.member_watch {
             watch.report(&mut self.cx, &mut self.tags, &self.detector, self.lifecycle.started());
         }
+
         self.cx.end_turn(effects);
         self.next_due = self.next_timer().map(|(at, _)| at);
     }

@@ -20,8 +20,8 @@ use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
 use crate::proto::message::{Hello, Purpose, Refused};
 
-/// Probability that an anti-entropy round in a small network includes a random member. At the default interval, that
-/// is once every 40 s.
+/// Probability that an anti-entropy round in a small network includes a random member. At the
+/// default interval, that is once every 40 s.
 const RANDOM_PARTNER_IF_SMALL: f64 = 0.25;
 /// That probability in a large network: once every 80 s.
 const RANDOM_PARTNER_IF_LARGE: f64 = 0.125;
@@ -33,6 +33,14 @@ const MAX_VISITORS: usize = 16;
 /// Maximum number of times that the anti-entropy interval doubles while idle. It is low, because a
 /// lost message stays missing until the next round.
 const MAX_DOUBLINGS: u32 = 1;
+
+/// The partners of a round that has begun.
+pub(super) struct Round {
+    /// The links to the chosen neighbours.
+    pub links: Vec<Conn>,
+    /// Number of those neighbours, and of the random member if one was dialled.
+    pub partner_count: usize,
+}
 
 /// The schedule of anti-entropy.
 #[derive(Debug, Default)]
@@ -59,42 +67,48 @@ impl SyncRounds {
         self.next_round.hurry(cx.now(), cx.early_deadline(cx.config.sync.sync_interval));
     }
 
-    /// Starts a round. Returns the chosen links, and the number of partners including any random member.
+    /// Starts a round: schedules the next one, chooses up to `fanout` partners, and begins to
+    /// compare messages with them.
     pub fn start_round(
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
         gossip: &mut Plumtree,
-    ) -> (Vec<Conn>, usize) {
+    ) -> Round {
+        self.schedule_next(cx, detector, gossip);
+        Self::close_visits(cx, gossip);
+        if cx.own.is_leaving() {
+            return Round { links: Vec::new(), partner_count: 0 };
+        }
+
+        // A random member makes no offers, so it would send a busy peer messages that are on their
+        // way.
+        let wants_random_partner = wants_random_partner(cx, detector);
+        let is_busy = gossip.is_receiving(cx.now()) || cx.is_behind_neighbours();
+        let has_called = wants_random_partner && !is_busy && call_random_member(cx, detector);
+        let random_partners = usize::from(has_called);
+
+        // Neighbours take the remaining places.
+        let all_links = cx.links();
+        let wanted = cx.config.sync.fanout.saturating_sub(random_partners);
+        let drawn = sample(&mut cx.rng, all_links.len(), wanted);
+        let links: Vec<Conn> =
+            drawn.into_iter().filter_map(|index| all_links.get(index).copied()).collect();
+        for conn in &links {
+            gossip.begin_sync(&mut cx.turn(), *conn, false);
+        }
+
+        Round { partner_count: links.len() + random_partners, links }
+    }
+
+    /// Sets the time of the next round. The interval doubles while rounds are idle.
+    fn schedule_next(&mut self, cx: &mut Context, detector: &FailureDetector, gossip: &Plumtree) {
         let is_idle = self.is_idle(cx, detector, gossip);
         self.messages_seen = gossip.list().next_position();
         self.idle_rounds = if is_idle { (self.idle_rounds + 1).min(MAX_DOUBLINGS) } else { 0 };
+
         let pause = cx.pause(cx.config.sync.sync_interval * (1 << self.idle_rounds));
         self.next_round.set(cx.now() + pause);
-        Self::close_visits(cx, gossip);
-        if cx.own.is_leaving() {
-            return (Vec::new(), 0);
-        }
-        let links: Vec<Conn> = cx.links();
-        let mut wanted = cx.config.sync.fanout;
-        // In a hub or full overlay, a random partner helps only while there are suspects.
-        let is_useful = cx.is_scale_free() || detector.has_suspects();
-        let share = if cx.is_large() { RANDOM_PARTNER_IF_LARGE } else { RANDOM_PARTNER_IF_SMALL };
-        let awaits_links = cx.is_starting && cx.connections.dialled_links() > 0;
-        let calls = links.is_empty() && !awaits_links || is_useful && cx.rng.random_bool(share);
-        // A random member makes no offers, so it would send messages that are on their way.
-        let is_busy = gossip.is_receiving(cx.now()) || cx.is_behind_neighbours();
-        let has_called = calls && !is_busy && call_random_member(cx, detector);
-        if has_called {
-            wanted = wanted.saturating_sub(1);
-        }
-        let drawn = sample(&mut cx.rng, links.len(), wanted).into_iter();
-        let partners: Vec<Conn> = drawn.filter_map(|index| links.get(index).copied()).collect();
-        for conn in &partners {
-            gossip.begin_sync(&mut cx.turn(), *conn, false);
-        }
-        let count = partners.len() + usize::from(has_called);
-        (partners, count)
     }
 
     /// Whether another round would find nothing: no message has arrived since the last one, there
@@ -102,11 +116,11 @@ impl SyncRounds {
     /// hub and full overlays back off to save messages.
     fn is_idle(&self, cx: &Context, detector: &FailureDetector, gossip: &Plumtree) -> bool {
         let is_same = self.messages_seen == gossip.list().next_position();
-        let is_answered = cx.neighbours.iter().all(|(_, n)| !gossip.is_sync_pending(n.conn));
+        let is_answered = cx.neighbours.values().all(|link| !gossip.is_sync_pending(link.conn));
         is_same && is_answered && !cx.is_scale_free() && !detector.has_suspects()
     }
 
-    /// Handles the result of dialling a random member for anti-entropy.
+    /// Handles the result of dialling a random member for anti-entropy, and begins the comparison.
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
@@ -117,10 +131,10 @@ impl SyncRounds {
         match result {
             Ok(welcome) if cx.own.is_leaving() || welcome.leaving => cx.turn().close(conn),
             Ok(welcome) => {
-                cx.report(PeerEvent::SyncPartnerAnswered(MemberId {
-                    peer,
-                    incarnation: welcome.incarnation,
-                }));
+                // The answer shows that the member runs, which ends any suspicion of it.
+                let member = MemberId { peer, incarnation: welcome.incarnation };
+                cx.report(PeerEvent::SyncPartnerAnswered(member));
+
                 Self::visit(cx, gossip, Remote { conn, addr: peer }, true);
                 gossip.begin_sync(&mut cx.turn(), conn, true);
             }
@@ -131,6 +145,7 @@ impl SyncRounds {
                     // The member lists this peer's incarnation as dead.
                     cx.report(PeerEvent::TakenForDead { by: peer });
                 }
+
                 if cx.neighbours.is_empty() {
                     // This round had no other partner, so retry soon.
                     let soon = cx.jitter(AGAIN);
@@ -140,18 +155,15 @@ impl SyncRounds {
         }
     }
 
-    /// Adds a connection that serves one comparison.
+    /// Begins a *visit*: a connection with a member that is no neighbour, for one comparison.
     pub fn visit(
         cx: &mut Context,
         gossip: &mut Plumtree,
         Remote { conn, addr: peer }: Remote,
         opened_here: bool,
     ) {
-        cx.connections.insert_short(
-            cx.now(),
-            conn,
-            Session::Sync { peer, since: cx.now(), opened_here },
-        );
+        let since = cx.now();
+        cx.connections.insert_short(since, conn, Session::Sync { peer, since, opened_here });
         gossip.link_up(cx.now(), conn, peer, None);
         gossip.send_history(&mut cx.turn(), conn);
     }
@@ -167,6 +179,22 @@ impl SyncRounds {
     }
 }
 
+/// Decides whether a round includes a random member: always if this peer has no neighbour to
+/// compare with, and otherwise by chance.
+fn wants_random_partner(cx: &mut Context, detector: &FailureDetector) -> bool {
+    let share = if cx.is_large() { RANDOM_PARTNER_IF_LARGE } else { RANDOM_PARTNER_IF_SMALL };
+
+    // A starting peer that is opening its first links will compare over those.
+    let awaits_links = cx.is_starting && cx.connections.dialled_links() > 0;
+    if cx.neighbours.is_empty() && !awaits_links {
+        return true;
+    }
+
+    // In a hub or full overlay, a random partner helps only while there are suspects.
+    let is_useful = cx.is_scale_free() || detector.has_suspects();
+    is_useful && cx.rng.random_bool(share)
+}
+
 /// Connects to a random member that is not a neighbour. Returns false if there is none. Suspects
 /// are included, so that a member that was cut off can be found again.
 fn call_random_member(cx: &mut Context, detector: &FailureDetector) -> bool {
@@ -180,20 +208,27 @@ fn call_random_member(cx: &mut Context, detector: &FailureDetector) -> bool {
     true
 }
 
-/// Returns why this peer refuses a comparison with another one.
+/// Returns why this peer refuses a connection for a comparison, or None if it accepts it.
 pub(super) fn objection(cx: &Context, hello: &Hello) -> Option<Refused> {
-    let is_visitor = |session| matches!(session, Session::Sync { opened_here: false, .. });
-    let record = cx.members.get(&hello.from);
     if cx.own.is_leaving() {
-        Some(Refused::Leaving)
-    } else if record.is_none_or(|record| {
-        record.status != Status::Alive && record.incarnation >= hello.incarnation
-    }) {
-        Some(Refused::NotMember)
-    } else if cx.neighbours.contains_key(&hello.from) {
-        Some(Refused::AlreadyLinked)
-    } else {
-        let is_full = cx.connections.matching(is_visitor).len() >= MAX_VISITORS;
-        (is_full || cx.is_behind_neighbours()).then_some(Refused::Full)
+        return Some(Refused::Leaving);
     }
+
+    // A caller in a later incarnation than its death or leave is back, and is accepted.
+    let is_no_member = cx.members.get(&hello.from).is_none_or(|record| {
+        record.status != Status::Alive && record.incarnation >= hello.incarnation
+    });
+    if is_no_member {
+        return Some(Refused::NotMember);
+    }
+    if cx.neighbours.contains_key(&hello.from) {
+        return Some(Refused::AlreadyLinked);
+    }
+
+    // A peer that is behind its neighbours would only get the same messages once more.
+    let visitors = cx
+        .connections
+        .matching(|session| matches!(session, Session::Sync { opened_here: false, .. }));
+    let is_full = visitors.len() >= MAX_VISITORS;
+    (is_full || cx.is_behind_neighbours()).then_some(Refused::Full)
 }
