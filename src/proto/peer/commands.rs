@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::copies::WantedCopies;
 use super::holder_store::HolderRequest;
 use super::membership::authority::Authority;
 use super::{PeerMachine, inspect};
@@ -17,27 +18,39 @@ use crate::proto::machine::operator::{OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
 
 impl PeerMachine {
+    /// Starts all parts of the peer. It is the first input of a run.
     pub(super) fn start(&mut self) {
         self.update_rank();
+
+        // The lifecycle chooses the incarnation, which the other parts need.
         let cx = &mut self.cx;
         self.lifecycle.start(cx);
-        let (now, incarnation) = (cx.now(), cx.own.incarnation());
+        let now = cx.now();
+        let incarnation = cx.own.incarnation();
         self.gossip.start(now, incarnation);
         self.data.start(cx, self.replica.store());
+
+        // Writes on the disk show that the network is at least as old as the last of them. Seeds
+        // that were founded later have replaced others, and do not know the earlier holders of
+        // locks.
         if !self.replica.store().context().is_empty() {
             // The Lamport time follows the wall clock.
             let age = cx.wall().since(Time::from_micros(self.replica.store().lamport()));
             self.claims.note_known(now.saturating_sub(age));
         }
+
+        // Requests of clients wait at first, because other replicas may hold newer writes.
         if cx.config.store.replicates {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());
             self.replica.hold_requests();
         }
+
         self.needs.start(cx, self.gossip.checks_signatures());
         self.detector.mark_awake(now);
         self.contact.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
+
         self.order.start(now);
         self.tags.change(cx, cx.config.tags.clone(), Some(self.replica.own_past()));
         self.pings.start(cx);
@@ -46,9 +59,12 @@ impl PeerMachine {
             // A fixed member may never start, so its tags are not waited for.
             self.tags.skip_fetch();
         }
+
+        // The peer now registers with the seeds, or dials its contacts if there are no seeds.
         self.authority.start(cx, &mut self.lifecycle);
     }
 
+    /// Passes a command of the program to the part that executes it.
     pub(super) fn command(&mut self, command: ToPeerMachine) {
         match command {
             ToPeerMachine::Base(command) => self.base_command(command),
@@ -63,7 +79,9 @@ impl PeerMachine {
                 self.give_up_lost_writes(&held, token)
             }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            // The store moves to another address, so the stop hands no writes over.
             ToPeerMachine::KeepStore => self.keeps_store = true,
+            // A restore and a write-off are writes, so they need a replica.
             ToPeerMachine::Restore { token, .. } | ToPeerMachine::GiveUpAllLostWrites { token }
                 if !self.cx.config.store.replicates =>
             {
@@ -75,17 +93,14 @@ impl PeerMachine {
             ToPeerMachine::GiveUpAllLostWrites { token } => {
                 self.replica.write_off(&mut self.cx.turn(), token)
             }
+            // This ends a hand-over without waiting for the neighbours.
             ToPeerMachine::LeaveNow => self.leave(false),
             ToPeerMachine::AwaitCopies { request, writes, copies, within } => {
-                self.copies.wait(
-                    &mut self.cx,
-                    self.replica.store(),
-                    request,
-                    (writes, copies),
-                    within,
-                );
+                let wanted = WantedCopies { writes, copies };
+                self.copies.wait(&mut self.cx, self.replica.store(), request, wanted, within);
             }
             ToPeerMachine::Seeds(news) => self.seeds_changed(news),
+            // The host has looked up the host name of a contact.
             ToPeerMachine::Resolved { name, addresses } => {
                 if let Authority::Peers(seedless) = &mut self.authority {
                     seedless.resolved(&mut self.cx, name, addresses);
@@ -101,6 +116,7 @@ impl PeerMachine {
             ToPeerMachine::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
             ToPeerMachine::Watch { prefix, resumes } => {
                 self.replica.watch(prefix);
+                // A client that resumes also gets earlier changes, so it may see any write.
                 if resumes {
                     self.replica.mark_all_shown();
                 }
@@ -110,12 +126,15 @@ impl PeerMachine {
         }
     }
 
+    /// Executes a command of the released type `PeerCommand`, which `ToPeerMachine` wraps. Messages
+    /// and tags carry the *past* of this peer: its writes, which receivers have to get first.
     fn base_command(&mut self, command: PeerCommand) {
         match command {
             PeerCommand::Store { token, request, seen } => self.store_request(token, request, seen),
             PeerCommand::Publish { token, payload } => {
                 self.publish(token, payload, Some(self.replica.own_past()))
             }
+            // The empty prefix covers all keys.
             PeerCommand::Follow => self.replica.watch(Some("".into())),
             PeerCommand::Tag(tags) => {
                 self.tags.change(&mut self.cx, tags, Some(self.replica.own_past()))
@@ -124,7 +143,7 @@ impl PeerMachine {
             PeerCommand::Configure(read) => {
                 self.seeds_changed(AboutSeeds::Config { read, identities: None })
             }
-            // These have successors.
+            // These commands have successors in `ToPeerMachine`, to which they are converted.
             PeerCommand::Claim { .. }
             | PeerCommand::Release { .. }
             | PeerCommand::CancelClaim { .. }
@@ -136,6 +155,7 @@ impl PeerMachine {
         }
     }
 
+    /// Handles the host's news about the seeds: a list that it has read, or the address of a seed.
     fn seeds_changed(&mut self, news: AboutSeeds) {
         let Authority::Seeds(seeds) = &mut self.authority else { return };
         match news {
@@ -146,66 +166,76 @@ impl PeerMachine {
         }
     }
 
-    /// Publishes a message of the program. Without a past it does without the order.
+    /// Publishes a message of the program. Without a past the message is unordered.
     fn publish(&mut self, token: u64, payload: Bytes, past: Option<VersionVector>) {
         let result = self.accept_message(payload, past);
         self.cx.turn().reply(ToHost::Published { token, result });
     }
 
+    /// Publishes payloads in their order, up to the first one that is refused. The reply has the
+    /// ids of the published ones, and the reason why the rest were not.
     fn publish_all(&mut self, request: RequestId, payloads: Vec<Bytes>, is_ordered: bool) {
         let mut ids = Vec::with_capacity(payloads.len());
-        let rest = payloads.into_iter().try_for_each(|payload| {
-            // The caller waits for room, so this is no flood.
+        let mut rest = Ok(());
+        for payload in payloads {
+            // The caller waits for room, so a rate at the limit is no flood, and only means `Busy`.
             if self.gossip.is_over_rate(self.cx.now()) {
-                return Err(PublishError::Busy);
+                rest = Err(PublishError::Busy);
+                break;
             }
+
             let past = is_ordered.then(|| self.replica.own_past());
-            self.accept_message(payload, past).map(|id| ids.push(id))
-        });
+            match self.accept_message(payload, past) {
+                Ok(id) => ids.push(id),
+                Err(error) => {
+                    rest = Err(error);
+                    break;
+                }
+            }
+        }
+
         self.cx.turn().reply(ToHost::Accepted { request, ids, rest });
     }
 
+    /// Passes a message of the program to gossip, unless this peer stops, or has no room to keep
+    /// the message until its neighbours have it.
     fn accept_message(
         &mut self,
         payload: Bytes,
         past: Option<VersionVector>,
     ) -> Result<MessageId, PublishError> {
-        let result = if !self.takes_messages() {
-            Err(PublishError::Leaving)
-        } else if !self.can_keep(self.cx.now(), payload.len(), past.is_some()) {
-            Err(PublishError::Busy)
-        } else {
-            self.gossip.publish(&mut self.cx.turn(), payload, past)
-        };
-        if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
+        if !self.takes_messages() {
+            return Err(PublishError::Leaving);
+        }
+        if !self.can_keep(self.cx.now(), payload.len(), past.is_some()) {
+            return Err(PublishError::Busy);
+        }
+
+        let id = self.gossip.publish(&mut self.cx.turn(), payload, past)?;
+
+        // During a stop, this was one of the messages that the program had posted before.
+        if let Some(hand_over) = &mut self.hand_over {
             hand_over.posted_published();
         }
-        result
+        Ok(id)
     }
 
-    /// Executes an operator's command.
+    /// Executes an operator's command, and replies under `token`: at once, or when the data that
+    /// the command requests is available.
     fn operate(&mut self, token: u64, order: OperatorCommand) {
         let outcome = match order {
             OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
-                if matches!(topic, Topic::Key(_) | Topic::Keys) {
-                    self.replica.mark_all_shown();
-                }
-                let list = self.gossip.list();
-                let holding = inspect::holding(self.cx.now(), topic, &self.replica, list);
-                self.replica.operated(
-                    &mut self.cx.turn(),
-                    token,
-                    OperatorReply::Asked(Ok(holding)),
-                );
-                return;
+                return self.inspect_self(token, topic);
             }
             OperatorCommand::Ask { peer, topic } => {
+                // The inspector replies when the other peer has answered.
                 if self.inspector.ask(&mut self.cx, RequestId(token), peer, topic) {
                     return;
                 }
                 OperatorReply::Asked(Err("too many questions are under way".to_owned()))
             }
             OperatorCommand::Sync => OperatorReply::Synced(self.start_sync_round()),
+            // Only in a network without seeds do peers admit and remove members.
             OperatorCommand::Admit(peer) => match &mut self.authority {
                 Authority::Peers(seedless) => seedless.admit(&mut self.cx, peer),
                 _ => OperatorReply::NotOurs,
@@ -213,11 +243,26 @@ impl PeerMachine {
             OperatorCommand::Remove(peer) => match &mut self.authority {
                 Authority::Peers(seedless) => {
                     let outcome = seedless.remove(&mut self.cx, peer);
-                    if self.data.dismiss(&peer) { OperatorReply::Removed } else { outcome }
+                    // A starting replica may wait for an address that is no member. Ending that
+                    // wait counts as a removal too.
+                    let was_awaited = self.data.dismiss(&peer);
+                    if was_awaited { OperatorReply::Removed } else { outcome }
                 }
                 _ => OperatorReply::NotOurs,
             },
         };
+
         self.cx.turn().operated(token, outcome);
+    }
+
+    /// Answers an operator's question about this peer's own data.
+    fn inspect_self(&mut self, token: u64, topic: Topic) {
+        // The answer shows data of the store, so later releases of locks have to name its writes.
+        if matches!(topic, Topic::Key(_) | Topic::Keys) {
+            self.replica.mark_all_shown();
+        }
+
+        let holding = inspect::holding(self.cx.now(), topic, &self.replica, self.gossip.list());
+        self.replica.operated(&mut self.cx.turn(), token, OperatorReply::Asked(Ok(holding)));
     }
 }

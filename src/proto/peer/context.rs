@@ -1,5 +1,5 @@
-//! The [`Context`] with which every part of a peer works: the present turn, the queue of events, the
-//! log, and the state that many parts read.
+//! The [`Context`] with which every part of a peer works: the present turn, the queue of events,
+//! the log, and the state that many parts read.
 //!
 //! Each piece of that state has one owner, and only the owner's folder can change it. `membership`
 //! owns the settings, this peer's own state, its lineage and the members. `overlay` owns the
@@ -62,7 +62,7 @@ pub(super) struct Context {
     pub slow_members: SlowMembers,
     /// True until the replica is synced for the first time.
     pub is_starting: bool,
-    /// Whether this peer's own disk takes no writes, as its neighbours were last told.
+    /// Whether this peer's own disk takes no writes, as it has last reported to its neighbours.
     pub is_blocked: bool,
     pub rng: SmallRng,
     /// The time of the present turn.
@@ -124,7 +124,8 @@ impl Context {
 
     /// Sets the offset of the wall clock. Returns by how many microseconds it has moved.
     pub fn set_clock(&mut self, ahead: i64) -> i64 {
-        let by = ahead.saturating_sub(std::mem::replace(&mut self.ahead, ahead));
+        let by = ahead.saturating_sub(self.ahead);
+        self.ahead = ahead;
         self.clocks.own_clock_set(by / 1_000);
         by
     }
@@ -145,11 +146,13 @@ impl Context {
 
     /// The present turn, to send messages, log events and request other effects.
     pub fn turn(&mut self) -> PeerTurn<'_> {
-        self.turn_with_rng().0
+        PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects }
     }
 
+    /// The present turn, and the source of random numbers.
     pub fn turn_with_rng(&mut self) -> (PeerTurn<'_>, &mut SmallRng) {
-        (PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects }, &mut self.rng)
+        let turn = PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects };
+        (turn, &mut self.rng)
     }
 
     /// The present turn, and the clocks that differ from this peer's.
@@ -170,7 +173,9 @@ impl Context {
     /// Takes the next event, depth-first: the events that a handler reports come before all that
     /// waited already, in the order of their reports.
     pub fn next_event(&mut self) -> Option<PeerEvent> {
+        // The new events lie on top of the stack, and the first of them has to be taken first.
         self.events.get_mut(self.ordered..)?.reverse();
+
         let event = self.events.pop();
         self.ordered = self.events.len();
         event
@@ -206,12 +211,13 @@ impl Context {
         self.config.network.quorum()
     }
 
-    /// The allowance for the round trips to a quorum of seeds.
+    /// The extra time that a request to a quorum of seeds gets for their distance. It is the
+    /// allowance of the farthest seed in the nearest quorum.
     pub fn quorum_allowance(&self) -> Duration {
         let seeds = self.config.network.seeds().iter();
-        let mut all: Vec<Duration> = seeds.map(|seed| self.limits.allowance(seed)).collect();
-        sort(&mut all);
-        all.get(self.quorum().saturating_sub(1)).copied().unwrap_or_default()
+        let mut allowances: Vec<Duration> = seeds.map(|seed| self.limits.allowance(seed)).collect();
+        sort(&mut allowances);
+        allowances.get(self.quorum().saturating_sub(1)).copied().unwrap_or_default()
     }
 
     /// The time in which a process that runs answers a probe.
@@ -226,6 +232,7 @@ impl Context {
         self.open_measured(to, hello, dial)
     }
 
+    /// Opens a connection whose handshake also measures the distance to `to`.
     fn open_measured(&mut self, to: Addr, hello: Greeting, dial: Dial) -> Conn {
         let conn = self.open(to, hello, dial, self.limits.of_dial(self.now, &to));
         self.limits.begin_dial(self.now, conn, to);
@@ -251,13 +258,15 @@ impl Context {
         conn
     }
 
-    /// How long a dial waits for a process that is only busy. Those of a start do, because a fleet that starts makes its
-    /// machines busy. The others have to find out soon whether a process hangs.
+    /// How long a dial waits for a process that is only busy. The dials of a start wait, because a
+    /// fleet that starts makes its machines busy. The others have to find out soon whether a
+    /// process hangs.
     fn patience(&self, dial: Dial) -> Duration {
         let is_patient = match dial {
             Dial::Seed(_) if self.is_starting => return self.limits.queue_patience(),
             Dial::Seed(_) => true,
-            // Other overlays dial one member after the other. Without seeds, the dials show who may have the data.
+            // Other overlays dial one member after the other. Without seeds, the dials show which
+            // peers may have the data.
             Dial::Link(_) => self.is_starting && self.seeds_decide() && self.is_scale_free(),
             Dial::Question { .. } => self.is_starting,
             _ => false,
@@ -269,8 +278,8 @@ impl Context {
     fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Greeting {
         let base =
             self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
-        let is_open = self.peers_decide();
-        Greeting { base, introduction: is_open.then(|| self.lineage.introduction(to, joins)) }
+        let introduction = self.peers_decide().then(|| self.lineage.introduction(to, joins));
+        Greeting { base, introduction }
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.
@@ -278,7 +287,8 @@ impl Context {
         self.open_link(peer, false);
     }
 
-    /// As [`call`](Self::call), but the peer accepts the link even if it belongs to another network.
+    /// As [`call`](Self::call), but the peer accepts the link even if it belongs to another
+    /// network.
     pub fn call_to_join(&mut self, peer: Addr) {
         self.open_link(peer, true);
     }
@@ -301,12 +311,14 @@ impl Context {
         self.slow_members.of(self.now, peer).is_slow()
     }
 
-    /// Whether this peer cannot even take what its neighbours have. A further sender would only bring it all again.
+    /// Whether this peer cannot even keep up with the data of its neighbours. A further sender
+    /// would only bring it all again.
     pub fn is_behind_neighbours(&self) -> bool {
         self.lags_alone() && !self.neighbours.is_empty()
     }
 
-    /// Whether this peer lags, and most others do not. Otherwise the cause is the load, or a member that holds data up.
+    /// Whether this peer lags, and most others do not. Otherwise the cause is the load, or a member
+    /// that holds data up.
     pub fn lags_alone(&self) -> bool {
         self.lags(&self.me()) && !self.slow_members.do_most_lag(self.now, self.members.size())
     }
@@ -316,7 +328,8 @@ impl Context {
         !self.slow_members.of(self.now, peer).lag.is_zero()
     }
 
-    /// Passes a message to all neighbours that understand it, except the one `from` which it has come.
+    /// Passes a message to all neighbours that understand it, except the one `from` which it has
+    /// come.
     pub fn flood(&mut self, from: Option<Conn>, message: Envelope) {
         let mut links = self.links();
         links.retain(|conn| {
@@ -343,23 +356,32 @@ impl Context {
         incarnation > 0 && !self.lineage.is_invited(peer)
     }
 
-    /// Whether a failed dial says nothing against a member. One that has run with this peer's settings is
-    /// gone if its address has others now. But the fault may be this peer's, if it has never seen that
-    /// member, or if no seed has confirmed its CONFIG.
+    /// Whether a failed dial is no evidence that a member has died.
     pub fn proves_nothing(&self, peer: &Addr, error: &OpenError) -> bool {
+        if error.proves_nothing() {
+            return true;
+        }
+        let OpenError::Refused(Refusal { reason, .. }) = error else { return false };
+
+        // A member that has run with this peer's settings is gone if its address has other settings
+        // now. But the fault may be this peer's, if it has never seen that member.
+        let do_settings_differ = reason.is_of_a_stranger() || reason.needs_operator();
+        if do_settings_differ && !self.has_seen(peer) {
+            return true;
+        }
+
+        // This peer's list of seeds may also be the wrong one, if no seed has confirmed its CONFIG.
         let network = &self.config.network;
         let is_unconfirmed = network.has_seeds() && network.is_assumed();
-        error.proves_nothing()
-            || matches!(error, OpenError::Refused(Refusal { reason, .. })
-                if (reason.is_of_a_stranger() || reason.needs_operator()) && !self.has_seen(peer)
-                    || *reason == Refused::SeedList && is_unconfirmed)
+        *reason == Refused::SeedList && is_unconfirmed
     }
 
     /// The oldest neighbour, if it is older than this peer.
     pub fn oldest_neighbour(&self) -> Option<(Addr, Conn)> {
-        let all = self.neighbours.iter();
-        let oldest = all.map(|(peer, n)| (seniority(&self.members, peer), n.conn)).min()?;
-        (oldest.0 < seniority(&self.members, &self.me())).then_some((oldest.0.1, oldest.1))
+        let (peer, link) =
+            self.neighbours.iter().min_by_key(|(peer, _)| seniority(&self.members, peer))?;
+        let is_older = seniority(&self.members, peer) < seniority(&self.members, &self.me());
+        is_older.then_some((*peer, link.conn))
     }
 
     /// Number of older neighbours that hang.
@@ -393,6 +415,7 @@ impl Context {
     pub fn draw_member(&mut self, fits: impl Fn(&Self, &Addr) -> bool) -> Option<Addr> {
         let me = self.me();
         let fits = |cx: &Self, peer: &Addr| *peer != me && fits(cx, peer);
+
         // In a large network nearly every member fits, so a few draws find one without a search.
         for _ in 0..MEMBER_DRAWS {
             let index = self.rng.random_range(0..self.members.len().max(1));
@@ -401,6 +424,8 @@ impl Context {
                 return Some(*drawn);
             }
         }
+
+        // Few members fit, so choose among all of them.
         let members = self.members.members().map(|(peer, _)| *peer);
         let fitting: Vec<Addr> = members.filter(|peer| fits(self, peer)).collect();
         fitting.choose(&mut self.rng).copied()
@@ -472,7 +497,7 @@ pub(super) fn may_exceed(incarnation: Incarnation, now: Time) -> bool {
     incarnation < now.millis().saturating_add(MAX_RISE_MILLIS)
 }
 
-/// Returns up to `many` distinct indices below `len`, in random order.
-pub(super) fn sample(rng: &mut SmallRng, len: usize, many: usize) -> Vec<usize> {
-    index::sample(rng, len, many.min(len)).into_vec()
+/// Returns up to `count` distinct indices below `len`, in random order.
+pub(super) fn sample(rng: &mut SmallRng, len: usize, count: usize) -> Vec<usize> {
+    index::sample(rng, len, count.min(len)).into_vec()
 }

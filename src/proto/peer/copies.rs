@@ -1,7 +1,7 @@
 //! Which writes other replicas have on disk, and the clients that wait for such copies.
 //!
-//! Each neighbour announces its context a moment after a write, once that is on its disk. A client that waits
-//! has the neighbours confirm the write at once.
+//! Each neighbour announces its context a moment after a write, once that is on its disk. A client
+//! that waits has the neighbours confirm the write at once.
 
 use std::time::Duration;
 
@@ -17,32 +17,44 @@ use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::{Conn, Remote, RequestId};
 use crate::proto::message::custody::Custody;
 
-/// Maximum number of former neighbours whose writes are remembered. A peer that is cut off then still knows
-/// which writes are elsewhere.
+/// Maximum number of former neighbours whose writes are remembered. A peer that is cut off then
+/// still knows which writes are elsewhere.
 const MAX_FORMER: usize = 8;
 
 /// The writes on the disk of another replica.
 #[derive(Debug)]
 struct Held {
-    /// The link over which they were reported. The replica may have lost its disk before a later one.
+    /// The link over which they were reported. The replica may have lost its disk before a later
+    /// one.
     conn: Conn,
     writes: VersionVector,
     reported: Time,
+}
+
+/// What a client waits for: that so many replicas have these writes on disk.
+#[derive(Debug)]
+pub(super) struct WantedCopies {
+    pub writes: VersionVector,
+    /// Number of replicas, this one included.
+    pub copies: usize,
 }
 
 /// The writes that a neighbour waits for. This replica confirms them when they are on disk.
 #[derive(Debug, Default)]
 struct Requested {
     writes: VersionVector,
+    /// The part of those writes that this replica has confirmed so far.
     confirmed: VersionVector,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Copies {
+    /// The writes of each neighbour, and of a few former ones.
     held: SortedMap<Addr, Held>,
+    /// The writes that replicas have had when they stopped.
     stopped: VersionVector,
-    /// The clients that wait, each with its writes and the number of copies that it wants.
-    waiting: SortedMap<RequestId, (VersionVector, usize)>,
+    /// The clients that wait.
+    waiting: SortedMap<RequestId, WantedCopies>,
     deadlines: Timers<RequestId>,
     requested: SortedMap<Conn, Requested>,
 }
@@ -75,11 +87,14 @@ impl Copies {
     /// The writes that any other replica is known to have.
     pub fn anywhere(&self) -> VersionVector {
         let mut all = VersionVector::new();
-        self.held.values().for_each(|held| all.merge(&held.writes));
+        for held in self.held.values() {
+            all.merge(&held.writes);
+        }
         all
     }
 
-    /// Notes that a neighbour has these writes on disk.
+    /// Notes that a neighbour has these writes on disk, and answers the clients that have enough
+    /// copies now.
     pub fn reported(
         &mut self,
         cx: &mut Context,
@@ -87,6 +102,8 @@ impl Copies {
         link: Remote,
         writes: &VersionVector,
     ) {
+        // Reports over one link add up. The first report of a new link replaces the earlier ones,
+        // because the neighbour may have lost its disk in between.
         let Remote { conn, addr } = link;
         match self.held.get_mut(&addr).filter(|held| held.conn == conn) {
             Some(held) => {
@@ -98,14 +115,15 @@ impl Copies {
                 self.forget_oldest(cx);
             }
         }
-        let is_copied = |(_, (writes, copies)): &(_, &(VersionVector, usize))| {
-            self.count(store, writes) >= *copies
-        };
-        let done: Vec<RequestId> =
-            self.waiting.iter().filter(is_copied).map(|(id, _)| *id).collect();
-        done.into_iter().for_each(|request| self.answer(cx, store, request));
+
+        let copied = self.waiting.iter().filter(|(_, wanted)| self.has_copies(store, wanted));
+        let done: Vec<RequestId> = copied.map(|(request, _)| *request).collect();
+        for request in done {
+            self.answer(cx, store, request);
+        }
     }
 
+    /// Forgets the former neighbour with the oldest report, if there are more than `MAX_FORMER`.
     fn forget_oldest(&mut self, cx: &Context) {
         let former = || self.held.iter().filter(|(peer, _)| !cx.neighbours.contains_key(*peer));
         let oldest = former().min_by_key(|(_, held)| held.reported).map(|(peer, _)| *peer);
@@ -128,26 +146,36 @@ impl Copies {
         1 + self.held.values().filter(|held| store.is_as_far(&held.writes, writes)).count()
     }
 
-    /// Answers once `copies` replicas have these writes on disk, or the time has passed.
+    fn has_copies(&self, store: &StoreState, wanted: &WantedCopies) -> bool {
+        self.count(store, &wanted.writes) >= wanted.copies
+    }
+
+    /// Begins a client's wait for copies of its writes. The client is answered with their number
+    /// once there are enough, or when the time `within` has passed.
     pub fn wait(
         &mut self,
         cx: &mut Context,
         store: &StoreState,
         request: RequestId,
-        (writes, copies): (VersionVector, usize),
+        wanted: WantedCopies,
         within: Duration,
     ) {
-        let is_over = self.count(store, &writes) >= copies;
-        self.waiting.insert(request, (writes.clone(), copies));
-        if is_over {
+        let has_copies = self.has_copies(store, &wanted);
+        let writes = wanted.writes.clone();
+        self.waiting.insert(request, wanted);
+        if has_copies {
             return self.answer(cx, store, request);
         }
         self.deadlines.set(request, cx.now() + within);
-        // A neighbour with protocol version 12 remembers only the last request, and own writes are the newest.
+
+        // The neighbours are requested to confirm each write as soon as it is on their disks. One
+        // with protocol version 12 remembers only the last request. So the own writes, which are
+        // the newest, go last.
         let (own, others): (Vec<_>, Vec<_>) =
             writes.iter().partition(|(replica, _)| *replica == store.name());
         for (replica, count) in others.into_iter().chain(own) {
-            let (links, write) = (cx.links(), Dot { replica: replica.clone(), count });
+            let links = cx.links();
+            let write = Dot { replica: replica.clone(), count };
             cx.turn().send_many(links, Custody::AwaitCopy(write));
         }
     }
@@ -166,10 +194,11 @@ impl Copies {
         }
     }
 
+    /// Ends a client's wait, and replies with the number of copies that there are now.
     fn answer(&mut self, cx: &mut Context, store: &StoreState, request: RequestId) {
         self.deadlines.cancel(&request);
-        if let Some((writes, _)) = self.waiting.remove(&request) {
-            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &writes) });
+        if let Some(wanted) = self.waiting.remove(&request) {
+            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &wanted.writes) });
         }
     }
 
@@ -187,7 +216,8 @@ impl Copies {
         self.requested.remove(&conn);
     }
 
-    /// Confirms the requested writes that have arrived, once they are on disk.
+    /// Confirms to each waiting neighbour the requested writes that have arrived. The confirmation
+    /// leaves once they are on disk.
     pub fn confirm(&mut self, cx: &mut Context, replica: &mut Replication) {
         self.requested.retain(|conn, Requested { writes, confirmed }| {
             for (name, _) in writes.iter() {
@@ -198,6 +228,8 @@ impl Copies {
                     replica.send_when_durable(&mut cx.turn(), *conn, copied.into());
                 }
             }
+
+            // The neighbour stays in the table only while some of its writes are unconfirmed.
             writes.retain(|name, count| confirmed.get(name) < count);
             confirmed.retain(|name, _| writes.get(name) > 0);
             !writes.is_empty()
@@ -205,7 +237,8 @@ impl Copies {
     }
 }
 
-/// Merges writes into a version vector that lives long. The entries of ended runs would add up there.
+/// Merges writes into a version vector that lives long. The entries of ended runs would add up
+/// there, so it is compacted when it is more than twice as long as the context of the store.
 fn merge_compactly(all: &mut VersionVector, writes: &VersionVector, store: &StoreState) {
     all.merge(writes);
     if all.len() > 2 * store.context().len() {

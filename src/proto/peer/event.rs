@@ -1,5 +1,5 @@
-//! The events that the parts of a peer report to each other. Each states a fact. `reactions.rs` decides
-//! which parts act on it.
+//! The events that the parts of a peer report to each other. Each states a fact. `reactions.rs`
+//! decides which parts act on it.
 
 use std::sync::Arc;
 
@@ -53,8 +53,8 @@ pub(super) enum PeerEvent {
     Refuted(MemberId),
     /// A peer does not answer, and no vote will remove it.
     Unreachable(Addr),
-    /// This peer and a witness have found a member dead, and the seeds have not decided yet. `text` is
-    /// the `Dead Node:` line.
+    /// This peer and a witness have found a member dead, and the seeds have not decided yet. `text`
+    /// is the `Dead Node:` line.
     DeathWitnessed { member: MemberId, text: String },
     /// This peer and its witnesses have found a member dead, and there are no seeds.
     DeathAgreed { member: MemberId, witnesses: usize },
@@ -70,7 +70,8 @@ pub(super) enum PeerEvent {
     // This peer itself.
     /// This peer got a suspect notice about itself. `by` is the sender, if that is a member.
     Accused { conn: Conn, by: Option<Addr>, incarnation: Incarnation },
-    /// This peer has reacted to that notice. `has_raised` is set if it has a new incarnation now.
+    /// This peer has reacted to a suspect notice about itself. `has_raised` is set if it has a new
+    /// incarnation now.
     Defended { conn: Conn, has_raised: bool },
     /// A single member suspects this peer, which may have missed news of the seeds.
     FirstAccusation,
@@ -126,7 +127,8 @@ pub(super) enum PeerEvent {
     // The store.
     /// The context of the replica at this address is needed.
     ReplicaChosen(Addr),
-    /// A replica has sent its context over a connection of this version, or has failed to answer (`None`).
+    /// A replica has sent its context over a connection of this version, or has failed to answer
+    /// (`None`).
     ReplicaAnswered { peer: Addr, answer: Option<(VersionVector, ProtocolVersion)> },
     /// Requests to the store need not wait any longer.
     StoreWaitEnded,
@@ -140,15 +142,18 @@ pub(super) enum PeerEvent {
     TagsShownEarly(VersionVector),
     /// The seeds have given this peer a name, and the writes of its last holders are needed.
     NameWon(Box<WonName>),
-    /// Those writes are no longer needed for this token.
+    /// The writes of the last holders are no longer needed for this token.
     NameAbandoned(FencingToken),
-    /// A claim has reached its bound on the wait for those writes, and has no answer yet.
+    /// A claim has reached its bound on the wait for the writes of the last holders, and has no
+    /// answer yet.
     ClaimBehind { request: RequestId, token: FencingToken },
-    /// A program has got a name although writes are missing, or members that may have some are silent.
+    /// A program has got a name although writes are missing, or members that may have some are
+    /// silent.
     GrantIncomplete { lacks_writes: bool },
     /// The data for which a delivery waits does not arrive by itself.
     DeliveryStalled,
-    /// Such a delivery waits for the messages of this origin from the first number up to the second.
+    /// A stalled delivery waits for the messages of this origin, from the first number up to, but
+    /// not including, the second.
     GapStalled(Tag, u64, u64),
 }
 
@@ -180,7 +185,9 @@ pub(crate) enum Patience {
     None,
     /// The members are asked, and their answers end the wait.
     PollOnly,
+    /// The grant waits for the writes as any other delivery does.
     Full,
-    /// An earlier wait for these writes was in vain. While they are missing, only progress prolongs this one.
+    /// An earlier wait for these writes was in vain. While they are missing, only progress prolongs
+    /// this one.
     UsedUpFor(VersionVector),
 }

@@ -10,15 +10,16 @@ use super::membership::authority::Authority;
 use super::membership::seed_reports::{Changes, MemberChange};
 use super::membership::seedless::Seedless;
 use super::pings::ping;
-use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::SortedSet;
+use crate::proto::base::time::Time;
 use crate::proto::kv::metadata::Form;
 use crate::proto::kv::replica::upkeep::ANCHOR_MAKERS;
-use crate::proto::machine::Remote;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::needs::Need;
 use crate::proto::message::signal::Signal;
@@ -28,9 +29,13 @@ use crate::proto::message::signal::Signal;
 const FEW_CHANGES: usize = 64;
 
 impl PeerMachine {
+    /// Passes an event to the parts that depend on it. The `authority`, which decides about
+    /// membership, gets each event first. Events that a reaction reports are delivered after this
+    /// call.
     pub(super) fn react(&mut self, event: PeerEvent) {
         let cx = &mut self.cx;
         self.authority.react(cx, &event);
+
         match event {
             // These concern only the authority.
             PeerEvent::NeighboursSilent
@@ -46,21 +51,12 @@ impl PeerMachine {
             PeerEvent::LinkUp { link, opened_here } => self.link_up(link, opened_here),
             PeerEvent::LinkReplaced(link) => self.forget_link(link),
             PeerEvent::LinkDown { link, incarnation, since, unexpected } => {
-                self.forget_link(link);
-                self.choose_parent();
-                let (cx, member) = (&mut self.cx, MemberId { peer: link.addr, incarnation });
-                if unexpected
-                    && !cx.own.is_leaving()
-                    && !self.detector.is_departing(cx, &member.peer)
-                {
-                    self.overlay.link_lost(cx, member, since);
-                    self.detector.link_lost(cx, member);
-                }
-                self.fill_links();
+                self.link_down(link, incarnation, since, unexpected);
             }
             PeerEvent::LinkFailed { peer, error } => {
                 let is_absent = error.shows_absence();
                 self.overlay.dial_failed(cx, &self.detector, peer, error);
+                // A member that no longer runs does not count as a holder of copies.
                 if is_absent {
                     self.member_ends(peer);
                 }
@@ -107,8 +103,12 @@ impl PeerMachine {
 
             // This peer itself.
             PeerEvent::Accused { conn, by, incarnation } => {
-                let has_raised = incarnation == cx.own.incarnation()
-                    && by.is_some_and(|by| self.lifecycle.defend(cx, by));
+                // Only a member's notice about the present incarnation calls for a defence.
+                let is_current = incarnation == cx.own.incarnation();
+                let has_raised = match by {
+                    Some(by) if is_current => self.lifecycle.defend(cx, by),
+                    _ => false,
+                };
                 cx.report(PeerEvent::Defended { conn, has_raised });
             }
             PeerEvent::Defended { conn, has_raised } => {
@@ -116,14 +116,16 @@ impl PeerMachine {
             }
             PeerEvent::TakenForDead { by } => self.taken_for_dead(by),
             PeerEvent::OwnRecord(record) => {
-                let is_checked = match &mut self.authority {
+                // Without seeds, the record may show that an operator has removed this peer.
+                let may_rejoin = match &mut self.authority {
                     Authority::Peers(seedless) => seedless.own_record(cx, &record),
                     _ => true,
                 };
-                if is_checked {
+                if may_rejoin {
                     self.lifecycle.own_record(cx, &record);
                 }
             }
+            // Tags, needs and the record all name the incarnation, so they are sent again.
             PeerEvent::IncarnationRaised => {
                 self.tags.renew(cx);
                 self.needs.update(cx);
@@ -142,22 +144,12 @@ impl PeerMachine {
                 self.gossip.forget_holder(&member.peer);
                 self.detector.member_renewed(cx, member);
             }
-            PeerEvent::MemberGone { peer, record, seed } => {
-                if let Some(seed) = seed
-                    && record.status == Status::Dead
-                {
-                    self.detector.log_death(cx, seed, peer, &record);
-                }
-                self.detector.member_gone(&peer, record.incarnation);
-                self.tags.member_gone(cx, &peer);
-                self.overlay.member_gone(cx, peer, &record);
-                self.copies.forget(&peer);
-                self.gossip.forget_holder(&peer);
-            }
+            PeerEvent::MemberGone { peer, record, seed } => self.member_gone(peer, &record, seed),
             PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),
             PeerEvent::MembersChanged => {
                 self.choose_parent();
                 self.members_changed();
+                // A peer that counts as cut off checks that again with the new list.
                 if self.contact.silent().is_some() {
                     self.contact.check(&mut self.cx, &self.authority);
                 }
@@ -177,33 +169,10 @@ impl PeerMachine {
                 }
             }
             PeerEvent::SeedsReplaced => self.claims.ask_anew(cx),
-            PeerEvent::Registered => {
-                let incarnation = cx.own.incarnation();
-                self.replica.note_registration(&mut cx.turn(), incarnation);
-                self.claims.note_known(cx.now());
-                self.claims.ask_anew(cx);
-                if self.data.registered(cx.now()) && cx.config.store.replicates {
-                    self.replica.hold_requests();
-                }
-            }
+            PeerEvent::Registered => self.registered(),
 
             // Without seeds.
-            PeerEvent::RecordsLearned { link, reply } => {
-                let store = self.replica.store();
-                if let Authority::Peers(seedless) = &mut self.authority {
-                    seedless.reply(cx, store, &self.data, link, &reply);
-                }
-                if let AwaitedReply::Fetch { context, caught_up } = reply
-                    && context.is_sane()
-                    && cx.connections.is_link(link.conn)
-                    && !self.data.is_synced()
-                {
-                    self.data.list_received(cx, store, link, &context, caught_up);
-                    if caught_up {
-                        self.replica.begin_sync(&mut cx.turn(), link.conn);
-                    }
-                }
-            }
+            PeerEvent::RecordsLearned { link, reply } => self.records_learned(link, reply),
             PeerEvent::RecordsExchanged(peer) => self.overlay.records_exchanged(cx, peer),
 
             // The store.
@@ -216,17 +185,7 @@ impl PeerMachine {
                 self.data.answered(&self.cx, self.replica.store(), peer, answer);
             }
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
-            PeerEvent::Synced => {
-                self.order.mark_synced(self.replica.store());
-                self.replica.keep_name(&mut cx.turn());
-                if cx.peers_decide() {
-                    Seedless::announce_synced(cx, self.replica.store());
-                }
-                cx.is_starting = false;
-                self.lag.mark_synced(cx.now());
-                self.overlay.mark_started(cx);
-                self.update_rank();
-            }
+            PeerEvent::Synced => self.synced(),
 
             // Deliveries.
             PeerEvent::TagsArrived(tagged, past) => {
@@ -240,11 +199,8 @@ impl PeerMachine {
             }
             PeerEvent::NameAbandoned(token) => self.order.remove_grant(token),
             PeerEvent::ClaimBehind { request, token } => {
-                let result = Err(ClaimError::Behind(self.order.missing_for(
-                    cx,
-                    self.replica.store(),
-                    token,
-                )));
+                let missing = self.order.missing_for(cx, self.replica.store(), token);
+                let result = Err(ClaimError::Behind(missing));
                 cx.turn().reply(ClaimReply::Claimed { request, result });
             }
             PeerEvent::GrantIncomplete { lacks_writes } => {
@@ -259,15 +215,22 @@ impl PeerMachine {
 
     // Links.
 
+    /// Makes all parts use a new link, and sends the neighbour the first messages of each.
     fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
+        // The neighbour first gets this peer's state: the needs of members, the anchors of the
+        // store, whether this peer stops or is synced, and whether it is slow.
         self.needs.link_up(&mut self.cx, conn);
         self.meet_needs();
         self.replica.send_anchors(&mut self.cx.turn(), conn);
         self.send_first_state(conn);
         self.lag.link_up(&mut self.cx, conn);
-        let cx = &mut self.cx;
+
+        // The link shows that the member is back, and that this peer reaches it.
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
+
+        // Gossip and the store announce what they understand, and which messages they can pass on.
+        let cx = &mut self.cx;
         let version = cx.connections.version(conn);
         self.gossip.link_up(cx.now(), conn, peer, Some(version));
         cx.turn().send(conn, Signal::Hello);
@@ -276,9 +239,30 @@ impl PeerMachine {
         }
         self.gossip.send_history(&mut cx.turn(), conn);
         self.gossip.send_evicted(&mut cx.turn(), conn);
+
+        // The neighbour may be a better parent. The ping measures the round trip for that choice.
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);
+
+        self.compare_with_new_neighbour(conn, opened_here);
+
+        // Offers of writes, new messages and tags can flow from now on.
+        let cx = &mut self.cx;
+        if version.has(Ability::TakesOffers) {
+            self.replica.offer_to(&mut cx.turn(), conn);
+        }
+        self.order.request_new_first(cx, vec![conn]);
+        self.tags.link_up(cx, conn);
+        self.own_messages.link_up(cx, &mut self.gossip);
+    }
+
+    /// Begins the comparisons of members, messages and writes over a new link. The side that has
+    /// opened the link begins them. Without seeds, so does a side that still lacks the data of the
+    /// network.
+    fn compare_with_new_neighbour(&mut self, conn: Conn, opened_here: bool) {
+        let cx = &mut self.cx;
         let is_behind = cx.peers_decide() && !self.data.is_synced();
+
         if cx.peers_decide() && (opened_here || is_behind) {
             // The neighbour answers with its list, and with the writes that its replica has.
             Seedless::send_list(cx, conn);
@@ -290,18 +274,33 @@ impl PeerMachine {
         if opened_here || is_behind {
             self.replica.begin_sync(&mut cx.turn(), conn);
         }
-        if version.has(Ability::TakesOffers) {
-            self.replica.offer_to(&mut cx.turn(), conn);
-        }
-        self.order.request_new_first(cx, vec![conn]);
-        self.tags.link_up(cx, conn);
-        self.own_messages.link_up(cx, &mut self.gossip);
     }
 
+    /// Handles the end of a link, and replaces it. The arguments are those of
+    /// `PeerEvent::LinkDown`.
+    fn link_down(&mut self, link: Remote, incarnation: Incarnation, since: Time, unexpected: bool) {
+        self.forget_link(link);
+        self.choose_parent();
+
+        // The neighbour may have died, unless one of the two peers is leaving. It gets a probe, and
+        // is not dialled for a new link meanwhile.
+        let cx = &mut self.cx;
+        let member = MemberId { peer: link.addr, incarnation };
+        if unexpected && !cx.own.is_leaving() && !self.detector.is_departing(cx, &member.peer) {
+            self.overlay.link_lost(cx, member, since);
+            self.detector.link_lost(cx, member);
+        }
+
+        self.fill_links();
+    }
+
+    /// Makes all parts forget a link that has ended or was replaced.
     fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
+        // A neighbour that stays keeps its messages, which counts if this peer stops later.
         if !self.states.is_stopping(conn) {
             self.gossip.remember_holder(conn);
         }
+
         self.states.link_down(conn);
         self.needs.link_down(&mut self.cx, conn);
         self.copies.link_down(conn);
@@ -312,25 +311,30 @@ impl PeerMachine {
         self.detector.link_down(peer);
     }
 
+    /// Updates which links lead to other regions, and chooses the parent in the tree of gossip.
     fn choose_parent(&mut self) {
         let far = if self.cx.is_scale_free() { self.cx.neighbours.far_links() } else { Vec::new() };
         self.gossip.uplink.set_far(&far);
         self.tree.choose_parent(&mut self.cx, &mut self.gossip);
     }
 
+    /// Opens further links if this peer has too few.
     pub(super) fn fill_links(&mut self) {
         self.overlay.fill(&mut self.cx, &self.detector);
     }
 
     // Members.
 
-    /// Tells the replica whether it is one of the oldest, which make anchors and seals. A starting one counts as young.
-    /// With few members on its list, each peer of a slow start would take itself for the oldest.
+    /// Passes the replica its rank, which is the number of older members. The oldest replicas make
+    /// anchors and seals.
     pub(super) fn update_rank(&mut self) {
+        // A starting replica counts as young. With few members on its list, each peer of a slow
+        // start would take itself for the oldest.
         let cx = &mut self.cx;
-        let rank = match cx.is_starting {
-            true => ANCHOR_MAKERS,
-            false => older(&cx.members, &cx.me(), ANCHOR_MAKERS),
+        let rank = if cx.is_starting {
+            ANCHOR_MAKERS
+        } else {
+            older(&cx.members, &cx.me(), ANCHOR_MAKERS)
         };
         self.replica.set_rank(&mut cx.turn(), rank);
     }
@@ -340,8 +344,11 @@ impl PeerMachine {
         self.needs.update(&mut self.cx);
         self.meet_needs();
         self.update_rank();
+
+        // The change may have added a witness, or removed the last possible one.
         self.detector.check_all(&mut self.cx);
         self.fill_links();
+
         let (mut turn, census) = self.cx.census();
         self.gossip.members_changed(&mut turn, &census);
     }
@@ -349,39 +356,41 @@ impl PeerMachine {
     /// Adapts gossip and the store to the needs of the members.
     pub(super) fn meet_needs(&mut self) {
         self.gossip.set_signatures_needed(self.needs.has(Need::Signatures));
-        self.replica.set_form(if self.needs.has(Need::PlainMetadata) {
+
+        // Metadata gets the newest form that all members can read.
+        let form = if self.needs.has(Need::PlainMetadata) {
             Form::Plain
         } else if self.needs.has(Need::PackedMetadata) {
             Form::Packed
         } else {
             Form::Anchored
-        });
+        };
+        self.replica.set_form(form);
     }
 
-    /// Turns the changes of the accepted list into an event for each member.
+    /// Turns the changes of the member list that a quorum of seeds has reported into an event for
+    /// each member. The report of `seed` has completed the quorum.
     fn changes_accepted(&mut self, seed: Addr, changes: Arc<Changes>) {
         let me = self.cx.me();
         self.tags.members_changed(&self.cx, &changes);
-        let event = |change: &MemberChange| match change.clone() {
-            MemberChange::Accepted(peer, record) if peer == me => PeerEvent::OwnRecord(record),
-            MemberChange::Accepted(peer, record) if record.status == Status::Alive => {
-                PeerEvent::MemberRenewed(MemberId { peer, incarnation: record.incarnation })
-            }
-            MemberChange::Accepted(peer, record) => {
-                PeerEvent::MemberGone { peer, record, seed: Some(seed) }
-            }
-            MemberChange::Dropped(peer, record) => PeerEvent::MemberForgotten { peer, record },
-        };
-        if !Bound::FewChanges.is_exceeded(changes.members.len(), FEW_CHANGES) {
-            changes.members.iter().for_each(|change| self.cx.report(event(change)));
-        } else {
+
+        // Thousands of members may change at once. Then only those get an event that some part
+        // tracks.
+        let is_large_batch = Bound::FewChanges.is_exceeded(changes.members.len(), FEW_CHANGES);
+        if is_large_batch {
             for change in self.relevant(&changes) {
-                self.cx.report(event(change));
+                self.cx.report(event_of(change, me, seed));
             }
             let count = changes.members.len().to_string();
             let keys = vec![("seed", seed.to_string()), ("changes", count)];
             self.cx.turn().note(Severity::Debug, "many members changed", keys);
+        } else {
+            for change in changes.members.iter() {
+                self.cx.report(event_of(change, me, seed));
+            }
         }
+
+        // This event is delivered last, for the work that is done once for the whole batch.
         self.cx.report(PeerEvent::ChangesDelivered(changes));
     }
 
@@ -395,10 +404,30 @@ impl PeerMachine {
         known.iter().filter_map(|peer| changes.of(peer)).collect()
     }
 
+    /// Makes all parts forget a member that has left or died. `seed` has completed the quorum for
+    /// the record, if seeds have decided.
+    fn member_gone(&mut self, peer: Addr, record: &Record, seed: Option<Addr>) {
+        // The level of the log line depends on the suspicion, so it is written before that ends.
+        let cx = &mut self.cx;
+        if let Some(seed) = seed
+            && record.status == Status::Dead
+        {
+            self.detector.log_death(cx, seed, peer, record);
+        }
+
+        self.detector.member_gone(&peer, record.incarnation);
+        self.tags.member_gone(cx, &peer);
+        self.overlay.member_gone(cx, peer, record);
+        self.copies.forget(&peer);
+        self.gossip.forget_holder(&peer);
+    }
+
+    /// Handles the removal of a record that the seeds lack, and whose member does not run.
     fn member_forgotten(&mut self, peer: Addr, record: &Record) {
         let cx = &mut self.cx;
         self.detector.member_forgotten(&peer);
         self.overlay.member_forgotten(cx, &peer);
+
         if record.status == Status::Alive {
             let reason = "no quorum of seeds knows it, and it does not answer".to_owned();
             let keys = vec![("peer", peer.to_string()), ("reason", reason)];
@@ -406,8 +435,66 @@ impl PeerMachine {
         }
     }
 
+    /// Without seeds: goes on with an exchange of member lists, after the records that a neighbour
+    /// has sent are merged.
+    fn records_learned(&mut self, link: Remote, reply: AwaitedReply) {
+        let cx = &mut self.cx;
+        let store = self.replica.store();
+        if let Authority::Peers(seedless) = &mut self.authority {
+            seedless.reply(cx, store, &self.data, link, &reply);
+        }
+
+        // A starting replica learns from the neighbour's context which writes it needs. Handling
+        // the records may have closed the link.
+        if let AwaitedReply::Fetch { context, caught_up } = reply
+            && context.is_sane()
+            && cx.connections.is_link(link.conn)
+            && !self.data.is_synced()
+        {
+            self.data.list_received(cx, store, link, &context, caught_up);
+            if caught_up {
+                self.replica.begin_sync(&mut cx.turn(), link.conn);
+            }
+        }
+    }
+
     // This peer itself.
 
+    /// Handles the acceptance of this peer by a quorum of seeds.
+    fn registered(&mut self) {
+        let cx = &mut self.cx;
+        let incarnation = cx.own.incarnation();
+        self.replica.note_registration(&mut cx.turn(), incarnation);
+
+        // The seeds may answer the requests for locks differently now.
+        self.claims.note_known(cx.now());
+        self.claims.ask_anew(cx);
+
+        // The wait of a starting replica's clients for the data of the network begins anew.
+        let do_clients_wait = self.data.registered(cx.now());
+        if do_clients_wait && cx.config.store.replicates {
+            self.replica.hold_requests();
+        }
+    }
+
+    /// Ends the start of this peer, because its replica has the data of the network.
+    fn synced(&mut self) {
+        let cx = &mut self.cx;
+        self.order.mark_synced(self.replica.store());
+        self.replica.keep_name(&mut cx.turn());
+        if cx.peers_decide() {
+            Seedless::announce_synced(cx, self.replica.store());
+        }
+
+        // From now on this peer may count as slow, search for a near member, and make anchors.
+        cx.is_starting = false;
+        self.lag.mark_synced(cx.now());
+        self.overlay.mark_started(cx);
+        self.update_rank();
+    }
+
+    /// Handles a refusal by a member that lists this peer as dead or removed. With seeds, that
+    /// counts like a suspicion of this peer.
     fn taken_for_dead(&mut self, by: Addr) {
         let cx = &mut self.cx;
         if !cx.peers_decide() {
@@ -417,5 +504,20 @@ impl PeerMachine {
             // `by` has just refused a link, since it would refuse again.
             cx.call(by);
         }
+    }
+}
+
+/// The event for a change of the member list. `me` is this peer, and `seed` has completed the
+/// quorum.
+fn event_of(change: &MemberChange, me: Addr, seed: Addr) -> PeerEvent {
+    match change.clone() {
+        MemberChange::Accepted(peer, record) if peer == me => PeerEvent::OwnRecord(record),
+        MemberChange::Accepted(peer, record) if record.status == Status::Alive => {
+            PeerEvent::MemberRenewed(MemberId { peer, incarnation: record.incarnation })
+        }
+        MemberChange::Accepted(peer, record) => {
+            PeerEvent::MemberGone { peer, record, seed: Some(seed) }
+        }
+        MemberChange::Dropped(peer, record) => PeerEvent::MemberForgotten { peer, record },
     }
 }
