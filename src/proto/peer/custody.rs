@@ -1,5 +1,5 @@
-//! Connects the parts that keep data safe while members come and go: `peer_states`, `copies`, `hand_over` and
-//! `data_state` (docs/design/turnover.md).
+//! Connects the parts that keep data safe while members come and go: `peer_states`, `copies`,
+//! `hand_over` and `data_state` (docs/design/turnover.md).
 
 use super::PeerMachine;
 use super::context::Context;
@@ -19,9 +19,9 @@ impl PeerMachine {
     /// Number of writes at this peer's address that no other replica is known to have on disk.
     pub fn writes_only_here(&self) -> u64 {
         let store = self.replica.store();
-        let is_own =
-            |name: &str| replica_name::parse(name).is_some_and(|(at, _)| self.cx.me() == at.into());
-        store.count_unseen(store.context(), &self.copies.anywhere(), is_own)
+        store.count_unseen(store.context(), &self.copies.anywhere(), |name| {
+            replica_name::parse(name).is_some_and(|(at, _)| self.cx.me() == at.into())
+        })
     }
 
     /// Whether this replica has had the data of the network, in this run or an earlier one.
@@ -33,28 +33,34 @@ impl PeerMachine {
     /// Whether this replica has no reason to think that other replicas hold a store that it lacks.
     #[cfg(feature = "http")]
     pub(crate) fn has_whole_store(&self) -> bool {
-        let (cx, store) = (&self.cx, self.replica.store());
+        if self.data.had_writes() {
+            return true;
+        }
+
+        // Other members may have data until this replica is synced with them.
+        let cx = &self.cx;
+        if cx.members.members().any(|(peer, _)| *peer != cx.me()) {
+            return self.data.is_synced();
+        }
+
+        // This peer is the only member. Former members and contacts that it has not met may come
+        // back with their data. They count only while the store is empty, and so do not block the
+        // export of new keys.
         let contacts = match &cx.config.membership {
             Membership::Open(contacts) => &contacts[..],
             _ => &[],
         };
-        let mut unmet =
-            contacts.iter().filter(|peer| **peer != cx.me() && cx.members.get(peer).is_none());
-        if self.data.had_writes() {
-            true
-        } else if cx.members.members().any(|(peer, _)| *peer != cx.me()) {
-            self.data.is_synced()
-        } else {
-            // Former members may come back with their data. They do not block the export of new keys.
-            let knows_others =
-                cx.members.iter().any(|(peer, _)| *peer != cx.me()) || unmet.next().is_some();
-            cx.own.is_registered()
-                && !self.data.lacks_known_writes(store)
-                && !(store.context().is_empty() && knows_others)
-        }
+        let has_former_members = cx.members.iter().any(|(peer, _)| *peer != cx.me());
+        let has_unmet_contacts =
+            contacts.iter().any(|peer| *peer != cx.me() && cx.members.get(peer).is_none());
+        let store = self.replica.store();
+        let may_be_elsewhere =
+            store.context().is_empty() && (has_former_members || has_unmet_contacts);
+
+        cx.own.is_registered() && !self.data.lacks_known_writes(store) && !may_be_elsewhere
     }
 
-    /// Ends a turn for the state of the replica.
+    /// Checks at the end of a turn whether the replica has the data of the network.
     pub(super) fn check_data(&mut self) {
         if !self.cx.own.has_started() {
             return;
@@ -63,11 +69,14 @@ impl PeerMachine {
         self.data.check(&mut self.cx, &self.replica, around);
     }
 
+    /// Sends whether this peer stops, and whether its replica has the data of the network.
     pub(super) fn send_state(&mut self, conns: Vec<Conn>) {
-        let replica = match self.data.is_ready() {
-            _ if !self.cx.config.store.replicates => ReplicaState::Absent,
-            true => ReplicaState::Synced(self.replica.confirmed_context()),
-            false => ReplicaState::Fetching,
+        let replica = if !self.cx.config.store.replicates {
+            ReplicaState::Absent
+        } else if self.data.is_ready() {
+            ReplicaState::Synced(self.replica.confirmed_context())
+        } else {
+            ReplicaState::Fetching
         };
         let state = PeerState { is_stopping: self.cx.own.is_stopping(), replica };
         self.cx.turn().send_many(conns, Custody::State(state));
@@ -81,14 +90,21 @@ impl PeerMachine {
         }
     }
 
-    /// Ends a turn for the parts that follow the store.
+    /// Sends the neighbours what has changed in this turn: the copies that they wait for, this
+    /// peer's state, and whether its disk takes writes.
     pub(super) fn tick_custody(&mut self) {
         self.copies.confirm(&mut self.cx, &mut self.replica);
-        if self.states.update(self.cx.own.is_stopping(), self.data.is_ready()) {
+
+        let has_state_changed = self.states.update(self.cx.own.is_stopping(), self.data.is_ready());
+        if has_state_changed {
             self.send_state(self.cx.links());
         }
+
+        // A peer whose disk takes no writes is a dead end for them, so its neighbours link around
+        // it.
         let is_blocked = self.replica.is_disk_stalled() || self.replica.lacks_room(self.cx.now());
-        if std::mem::replace(&mut self.cx.is_blocked, is_blocked) != is_blocked {
+        if is_blocked != self.cx.is_blocked {
+            self.cx.is_blocked = is_blocked;
             let links = self.cx.links();
             self.cx.turn().send_many(links, Custody::Blocked(is_blocked));
             self.fill_links();
@@ -104,6 +120,8 @@ impl PeerMachine {
         Ok(())
     }
 
+    /// Handles a neighbour's message about the safety of data: its state, a step of a hand-over, or
+    /// a step of a client's wait for copies. Returns a breach if it is malformed or out of place.
     pub(super) fn custody_received(
         &mut self,
         link: Remote,
@@ -112,6 +130,8 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
+                // The writes of a neighbour that stops no longer count as copies. They are noted
+                // apart, in case the whole network stops.
                 if state.is_stopping {
                     self.neighbour_stops(link);
                     if let ReplicaState::Synced(writes) = &state.replica
@@ -122,26 +142,34 @@ impl PeerMachine {
                 }
                 return self.state_received(link.addr, &state);
             }
+
+            // The neighbour hands over, and asks what this peer lacks. Only a peer that stays
+            // answers that. One that stops too sends its state instead.
             Custody::Question { .. } if self.cx.own.is_stopping() => self.send_state(vec![conn]),
             Custody::Question { serial, messages } => {
                 let lacking = self.gossip.lacking_of(&messages)?;
                 self.replica.announce_to(&mut self.cx.turn(), conn);
                 self.cx.turn().send(conn, Custody::Answer { serial, lacking });
             }
+            // This peer hands over. An answer after the end of the hand-over is ignored.
             Custody::Answer { serial, lacking } => {
-                let answered =
-                    |hand_over: &mut HandOver, cx: &mut Context, own: &mut Holdings<'_>| {
-                        hand_over.answered(cx, own, link, serial, &lacking)
-                    };
-                return self.with_hand_over(answered).unwrap_or(Ok(()));
+                let result = self.with_hand_over(|hand_over, cx, own| {
+                    hand_over.answered(cx, own, link, serial, &lacking)
+                });
+                return result.unwrap_or(Ok(()));
             }
+
+            // The neighbour's disk takes no writes, or takes them again. This peer links around it.
             Custody::Blocked(is_blocked) => {
                 self.data.set_blocked(link.addr, is_blocked);
                 self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
                 self.fill_links();
             }
             Custody::History(history) => self.gossip.on_history(&mut self.cx.turn(), conn, history),
+            // These belong to the answer to a question, which has a connection of its own.
             Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
+
+            // A client waits for copies of a write: at the neighbour, or at this peer.
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {
                 if self.cx.config.store.replicates {
@@ -155,23 +183,32 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles the context that a neighbour has on its disk, or a part of it.
+    /// Handles a neighbour's announcement of the writes on its disk. If it `is_whole`, it is that
+    /// replica's context, and otherwise only the entries that have changed.
     pub(super) fn writes_announced(
         &mut self,
         link: Remote,
         writes: &VersionVector,
         is_whole: bool,
     ) {
-        if self.lag.wake_at().is_none() && !self.replica.store().covers(writes) {
+        // This peer may be falling behind, so measure how long the missing writes take.
+        let is_sampling = self.lag.wake_at().is_some();
+        if !is_sampling && !self.replica.store().covers(writes) {
             self.lag.watch(self.cx.now());
         }
-        if !self.states.is_stopping(link.conn) || !self.data.is_synced() {
+
+        // A neighbour that stops passes its writes to one member only, so a synced replica does not
+        // wait for them.
+        let awaits_writes = !self.states.is_stopping(link.conn) || !self.data.is_synced();
+        if awaits_writes {
             let earlier = self.copies.at(&link.addr);
             self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole, earlier);
         }
+
         self.writes_reported(link, writes);
     }
 
+    /// Notes writes on a neighbour's disk. They count as copies only if that neighbour stays.
     fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {
         let store = self.replica.store();
         if self.states.is_stopping(link.conn) {
@@ -186,6 +223,8 @@ impl PeerMachine {
         self.states.mark_stopping(link.conn);
         self.data.neighbour_stops(&link.addr);
         self.replica.neighbour_stops(link.conn);
+
+        // The writes that it has reported so far are now at a replica that stops.
         if let Some(writes) = self.copies.at(&link.addr).cloned() {
             self.writes_reported(link, &writes);
         }
@@ -201,7 +240,8 @@ impl PeerMachine {
         }
     }
 
-    /// Notes any message of a neighbour.
+    /// Notes any message of a neighbour. During a hand-over it counts as progress if the neighbour
+    /// stays, and payloads are on their way to it.
     pub(super) fn neighbour_heard(&mut self, conn: Conn) {
         if let Some(hand_over) = &mut self.hand_over
             && self.gossip.uplink.awaits_receipt(conn)
@@ -218,53 +258,68 @@ impl PeerMachine {
         !self.cx.own.is_stopping() || self.hand_over.as_ref().is_some_and(HandOver::awaits_posted)
     }
 
-    /// Refuses new work, and begins to hand over.
+    /// Handles the command to stop: refuses new work, and begins to hand over. `posted` is the
+    /// number of messages that the program has posted, and that the host has not published yet.
     pub(super) fn begin_stop(&mut self, posted: u64) {
-        let (knows_members, cx) = (self.has_member_list(), &mut self.cx);
+        let knows_members = self.has_member_list();
+        let cx = &mut self.cx;
+
+        // A repeated command only adds its messages. After the hand-over it is too late for them.
         if let Some(hand_over) = &mut self.hand_over {
-            return hand_over.add_posted(posted);
-        } else if cx.own.is_stopping() {
-            return warn_of_loss(
-                cx,
-                "gossip may be lost",
-                posted,
-                "it was posted during the leave",
-            );
+            hand_over.add_posted(posted);
+            return;
         }
+        if cx.own.is_stopping() {
+            warn_of_loss(cx, "gossip may be lost", posted, "it was posted during the leave");
+            return;
+        }
+
         self.lifecycle.begin_stop(cx);
         self.claims.leave(cx);
+
+        // One copy of the data is enough, and a second one would only take time.
         self.gossip.uplink.prefer_one_neighbour(cx.now());
         self.replica.begin_stop(&mut cx.turn());
+
+        // A process that takes its store to another address has no writes to hand over.
         let gives_up_store = cx.config.store.replicates && !self.keeps_store;
-        let writes = gives_up_store.then(|| self.replica.store().context().clone());
-        self.hand_over = Some(HandOver::begin(
-            cx,
-            &mut self.gossip,
-            writes.unwrap_or_default(),
-            posted,
-            knows_members,
-        ));
+        let writes = if gives_up_store {
+            self.replica.store().context().clone()
+        } else {
+            VersionVector::new()
+        };
+        self.hand_over = Some(HandOver::begin(cx, &mut self.gossip, writes, posted, knows_members));
     }
 
+    /// Calls `act` with the hand-over and the data that it covers. None if no hand-over is under
+    /// way.
     pub(super) fn with_hand_over<T>(
         &mut self,
         act: impl FnOnce(&mut HandOver, &mut Context, &mut Holdings<'_>) -> T,
     ) -> Option<T> {
-        let (store, copies, states) = (self.replica.store(), &self.copies, &self.states);
-        let mut own =
-            Holdings { gossip: &mut self.gossip, store, copies, states, has_disk: self.has_disk };
-        Some(act(self.hand_over.as_mut()?, &mut self.cx, &mut own))
+        let hand_over = self.hand_over.as_mut()?;
+        let mut own = Holdings {
+            gossip: &mut self.gossip,
+            store: self.replica.store(),
+            copies: &self.copies,
+            states: &self.states,
+            has_disk: self.has_disk,
+        };
+        Some(act(hand_over, &mut self.cx, &mut own))
     }
 
-    /// Reports the result of the hand-over, and announces the leave.
+    /// Ends the hand-over, reports its result to the host, and announces the leave. `is_cut_off` is
+    /// set if the hand-over has waited in vain for any answer.
     pub(super) fn leave(&mut self, is_cut_off: bool) {
         let Some(report) = self.with_hand_over(|hand_over, cx, own| hand_over.end(cx, own)) else {
             return;
         };
         self.hand_over = None;
+
         let cx = &mut self.cx;
         self.copies.stop(cx, self.replica.store());
         cx.turn().reply(ToHost::Left(report));
+
         self.lifecycle.begin_leave(cx);
         self.authority.leave(cx, is_cut_off);
     }
@@ -273,6 +328,7 @@ impl PeerMachine {
     pub(super) fn stop(&mut self) {
         self.with_order(DeliveryOrder::stop);
         self.calls.stop(&mut self.cx);
+
         for conn in self.cx.connections.take_all() {
             self.cx.turn().close(conn);
         }

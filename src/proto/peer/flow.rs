@@ -1,4 +1,5 @@
-//! The flow of payloads over the links, which gossip and the store share (docs/design/slow-links.md).
+//! The flow of payloads over the links, which gossip and the store share
+//! (docs/design/slow-links.md).
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::earliest;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::OpenPaths;
 use crate::proto::gossip::crossing::PATIENCE;
@@ -32,22 +34,30 @@ pub(crate) struct Backlog {
 }
 
 impl PeerMachine {
+    /// The data that the neighbour `peer` still has to get over the link `conn`, and the way that
+    /// it takes.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
-        let ((messages, bytes), store) = (self.gossip.backlog_of(conn), self.replica.store());
-        let writes = self
-            .copies
-            .at(peer)
-            .map_or(0, |theirs| store.count_unseen(store.context(), theirs, |_| true));
+        let (messages, bytes) = self.gossip.backlog_of(conn);
+        let store = self.replica.store();
+        let writes = match self.copies.at(peer) {
+            Some(theirs) => store.count_unseen(store.context(), theirs, |_| true),
+            None => 0,
+        };
+
+        // Even an eager link gets offers while it is backed up, or its neighbour lacks earlier
+        // writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
         let is_backed_up = self.gossip.uplink.mode(now, conn) == Mode::BackedUp;
-        let mode = if is_backed_up || is_eager && writes > 0 && self.replica.needs_offers(conn) {
+        let is_catching_up = is_eager && writes > 0 && self.replica.needs_offers(conn);
+        let mode = if is_backed_up || is_catching_up {
             "offered"
         } else if is_eager {
             "pushed"
         } else {
             "announced"
         };
+
         Backlog { mode, messages, writes, bytes }
     }
 
@@ -76,35 +86,54 @@ impl PeerMachine {
 
     /// Whether no other member could want this peer's messages.
     pub(super) fn is_only_member(&self) -> bool {
-        let is_other = |(peer, _): (&Addr, _)| *peer != self.cx.me();
-        let has_others = self.cx.members.size() > 1 || self.cx.members.members().any(is_other);
-        !has_others && (!self.has_seeds() || self.has_member_list())
+        let members = &self.cx.members;
+        let has_others =
+            members.size() > 1 || members.members().any(|(peer, _)| *peer != self.cx.me());
+        if has_others {
+            return false;
+        }
+
+        // With seeds, the others are unknown until the member list has arrived.
+        !self.has_seeds() || self.has_member_list()
     }
 
-    /// Handles a signal. Only some builds with protocol version 10 understand offers, and their first signal shows that.
+    /// Handles a neighbour's signal, which controls the flow of payloads over its link. Gossip gets
+    /// each signal, and this function passes on what the other parts need of it.
     pub(super) fn signal_received(&mut self, link: Remote, signal: Signal) -> Result<(), Breach> {
         let conn = link.conn;
         match signal {
             Signal::Busy => self.pings.mark_busy(conn),
+            // The neighbour has found that the round trip of the link has changed.
             Signal::RoundTrip(least) => {
                 let least = least.min(self.cx.config.detection.suspect_timeout);
                 self.update_round_trip(link, |measured| measured.set(least));
-                // A quicker answer corrects it.
+
+                // A quicker answer to this ping corrects the value.
                 ping(&mut self.cx, vec![conn]);
             }
             _ => {}
         }
+
+        // Whether gossip has room for an offer depends on the messages that wait for their
+        // delivery.
         self.share_undelivered();
-        let (turn, had_signals) = (&mut self.cx.turn(), self.gossip.uplink.has(conn));
+        let had_signals = self.gossip.uplink.has(conn);
+        let turn = &mut self.cx.turn();
         let result = self.gossip.on_signal(turn, conn, signal);
+
+        // Only some builds with protocol version 10 understand offers, and their first signal shows
+        // that.
         if !had_signals && self.gossip.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
+
+        // The signal may have begun or ended a stream, over which writes are sent without offers.
         self.replica.set_stream(conn, self.gossip.uplink.is_stream(conn));
         result
     }
 
-    /// Tells gossip which messages wait for their delivery, so that it keeps them and slows their senders.
+    /// Passes gossip the messages that wait for their delivery, so that it keeps them and slows
+    /// their senders.
     pub(super) fn share_undelivered(&mut self) {
         let undelivered = self.order.undelivered(&self.cx, &self.gossip);
         self.gossip.set_undelivered(self.cx.now(), undelivered);
@@ -116,18 +145,21 @@ impl PeerMachine {
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
         self.gossip.ping_answered(now, link.conn, took);
         self.replica.ping_answered(&mut self.cx.turn(), link.conn, took);
-        let longer =
-            self.update_round_trip(link, |measured| measured.add(now, took, is_quiet)).flatten();
-        // The other side may never be quiet enough to find that out.
-        if let Some(least) = longer
+
+        // If the link's round trip has become longer, the neighbour is sent the new value. The
+        // neighbour may never be quiet enough to find that out itself.
+        let risen = self.update_round_trip(link, |measured| measured.add(now, took, is_quiet));
+        if let Some(Some(least)) = risen
             && self.cx.connections.has(link.conn, Ability::TakesDelayHints)
         {
             self.cx.turn().send(link.conn, Signal::RoundTrip(least));
         }
+
         self.pings.round_trip_measured(&mut self.cx, link);
     }
 
-    /// Changes the estimate of a link's round trip, and passes it to all that use it.
+    /// Changes the estimate of a link's round trip, and passes it to all parts that use it. Returns
+    /// the result of `change`, or None if the neighbour is gone or there is no estimate.
     fn update_round_trip<T>(
         &mut self,
         link: Remote,
@@ -135,7 +167,9 @@ impl PeerMachine {
     ) -> Option<T> {
         let cx = &mut self.cx;
         let mut estimate = cx.neighbours.get(&link.addr)?.measured;
-        let (result, least) = (change(&mut estimate), estimate.least()?);
+        let result = change(&mut estimate);
+        let least = estimate.least()?;
+
         self.gossip.set_round_trip(link.conn, estimate);
         self.tree.set_round_trip(cx, link, least);
         cx.limits.set_round_trip(cx.now(), link.addr, least);
@@ -143,7 +177,8 @@ impl PeerMachine {
         Some(result)
     }
 
-    /// Handles a message of gossip.
+    /// Handles a neighbour's message of Plumtree: a published message, the announcement of or
+    /// request for one, or a change of the tree.
     pub(super) fn broadcast_received(
         &mut self,
         Remote { conn, addr: peer }: Remote,
@@ -151,6 +186,7 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         match message {
+            // In this form a message has an empty past: it waits for no writes.
             Broadcast::Gossip(gossip) => {
                 return self.gossip_received(conn, gossip, Some(VersionVector::new()));
             }
@@ -165,7 +201,7 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles a published message. Without a past it does without the order.
+    /// Handles a published message that has arrived. Without a past the message is unordered.
     pub(super) fn gossip_received(
         &mut self,
         conn: Conn,
@@ -173,21 +209,24 @@ impl PeerMachine {
         past: Option<VersionVector>,
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
-        let (origin, incarnation) = (gossip.origin, gossip.life);
+        let origin = gossip.origin;
+        let incarnation = gossip.life;
         let (mut turn, census) = cx.census();
         self.gossip.on_gossip(&mut turn, conn, (gossip, past), &census)?;
-        // Record only clocks that are ahead. A clock that seems behind may just be a delayed
-        // message. Handshakes detect slow clocks instead.
-        let ahead = self.gossip.list().ahead(&origin, incarnation);
-        if ahead > 0 && cx.members.alive(&origin).is_some() {
-            let ahead = ahead.saturating_sub(cx.ahead()) / 1_000;
+
+        // The time in the message shows whether its origin's clock is wrong. Record only clocks
+        // that are ahead. A clock that seems behind may just be a delayed message. Handshakes
+        // detect slow clocks instead.
+        let ahead_micros = self.gossip.list().ahead(&origin, incarnation);
+        if ahead_micros > 0 && cx.members.alive(&origin).is_some() {
+            let ahead_of_wall_millis = ahead_micros.saturating_sub(cx.ahead()) / 1_000;
             let (mut turn, clocks) = cx.turn_with_clocks();
-            clocks.observe_message(&mut turn, origin, ahead);
+            clocks.observe_message(&mut turn, origin, ahead_of_wall_millis);
         }
         Ok(())
     }
 
-    /// Handles a message of a comparison.
+    /// Handles a step of anti-entropy, in which two peers compare their message lists.
     pub(super) fn sync_received(&mut self, conn: Conn, message: AntiEntropy) -> Result<(), Breach> {
         let cx = &mut self.cx;
         match message {
@@ -206,7 +245,8 @@ impl PeerMachine {
         }
     }
 
-    /// Handles a message of the store.
+    /// Passes a neighbour's message to the replica. The replica does not see the state of the
+    /// links, so it first gets what it needs for this message.
     pub(super) fn store_received(
         &mut self,
         link: Remote,
@@ -217,26 +257,18 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
                 self.gossip.uplink.end_offer(self.cx.now(), conn)
             }
-            // The offer may have waited behind payloads, whose receipt has now shown the rate of the link.
+            // The offer may have waited behind payloads, whose receipt has now shown the rate of
+            // the link.
             ReplicaMessage::Exchange(Exchange::Accept(_)) => {
                 self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(self.cx.now(), conn));
             }
-            ReplicaMessage::Exchange(Exchange::Offer(_)) => {
-                self.replica.note_fast(conn, self.gossip.last_fast(conn));
-                // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
-                let is_avoided = self.cx.is_starting
-                    && self.cx.is_slow(&link.addr)
-                    && !self.replica.knows_rate(conn);
-                self.replica.set_patience(
-                    conn,
-                    self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE)),
-                    self.gossip.uplink.round_trips(conn),
-                );
-            }
+            ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
+            // Snapshots to members that lag keep no other member waiting.
             ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. }) => {
                 let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
                 self.replica.set_lagging(lagging.map(|(_, link)| link.conn).collect());
             }
+            // The neighbour announces the writes on its disk: all of them, or those that are new.
             ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
                 self.writes_announced(link, context, true);
             }
@@ -245,43 +277,71 @@ impl PeerMachine {
             }
             _ => {}
         }
+
         let paths = self.paths();
         self.replica.on_message(&mut self.cx.turn(), conn, message, &paths)
     }
 
-    /// Ends a turn: counts its payloads, and uses the room that is left. Small messages come by the thousand, so after
-    /// one of them that is left to a turn of its own.
+    /// Passes the replica what it needs to accept or decline a neighbour's offer of writes: when
+    /// the link was last fast, and how long to wait for a better source.
+    fn rate_source_of_writes(&mut self, Remote { conn, addr: peer }: Remote) {
+        self.replica.note_fast(conn, self.gossip.last_fast(conn));
+
+        // A new replica that knows no rates yet would fetch a whole snapshot from a slow member.
+        let is_avoided =
+            self.cx.is_starting && self.cx.is_slow(&peer) && !self.replica.knows_rate(conn);
+        let patience = self.gossip.patience(conn).or(is_avoided.then_some(PATIENCE));
+        self.replica.set_patience(conn, patience, self.gossip.uplink.round_trips(conn));
+    }
+
+    /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
+    /// uplink.
     pub(super) fn control_flow(&mut self, was_small_message: bool) {
-        let (is_leaving, plumtree) = (self.cx.own.is_leaving(), &mut self.gossip);
+        // A mark follows the payloads. They count as under way until the neighbour's receipt for
+        // it.
+        let gossip = &mut self.gossip;
         let turn = &mut self.cx.turn();
-        plumtree.uplink.count(turn.now, &mut plumtree.sent);
-        plumtree.uplink.count(turn.now, self.replica.sent());
-        plumtree.uplink.send_marks(turn);
-        if is_leaving {
+        gossip.uplink.count(turn.now, &mut gossip.sent);
+        gossip.uplink.count(turn.now, self.replica.sent());
+        gossip.uplink.send_marks(turn);
+
+        if self.cx.own.is_leaving() {
             return;
         }
+
+        // Small messages come by the thousand, so after one of them the offers get a turn of their
+        // own.
         if was_small_message && self.gossip.owes_any() {
             return self.next_offer.set_earlier(self.cx.now());
         }
-        let pause = self.pings.measure(&mut self.cx, &mut self.gossip);
-        if let Some(at) = pause.into_iter().chain(self.use_uplink()).min() {
+
+        // Links whose round trip is being measured hold their payloads back. The next attempt is
+        // when such a pause ends, or the uplink may have room again.
+        let pause_end = self.pings.measure(&mut self.cx, &mut self.gossip);
+        let next_room = self.use_uplink();
+        if let Some(at) = earliest([pause_end, next_room]) {
             self.next_offer.set_earlier(at);
         }
     }
 
-    /// Feeds the streams, and makes the offers for which there is room. Returns when there may be room again.
+    /// Feeds the streams, and makes the offers for which there is room. Returns when there may be
+    /// room again.
     fn use_uplink(&mut self) -> Option<Time> {
-        let (turn, gossip, replica) = (&mut self.cx.turn(), &mut self.gossip, &mut self.replica);
+        let turn = &mut self.cx.turn();
+        let gossip = &mut self.gossip;
+        let replica = &mut self.replica;
+
+        // These payloads need no offer.
         replica.feed_streams(turn, &mut gossip.uplink);
         gossip.push_owed(turn);
+
+        // The uplink chooses the link for each offer, and alternates between messages and writes.
         loop {
-            match gossip
-                .uplink
-                .next_offer(turn.now, gossip.owing_links().chain(replica.owing_links()))
-            {
+            let owing = gossip.owing_links().chain(replica.owing_links());
+            match gossip.uplink.next_offer(turn.now, owing) {
                 NextOffer::Now(Traffic::Messages, conn, _) => gossip.make_offer(turn, conn),
-                NextOffer::Now(Traffic::Writes, conn, cwnd) => {
-                    replica.make_offer(turn, &mut gossip.uplink, conn, cwnd)
+                NextOffer::Now(Traffic::Writes, conn, window) => {
+                    replica.make_offer(turn, &mut gossip.uplink, conn, window)
                 }
                 NextOffer::Wait(at) => return at,
             }

@@ -1,9 +1,10 @@
 //! The first part of a stop: this peer passes its writes and messages to members that stay
 //! (docs/design/turnover.md).
 //!
-//! Meanwhile it takes no new work, and is otherwise a normal member, so the data flows as always. This part
-//! only asks the neighbours what they have. An answer counts if the neighbour had not begun its own stop by
-//! then. Its stop will then cover the data, so the last peer of any such chain stays, or warns.
+//! Meanwhile it takes no new work, and is otherwise a normal member, so the data flows as always.
+//! This part only asks the neighbours what they have. An answer counts if the neighbour had not
+//! begun its own stop by then. Its stop will then cover the data, so the last peer of any such
+//! chain stays, or warns.
 
 use std::time::Duration;
 
@@ -36,24 +37,27 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 const SEARCH_AFTER: Duration = Duration::from_millis(300);
 /// Maximum number of links that are being opened at a time.
 const DIALLED_AT_ONCE: usize = 4;
-/// Maximum number of members that are dialled. If two thirds of a fleet stop, all of these members are stopping once in
-/// 10^11 searches.
+/// Maximum number of members that are dialled. If two thirds of a fleet stop, all of these members
+/// are stopping once in 10^11 searches.
 const MEMBERS_TO_TRY: usize = 64;
-/// Time after which a peer gives up if no member that stays has answered at all. It leaves time for the
-/// seeds within 2 s.
+/// Time after which a peer gives up if no member that stays has answered at all. It leaves time for
+/// the seeds within 2 s.
 const SILENCE: Duration = Duration::from_millis(1_200);
-/// Time without progress after which a peer gives up otherwise. It allows for a slow disk at the neighbour,
-/// and for several retransmissions.
+/// Time without progress after which a peer gives up otherwise. It allows for a slow disk at the
+/// neighbour, and for several retransmissions.
 const STALL: Duration = Duration::from_secs(5);
-/// Longest time between two steps that counts as waited. A longer one shows that this peer was held up, by a long turn or a
-/// starved machine, so its questions may be unsent and the answers unread. Some time always counts, so that each wait ends.
+/// Longest time between two steps that counts as waited. A longer one shows that this peer was held
+/// up, by a long turn or a starved machine, so its questions may be unsent and the answers unread.
+/// Some time always counts, so that each wait ends.
 const MAX_STEP: Duration = Duration::from_millis(100);
 
 /// The last question over a link.
 #[derive(Clone, Copy, Debug)]
 struct Question {
+    /// The number that the answer repeats.
     serial: u64,
     messages: AskedMessages,
+    /// When the question was last sent.
     at: Time,
     is_answered: bool,
 }
@@ -72,12 +76,14 @@ pub(super) struct Holdings<'a> {
 #[derive(Debug)]
 pub(super) struct HandOver {
     began: Time,
-    /// The writes of this replica at the stop, and those that members which stay have on disk.
+    /// The writes of this replica at the stop.
     writes: VersionVector,
+    /// The writes that members which stay have on disk.
     passed_writes: VersionVector,
     /// Number of messages that the program has posted, and that the host has not published yet.
     posted: u64,
     questions: SortedMap<Conn, Question>,
+    /// The serial of the latest question.
     serial: u64,
     /// Number of writes and messages that were left at the last answer. None before the first one.
     left: Option<u64>,
@@ -85,19 +91,24 @@ pub(super) struct HandOver {
     received: SortedMap<Conn, u64>,
     /// Whether a member that stays has given a sign of progress.
     has_progress: bool,
-    /// The time waited since the last such sign, or else since the beginning, and the moment up to which it is counted.
+    /// The time waited since the last such sign, or else since the beginning.
     idle: Duration,
+    /// The moment up to which `idle` is counted.
     counted: Time,
-    /// The members that were dialled, and those that stop or no longer run.
+    /// The members that were dialled.
     tried: SortedSet<Addr>,
+    /// The members that stop or no longer run.
     gone: SortedSet<Addr>,
     /// Whether the list of members had arrived at the stop.
     knows_members: bool,
+    /// Whether the line `handing over` was logged.
     is_logged: bool,
     next_step: Alarm,
 }
 
 impl HandOver {
+    /// Begins to hand over `writes`, the messages that gossip holds, and `posted` messages that the
+    /// host will still publish. The first step is due at once.
     pub fn begin(
         cx: &Context,
         gossip: &mut Plumtree,
@@ -106,8 +117,10 @@ impl HandOver {
         knows_members: bool,
     ) -> Self {
         gossip.begin_hand_over(cx.now());
+
         let mut next_step = Alarm::default();
         next_step.set(cx.now());
+
         Self {
             began: cx.now(),
             writes,
@@ -150,33 +163,44 @@ impl HandOver {
         self.gone.insert(peer);
     }
 
-    /// Notes a sign of progress. Any message of a neighbour that stays is one while payloads are on their way to it,
-    /// because a large payload can hold up the answers for long.
+    /// Notes a sign of progress. Any message of a neighbour that stays is one while payloads are on
+    /// their way to it, because a large payload can hold up the answers for long.
     pub fn mark_progress(&mut self, now: Time) {
-        (self.has_progress, self.idle, self.counted) = (true, Duration::ZERO, now);
+        self.has_progress = true;
+        self.idle = Duration::ZERO;
+        self.counted = now;
     }
 
-    /// Asks the neighbours, and looks for further ones. Reports the end of the hand-over.
+    /// Takes the next step of the hand-over: reports its end, or asks the neighbours what they
+    /// still lack. Without progress it also dials further members.
     pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
+        // A long time since the last step shows that this peer was held up, so only a part of it
+        // counts.
         let now = cx.now();
         self.idle += now.since(self.counted).min(MAX_STEP);
         self.counted = now;
         self.next_step.set(now + ASK_INTERVAL);
+
+        // The time limits allow twice for the distance: a search needs a handshake, and then a
+        // question.
         let staying = own.states.staying(cx);
         let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
-        // A search needs a handshake, and then a question.
         let allowance = 2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance());
-        let limit = if self.has_progress { STALL } else { SILENCE };
-        let is_over = self.left(own).is_complete()
-            || self.idle >= limit + allowance
-            || now.since(self.began) >= cx.config.drain_timeout
-            || staying.is_empty() && !self.may_find_member(cx);
-        if is_over {
+
+        let idle_limit = if self.has_progress { STALL } else { SILENCE };
+        let is_complete = self.left(own).is_complete();
+        let is_stalled = self.idle >= idle_limit + allowance;
+        let is_out_of_time = now.since(self.began) >= cx.config.drain_timeout;
+        let is_last_member = staying.is_empty() && !self.may_find_member(cx);
+        if is_complete || is_stalled || is_out_of_time || is_last_member {
             self.next_step.cancel();
             let is_cut_off = !self.has_progress && self.idle >= SILENCE;
             return cx.report(PeerEvent::HandOverEnded { is_cut_off });
         }
-        staying.iter().for_each(|link| self.ask(cx, own, link.conn));
+
+        for link in &staying {
+            self.ask(cx, own, link.conn);
+        }
         if staying.is_empty() || self.idle >= SEARCH_AFTER + allowance {
             self.search(cx);
         }
@@ -194,44 +218,55 @@ impl HandOver {
         others.any(|(peer, _)| !self.gone.contains(peer)) || !self.knows_members
     }
 
+    /// Opens links to a few random members, to find one that stays.
     fn search(&mut self, cx: &mut Context) {
-        let is_new = |cx: &Context, tried: &SortedSet<Addr>, peer: &Addr| {
-            !tried.contains(peer) && !self.gone.contains(peer) && !cx.neighbours.contains_key(peer)
-        };
         while cx.connections.dialled_links() < DIALLED_AT_ONCE
             && self.tried.len() < MEMBERS_TO_TRY
-            && let Some(peer) = cx.draw_member(|cx, peer| is_new(cx, &self.tried, peer))
+            && let Some(peer) = cx.draw_member(|cx, peer| self.is_worth_dialling(cx, peer))
         {
             self.tried.insert(peer);
             cx.call(peer);
         }
     }
 
+    /// Whether a member may stay, and has neither a link with this peer nor been dialled before.
+    fn is_worth_dialling(&self, cx: &Context, peer: &Addr) -> bool {
+        !self.tried.contains(peer) && !self.gone.contains(peer) && !cx.neighbours.contains_key(peer)
+    }
+
+    /// Asks a neighbour which of this peer's messages it lacks. With its answer the neighbour also
+    /// announces its writes. An unanswered question is repeated only after `ASK_AGAIN`.
     fn ask(&mut self, cx: &mut Context, own: &mut Holdings<'_>, conn: Conn) {
-        let last = self.questions.get(&conn);
-        if last.is_some_and(|question| {
-            !question.is_answered && cx.now().since(question.at) < ASK_AGAIN
-        }) {
+        let now = cx.now();
+        let unanswered = self.questions.get(&conn).copied().filter(|last| !last.is_answered);
+        if unanswered.is_some_and(|last| now.since(last.at) < ASK_AGAIN) {
             return;
         }
+
         let (asked, messages) = own.gossip.open_messages();
-        // A repeated question keeps its number, because the answer to the first one may be on its way.
-        let question =
-            last.copied().filter(|question| !question.is_answered).unwrap_or_else(|| {
+        let question = match unanswered {
+            // A repeated question keeps its number, because the answer to the first one may be on
+            // its way.
+            Some(last) => Question { at: now, ..last },
+            None => {
                 self.serial += 1;
-                Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
-            });
-        self.questions.insert(conn, Question { at: cx.now(), ..question });
+                Question { serial: self.serial, messages: asked, at: now, is_answered: false }
+            }
+        };
+        self.questions.insert(conn, question);
+
         if cx.connections.has(conn, Ability::AnswersHandOver) {
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
         } else {
-            // Before version 12, a peer closes its links when it begins to stop. So any answer shows that it stays.
+            // Before version 12, a peer answers no such question, and closes its links when it
+            // begins to stop. So any answer shows that it stays.
             own.gossip.uplink.request_receipt(&mut cx.turn(), conn);
             ping(cx, vec![conn]);
         }
     }
 
-    /// Handles the answer of a neighbour that stays. Returns a breach if it is malformed.
+    /// Handles the answer of a neighbour that stays, which names the messages that it is `lacking`.
+    /// Gossip passes those on. Returns a breach if the answer is malformed.
     pub fn answered(
         &mut self,
         cx: &mut Context,
@@ -240,23 +275,20 @@ impl HandOver {
         serial: u64,
         lacking: &MessageNumbers,
     ) -> Result<(), Breach> {
-        if let Some(question) =
-            self.questions.get(&link.conn).filter(|question| question.serial == serial)
-        {
-            let (mut turn, census) = cx.census();
-            own.gossip.pass_on_lacking(
-                &mut turn,
-                link.conn,
-                question.messages,
-                lacking,
-                &census,
-            )?;
-            self.count_answer(cx, own, link);
-        }
+        // Only the answer to the last question counts.
+        let last = self.questions.get(&link.conn);
+        let Some(question) = last.filter(|question| question.serial == serial) else {
+            return Ok(());
+        };
+
+        let (mut turn, census) = cx.census();
+        own.gossip.pass_on_lacking(&mut turn, link.conn, question.messages, lacking, &census)?;
+        self.count_answer(cx, own, link);
         Ok(())
     }
 
-    /// Handles the answer of a neighbour to a ping, which has taken this long.
+    /// Handles the answer of a neighbour to a ping, which has taken this long. For a neighbour that
+    /// answers no questions, it shows that the neighbour stays.
     pub fn ping_answered(
         &mut self,
         cx: &mut Context,
@@ -264,61 +296,75 @@ impl HandOver {
         link: Remote,
         took: Duration,
     ) {
-        if took <= cx.now().since(self.began)
-            && !cx.connections.has(link.conn, Ability::AnswersHandOver)
-        {
+        let was_sent_after_stop = took <= cx.now().since(self.began);
+        if was_sent_after_stop && !cx.connections.has(link.conn, Ability::AnswersHandOver) {
             own.gossip.pass_on_unconfirmed(&mut cx.turn(), link.conn);
             self.count_answer(cx, own, link);
         }
     }
 
+    /// Counts the writes of a neighbour that has answered as passed on, and notes whether the
+    /// answer shows progress.
     fn count_answer(&mut self, cx: &mut Context, own: &Holdings<'_>, link: Remote) {
-        self.questions.entry(link.conn).and_modify(|question| question.is_answered = true);
+        let now = cx.now();
+        if let Some(question) = self.questions.get_mut(&link.conn) {
+            question.is_answered = true;
+        }
+
         if let Some(writes) = own.copies.at(&link.addr) {
             self.passed_writes.merge(writes);
-            // This peer may wait in line while the neighbour fetches from others that stop.
-            if self
-                .received
-                .insert(link.conn, writes.total())
-                .is_some_and(|before| before < writes.total())
-            {
-                self.mark_progress(cx.now());
+
+            // Any new write at the neighbour is progress. This peer may wait in line while the
+            // neighbour fetches from others that stop.
+            let total = writes.total();
+            let total_before = self.received.insert(link.conn, total);
+            if total_before.is_some_and(|before| before < total) {
+                self.mark_progress(now);
             }
         }
+
+        // The first answer is progress too, and so is each one that leaves less to pass on.
         let LeaveReport { writes, messages } = self.left(own);
         let left = writes.saturating_add(messages);
-        if self.left.replace(left).is_none_or(|before| left < before) {
-            self.mark_progress(cx.now());
+        if self.left.is_none_or(|before| left < before) {
+            self.mark_progress(now);
         }
+        self.left = Some(left);
+
+        // The next step ends a complete hand-over. A long one is logged once.
         if left == 0 {
-            self.next_step.set(cx.now());
-        } else if cx.now().since(self.began) >= SILENCE
-            && !std::mem::replace(&mut self.is_logged, true)
-        {
+            self.next_step.set(now);
+        } else if now.since(self.began) >= SILENCE && !self.is_logged {
+            self.is_logged = true;
             let keys = vec![("writes", writes.to_string()), ("messages", messages.to_string())];
             cx.turn().note(Severity::Info, "handing over", keys);
         }
     }
 
-    /// The writes and messages that may be at no member that stays: those that the hand-over has waited for. If no
-    /// such member has answered, this peer goes by what it knew before.
+    /// The writes and messages that may be at no member that stays: those that the hand-over has
+    /// waited for. If no such member has answered, this peer goes by what it knew before.
     fn report(&self, cx: &Context, own: &Holdings<'_>) -> LeaveReport {
         let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
+
         // A member that has answered may have begun its own stop since.
+        let has_answer = self.left.is_some();
         let may_one_stay = !staying.is_empty() || self.may_find_member(cx);
-        if self.left.is_some() && may_one_stay {
+        if has_answer && may_one_stay {
             return self.left(own);
         }
+
         let mut elsewhere = own.copies.anywhere();
         let messages = if may_one_stay {
             own.gossip.count_only_here(&staying)
         } else {
-            // The whole network stops. No member could read a message, and the writes are on the disks.
+            // The whole network stops. No member could read a message, and the writes are on the
+            // disks.
             if own.has_disk {
                 elsewhere.merge(own.copies.at_stopped());
             }
             0
         };
+
         let writes = own.store.count_unseen(&self.writes, &elsewhere, |_| true);
         LeaveReport { writes, messages: messages + self.posted }
     }
@@ -326,6 +372,9 @@ impl HandOver {
     /// Warns of the data that was not passed on, and returns its amount.
     pub fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
         let report = self.report(cx, own);
+
+        // `wake` cancels the next step when it ends the hand-over. So a step that is still due
+        // shows an end from outside.
         let reason = if cx.now().since(self.began) >= cx.config.drain_timeout {
             advice::DRAIN_TIMEOUT
         } else if self.next_step.next().is_some() {
@@ -335,12 +384,14 @@ impl HandOver {
         } else {
             "no member that stays has answered"
         };
+
         warn_of_loss(cx, "writes may be lost", report.writes, reason);
         warn_of_loss(cx, "gossip may be lost", report.messages, reason);
         report
     }
 }
 
+/// Warns that so many writes or messages may be lost, unless there are none.
 pub(super) fn warn_of_loss(cx: &mut Context, what: &'static str, count: u64, reason: &str) {
     if count > 0 {
         let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];

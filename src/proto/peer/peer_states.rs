@@ -1,16 +1,24 @@
-//! The state that neighbours report to each other: whether a peer stops, and whether its replica has the
-//! data of the network.
+//! The state that neighbours report to each other: whether a peer stops, and whether its replica
+//! has the data of the network.
 
 use super::context::Context;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::machine::{Conn, Remote};
 
+/// This peer's own state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct OwnReport {
+    is_stopping: bool,
+    is_synced: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PeerStates {
-    /// The links to neighbours that stop. Before protocol version 12 that shows only at the end of the link.
+    /// The links to neighbours that stop. Before protocol version 12 that shows only at the end of
+    /// the link.
     stopping: SortedSet<Conn>,
-    /// Whether this peer stops and whether it is synced, as the neighbours were last sent it.
-    sent: (bool, bool),
+    /// The state that the neighbours were last sent.
+    sent: OwnReport,
 }
 
 impl PeerStates {
@@ -35,6 +43,9 @@ impl PeerStates {
 
     /// Notes the own state. Returns whether the neighbours have to be sent it.
     pub fn update(&mut self, is_stopping: bool, is_synced: bool) -> bool {
-        std::mem::replace(&mut self.sent, (is_stopping, is_synced)) != self.sent
+        let report = OwnReport { is_stopping, is_synced };
+        let has_changed = report != self.sent;
+        self.sent = report;
+        has_changed
     }
 }
