@@ -6,8 +6,8 @@
 //! A program should not work on requests that nobody waits for. So a request has its
 //! time limit, and a caller closes a connection on which it has given up requests.
 //!
-//! The links of the overlay are not used. Either side may close a link at any time, which would lose
-//! the requests in flight. Large replies would also delay gossip.
+//! The links of the overlay are not used. Either side may close a link at any time, which would
+//! lose the requests in flight. Large replies would also delay gossip.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,13 +31,14 @@ use crate::proto::message::call::{
 use crate::proto::message::order::Ordered;
 use crate::proto::message::{Breach, Purpose};
 
-/// Maximum number of this peer's requests that wait for a reply from one member. Each may hold 1 MiB
-/// until it is sent.
+/// Maximum number of this peer's requests that wait for a reply from one member. Each may hold
+/// 1 MiB until it is sent.
 const MAX_PENDING: usize = 1_024;
 /// Maximum number of this peer's requests that wait for replies from all members. Several stuck
 /// members leave room for the others.
 const MAX_PENDING_IN_ALL: usize = 16 * MAX_PENDING;
-/// Number of connections above which an idle one is closed for each new one. Each takes a descriptor.
+/// Number of connections above which an idle one is closed for each new one. Each takes a
+/// descriptor.
 const MAX_KEPT: usize = 256;
 /// Maximum number of connections for direct requests to one member. At this number the newest is no
 /// longer replaced when a caller gives up.
@@ -58,6 +59,13 @@ const SOON: Duration = Duration::from_millis(1);
 /// The number that a request has on the wire.
 fn number_of(request: RequestId) -> u64 {
     request.0 % CALL_NUMBERS
+}
+
+/// What a program requests of another one.
+#[derive(Debug)]
+struct RequestBody {
+    kind: CallKind,
+    payload: Bytes,
 }
 
 /// A request that waits for its reply.
@@ -91,10 +99,11 @@ pub(super) struct DirectCalls {
     is_serving: bool,
     /// The requests that wait for a reply, by their number.
     pending: SortedMap<u64, PendingCall>,
-    /// Their number for each member.
+    /// The number of pending requests for each member.
     pending_at: SortedMap<Addr, usize>,
     /// The connection for new requests to each member.
     routes: SortedMap<Addr, Conn>,
+    /// The connections that this peer has opened, including those that are no longer routes.
     opened: SortedMap<Conn, CallConnection>,
     outbox: CallOutbox,
     alarm: Alarm,
@@ -105,16 +114,20 @@ impl DirectCalls {
         earliest([self.alarm.next(), self.outbox.alarm.next()])
     }
 
-    /// Handles a command of the program, whose writes so far are `past`.
+    /// Handles a command of the program, as a caller or as the receiver of requests. `past` stands
+    /// for its writes so far, which the other program has to get before a request or a reply.
     pub fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
         match command {
             CallCommand::Call { request, to, kind, payload, limit, is_ordered } => {
                 let past = is_ordered.then_some(past);
-                self.call(cx, request, to, (kind, payload), limit.min(MAX_REPLY_TIMEOUT), past);
+                let body = RequestBody { kind, payload };
+                self.call(cx, request, to, body, limit.min(MAX_REPLY_TIMEOUT), past);
             }
             CallCommand::Cancel { request } => {
                 self.abandon(cx, number_of(request), "it was cancelled")
             }
+
+            // The program receives requests, and answers, drops or refuses each.
             CallCommand::Serve => self.is_serving = true,
             CallCommand::Reply { to, payload } => {
                 self.answer(cx, to, Call::Reply { number: to.number, result: Ok(payload) }, past);
@@ -123,7 +136,9 @@ impl DirectCalls {
                 self.answer(cx, to, Call::Dropped { number: to.number }, VersionVector::new())
             }
             CallCommand::Refuse { requests, why } => {
-                requests.into_iter().for_each(|to| self.refuse(cx, to, why.clone()));
+                for to in requests {
+                    self.refuse(cx, to, why.clone());
+                }
             }
         }
     }
@@ -136,78 +151,85 @@ impl DirectCalls {
         }
     }
 
-    /// Sends a request of this peer's program. Without a past it does without the order.
+    /// Sends a request of this peer's program to the member `to`. The program gets the reply, or an
+    /// error after the time `limit`. Without a past the request is unordered.
     fn call(
         &mut self,
         cx: &mut Context,
         request: RequestId,
         to: Addr,
-        (kind, payload): (CallKind, Bytes),
+        body: RequestBody,
         limit: Duration,
         past: Option<VersionVector>,
     ) {
-        let at_member = self.pending_at.get(&to).copied().unwrap_or(0);
-        let refusal = if at_member >= MAX_PENDING {
-            Some(format!("{MAX_PENDING} requests wait for replies from {to}; send fewer at once"))
-        } else if self.pending.len() >= MAX_PENDING_IN_ALL {
-            Some(format!("{MAX_PENDING_IN_ALL} requests wait for replies; send fewer at once"))
-        } else {
-            limit.is_zero().then(|| "the time limit is zero".to_owned())
-        };
-        if let Some(why) = refusal {
+        if let Some(why) = self.refusal(to, limit) {
             let result = Err(CallError::Undelivered(Undelivered::Other(why)));
             return cx.turn().reply(CallReply::Ended { request, result, is_incomplete: false });
         }
-        let (number, deadline) = (number_of(request), cx.now() + limit);
+
+        // The request is pending until its reply or its deadline.
+        let number = number_of(request);
+        let deadline = cx.now() + limit;
         self.alarm.set_earlier(deadline);
-        let conn = (to != cx.me()).then(|| self.route(cx, to));
-        self.pending.insert(
-            number,
-            PendingCall {
-                request,
-                to,
-                conn,
-                deadline,
-                is_answered: false,
-                is_ordered: past.is_some(),
-            },
-        );
-        self.pending_at.insert(to, at_member + 1);
+        let conn = if to == cx.me() { None } else { Some(self.route(cx, to)) };
+        let is_ordered = past.is_some();
+        let pending = PendingCall { request, to, conn, deadline, is_answered: false, is_ordered };
+        self.pending.insert(number, pending);
+        *self.pending_at.entry(to).or_default() += 1;
+
+        // A request to this peer itself goes straight to its program.
         let Some(conn) = conn else {
-            return self.pass_to_program(
-                cx,
-                ReplyTo { conn, number, limit },
-                to,
-                (kind, payload),
-                false,
-            );
+            let reply_to = ReplyTo { conn: None, number, limit };
+            return self.pass_to_program(cx, reply_to, to, body, false);
         };
+
+        // The connection stays open for the reply, and for a while for further requests.
         if let Some(opened) = self.opened.get_mut(&conn) {
             opened.until = opened.until.max(deadline).max(cx.now() + REPLY_TIMEOUT);
         }
-        let message = Call::Request { number, limit, kind, payload };
+        let message = Call::Request { number, limit, kind: body.kind, payload: body.payload };
         self.send(cx, Outgoing { conn, message, past: past.unwrap_or_default(), deadline });
+    }
+
+    /// Why this peer does not send a further request to a member. None if it does.
+    fn refusal(&self, to: Addr, limit: Duration) -> Option<String> {
+        let at_member = self.pending_at.get(&to).copied().unwrap_or(0);
+        if at_member >= MAX_PENDING {
+            Some(format!("{MAX_PENDING} requests wait for replies from {to}; send fewer at once"))
+        } else if self.pending.len() >= MAX_PENDING_IN_ALL {
+            Some(format!("{MAX_PENDING_IN_ALL} requests wait for replies; send fewer at once"))
+        } else if limit.is_zero() {
+            Some("the time limit is zero".to_owned())
+        } else {
+            None
+        }
     }
 
     /// Returns the connection for a request to this member, and opens one if necessary.
     fn route(&mut self, cx: &mut Context, to: Addr) -> Conn {
-        // After a suspension of this process, a request may come before the overdue timer.
-        let is_fresh =
-            |conn: &&Conn| self.opened.get(conn).is_some_and(|opened| cx.now() < opened.until);
-        if let Some(conn) = self.routes.get(&to).filter(is_fresh) {
+        // After a suspension of this process, a request may come before the overdue timer that
+        // closes the connection. So its end is checked here too.
+        let now = cx.now();
+        if let Some(conn) = self.routes.get(&to)
+            && self.opened.get(conn).is_some_and(|opened| now < opened.until)
+        {
             return *conn;
         }
+
+        // Each connection takes a descriptor, so beyond the limit an idle one makes room.
         if self.opened.len() >= MAX_KEPT {
             let busy = self.busy();
             if let Some(&idle) = self.opened.keys().find(|conn| !busy.contains(conn)) {
                 self.close(cx, idle);
             }
         }
+
+        // Requests wait in the outbox until the connection is open.
         let conn = cx.dial(to, Purpose::Ask, Dial::Calls(to));
         self.outbox.blocked.insert(conn);
         self.routes.insert(to, conn);
-        let (since, until) = (cx.now(), cx.now());
-        self.opened.insert(conn, CallConnection { to, since, until, has_abandoned: false });
+        self.opened
+            .insert(conn, CallConnection { to, since: now, until: now, has_abandoned: false });
         conn
     }
 
@@ -216,6 +238,8 @@ impl DirectCalls {
         self.pending.values().filter_map(|call| call.conn).collect()
     }
 
+    /// Sends or queues a request or a reply. If too much is queued then, the connection with the
+    /// most is closed.
     fn send(&mut self, cx: &mut Context, outgoing: Outgoing) {
         self.outbox.send_or_keep(cx, outgoing);
         if let Some(fullest) = self.outbox.overflowing() {
@@ -258,7 +282,8 @@ impl DirectCalls {
         }
     }
 
-    /// Handles a message over a connection that a caller has opened. `deliver` has to follow.
+    /// Handles a message over a connection that a caller has opened. Anything but a request is a
+    /// breach. The returned request waits for its past, and then has to be passed to `deliver`.
     pub fn request_received(
         &mut self,
         cx: &mut Context,
@@ -267,16 +292,20 @@ impl DirectCalls {
     ) -> Result<ReceivedCall, Breach> {
         let call @ Call::Request { limit, .. } = within_limit(message)? else { return Err(Breach) };
         let time_left = limit.min(MAX_REPLY_TIMEOUT);
+
+        // The session counts as idle from the latest deadline of its requests on.
         let mut since = cx.now() + time_left;
         if let Some(Session::CallsReceived { since: earlier, .. }) = cx.connections.get(conn) {
             since = since.max(earlier);
         }
         cx.connections.insert_short(cx.now(), conn, Session::CallsReceived { from, since });
+
         Ok(ReceivedCall { from, conn, call, at: cx.now(), time_left, is_ordered: true })
     }
 
-    /// Handles a message over a connection that this peer has opened. `deliver` has to follow, unless no request
-    /// waits for it.
+    /// Handles a message over a connection that this peer has opened. Anything but an answer is a
+    /// breach. Returns None if no request waits for the answer. Otherwise the answer waits for its
+    /// past, and then has to be passed to `deliver`.
     pub fn reply_received(
         &mut self,
         cx: &Context,
@@ -287,20 +316,21 @@ impl DirectCalls {
         let (Call::Reply { number, .. } | Call::Dropped { number }) = call else {
             return Err(Breach);
         };
-        let pending = self
-            .pending
-            .get_mut(&number)
-            .filter(|call| call.conn == Some(conn) && !call.is_answered);
-        Ok(pending.map(|pending| {
-            pending.is_answered = true;
-            ReceivedCall {
-                from,
-                conn,
-                call,
-                at: cx.now(),
-                time_left: pending.deadline.since(cx.now()),
-                is_ordered: pending.is_ordered,
-            }
+
+        // Only the first answer counts, and only over the connection of the request.
+        let Some(pending) = self.pending.get_mut(&number) else { return Ok(None) };
+        if pending.conn != Some(conn) || pending.is_answered {
+            return Ok(None);
+        }
+        pending.is_answered = true;
+
+        Ok(Some(ReceivedCall {
+            from,
+            conn,
+            call,
+            at: cx.now(),
+            time_left: pending.deadline.since(cx.now()),
+            is_ordered: pending.is_ordered,
         }))
     }
 
@@ -313,18 +343,20 @@ impl DirectCalls {
             Call::Request { number, kind, payload, .. } => {
                 let limit = time_left.saturating_sub(cx.now().since(at));
                 let reply_to = ReplyTo { conn: Some(conn), number, limit };
-                self.pass_to_program(cx, reply_to, from, (kind, payload), is_incomplete);
+                let body = RequestBody { kind, payload };
+                self.pass_to_program(cx, reply_to, from, body, is_incomplete);
             }
             answer => self.complete(cx, Some(conn), answer, is_incomplete),
         }
     }
 
+    /// Gives the program a request, or refuses it if this peer stops or the program accepts none.
     fn pass_to_program(
         &mut self,
         cx: &mut Context,
         reply_to: ReplyTo,
         from: Addr,
-        (kind, payload): (CallKind, Bytes),
+        RequestBody { kind, payload }: RequestBody,
         is_incomplete: bool,
     ) {
         if cx.own.is_stopping() {
@@ -338,20 +370,18 @@ impl DirectCalls {
 
     /// Sends the reason why a request gets no reply.
     fn refuse(&mut self, cx: &mut Context, to: ReplyTo, why: Undelivered) {
-        self.answer(
-            cx,
-            to,
-            Call::Reply { number: to.number, result: Err(why) },
-            VersionVector::new(),
-        );
+        let answer = Call::Reply { number: to.number, result: Err(why) };
+        self.answer(cx, to, answer, VersionVector::new());
     }
 
+    /// Sends an answer to the caller of a request, which may be this peer's own program.
     fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: Call, past: VersionVector) {
-        match to.conn {
-            None => self.complete(cx, None, answer, false),
-            Some(conn) if cx.connections.get(conn).is_some() => self
-                .send(cx, Outgoing { conn, message: answer, past, deadline: cx.now() + to.limit }),
-            Some(_) => {}
+        let Some(conn) = to.conn else { return self.complete(cx, None, answer, false) };
+
+        // The caller may have given up, and closed the connection.
+        if cx.connections.get(conn).is_some() {
+            let deadline = cx.now() + to.limit;
+            self.send(cx, Outgoing { conn, message: answer, past, deadline });
         }
     }
 
@@ -371,6 +401,7 @@ impl DirectCalls {
             ),
             Call::Request { .. } => return,
         };
+
         if self.pending.get(&number).is_some_and(|call| call.conn == conn) {
             self.end(cx, number, result, is_incomplete);
         }
@@ -380,39 +411,51 @@ impl DirectCalls {
     fn end(
         &mut self,
         cx: &mut Context,
-        id: u64,
+        number: u64,
         result: Result<Bytes, CallError>,
         is_incomplete: bool,
     ) {
-        let Some(PendingCall { request, to, conn, .. }) = self.pending.remove(&id) else { return };
+        let Some(PendingCall { request, to, conn, .. }) = self.pending.remove(&number) else {
+            return;
+        };
         match self.pending_at.get_mut(&to) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.pending_at.remove(&to)),
         }
+
         cx.turn().reply(CallReply::Ended { request, result, is_incomplete });
-        // The connection may be ready to be closed now.
-        if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|opened| opened.has_abandoned) {
+
+        // A connection with abandoned requests is closed once no request waits on it, which may be
+        // now.
+        let opened = conn.and_then(|conn| self.opened.get(&conn));
+        if opened.is_some_and(|opened| opened.has_abandoned) {
             self.alarm.set_earlier(cx.now() + SOON);
         }
     }
 
     /// Ends a request without a reply. If it is still unsent, it is never sent.
-    fn abandon(&mut self, cx: &mut Context, id: u64, why: &str) {
-        let Some(conn) = self.pending.get(&id).map(|call| call.conn) else { return };
+    fn abandon(&mut self, cx: &mut Context, number: u64, why: &str) {
+        let Some(conn) = self.pending.get(&number).map(|call| call.conn) else { return };
         if let Some(opened) = conn.and_then(|conn| self.opened.get_mut(&conn)) {
             opened.has_abandoned = true;
         }
-        let error = match self.outbox.withdraw(id) {
-            true => CallError::Undelivered(Undelivered::Other(why.to_owned())),
-            false => CallError::Unanswered(why.to_owned()),
+
+        // The error shows the program whether the other one may have got the request.
+        let was_unsent = self.outbox.withdraw(number);
+        let error = if was_unsent {
+            CallError::Undelivered(Undelivered::Other(why.to_owned()))
+        } else {
+            CallError::Unanswered(why.to_owned())
         };
-        self.end(cx, id, Err(error), false);
+        self.end(cx, number, Err(error), false);
     }
 
+    /// Abandons each pending request that `matches`.
     fn abandon_all(&mut self, cx: &mut Context, why: &str, matches: impl Fn(&PendingCall) -> bool) {
-        let ids = self.pending.iter().filter(|(_, call)| matches(call)).map(|(id, _)| *id);
-        for id in ids.collect::<Vec<_>>() {
-            self.abandon(cx, id, why);
+        let matching = self.pending.iter().filter(|(_, call)| matches(call));
+        let numbers: Vec<u64> = matching.map(|(number, _)| *number).collect();
+        for number in numbers {
+            self.abandon(cx, number, why);
         }
     }
 
@@ -436,24 +479,34 @@ impl DirectCalls {
         self.outbox.forget(conn);
     }
 
-    /// Replaces the connections on which callers have given up, and closes each once nobody waits on
-    /// it. Such a connection may be stuck. And its end shows the other peer that the requests are void.
+    /// Replaces the connections on which callers have given up, and closes each once nobody waits
+    /// on it. Such a connection may be stuck. And its end shows the other peer that the requests
+    /// are void.
     fn replace_abandoned(&mut self, cx: &mut Context) {
         let abandoned = self.opened.iter().filter(|(_, opened)| opened.has_abandoned);
         let abandoned: Vec<_> =
             abandoned.map(|(conn, opened)| (*conn, opened.to, opened.since)).collect();
-        let busy = if abandoned.is_empty() { SortedSet::new() } else { self.busy() };
+        if abandoned.is_empty() {
+            return;
+        }
+
+        let busy = self.busy();
         for (conn, to, since) in abandoned {
-            let to_member = || self.opened.values().filter(|other| other.to == to).count();
             if cx.now() < since + MIN_CONNECTION_AGE {
+                // Replacing new connections could use up the ports of the host, so check again
+                // later.
                 self.alarm.set_earlier(since + MIN_CONNECTION_AGE);
             } else if !busy.contains(&conn) {
                 self.close(cx, conn);
-            } else if self.routes.get(&to) == Some(&conn) && to_member() < MAX_CONNECTIONS_TO_MEMBER
-            {
+            } else if self.routes.get(&to) == Some(&conn) && self.may_open_another(to) {
+                // Other requests still wait on the connection. The next one opens a new connection.
                 self.routes.remove(&to);
             }
         }
+    }
+
+    fn may_open_another(&self, to: Addr) -> bool {
+        self.opened.values().filter(|opened| opened.to == to).count() < MAX_CONNECTIONS_TO_MEMBER
     }
 
     /// Times requests out, closes idle connections, and continues to send.
@@ -461,17 +514,23 @@ impl DirectCalls {
         let now = cx.now();
         self.alarm.cancel();
         self.outbox.alarm.cancel();
+
         if self.pending.values().any(|call| call.deadline <= now) {
             cx.turn().timed_out("reply");
         }
         self.abandon_all(cx, "no answer in time", |call| call.deadline <= now);
+
         while let Some((&idle, _)) = self.opened.iter().find(|(_, opened)| opened.until <= now) {
             self.close(cx, idle);
         }
         self.replace_abandoned(cx);
+
         self.outbox.retry(cx);
+
+        // The timer fires again at the next deadline of a request, or the next end of a connection.
         let deadlines = self.pending.values().map(|call| call.deadline);
-        if let Some(next) = deadlines.chain(self.opened.values().map(|opened| opened.until)).min() {
+        let ends = self.opened.values().map(|opened| opened.until);
+        if let Some(next) = deadlines.chain(ends).min() {
             self.alarm.set_earlier(next);
         }
     }
@@ -508,8 +567,10 @@ struct CallOutbox {
     unsent: VecDeque<Outgoing>,
     /// Counted size of the unsent messages.
     bytes: usize,
-    /// The time of the latest turn that has sent something, and the bytes sent in it.
-    burst: (Time, usize),
+    /// The time of the latest turn that has sent something.
+    burst_at: Time,
+    /// The bytes sent in that turn.
+    burst_bytes: usize,
 }
 
 impl CallOutbox {
@@ -518,6 +579,7 @@ impl CallOutbox {
         if self.bytes <= MAX_UNSENT {
             return None;
         }
+
         let mut sizes: SortedMap<Conn, usize> = SortedMap::new();
         for outgoing in &self.unsent {
             *sizes.entry(outgoing.conn).or_default() += outgoing.counted_size();
@@ -535,16 +597,26 @@ impl CallOutbox {
         }
     }
 
+    /// Sends a message, or keeps it if its connection is blocked or this turn has sent enough.
     fn send_or_keep(&mut self, cx: &mut Context, mut outgoing: Outgoing) {
-        let sent = if self.burst.0 == cx.now() { self.burst.1 } else { 0 };
-        if sent >= MAX_BURST {
-            self.alarm.set_earlier(cx.now() + SOON);
-        } else if !self.blocked.contains(&outgoing.conn) {
-            self.burst = (cx.now(), sent + outgoing.message.payload_size());
+        let now = cx.now();
+        let sent_in_turn = if self.burst_at == now { self.burst_bytes } else { 0 };
+        let is_turn_full = sent_in_turn >= MAX_BURST;
+
+        if !is_turn_full && !self.blocked.contains(&outgoing.conn) {
+            self.burst_at = now;
+            self.burst_bytes = sent_in_turn + outgoing.message.payload_size();
+
+            // A request names the time for which its caller still waits.
             if let Call::Request { limit, .. } = &mut outgoing.message {
-                *limit = outgoing.deadline.since(cx.now());
+                *limit = outgoing.deadline.since(now);
             }
             return outgoing.transmit(cx);
+        }
+
+        // The host reports congestion only after a turn, so the next turn may go on sending.
+        if is_turn_full {
+            self.alarm.set_earlier(now + SOON);
         }
         self.alarm.set_earlier(outgoing.deadline);
         self.bytes += outgoing.counted_size();
@@ -552,14 +624,16 @@ impl CallOutbox {
     }
 
     /// Removes a request. Returns false if it has been sent.
-    fn withdraw(&mut self, id: u64) -> bool {
-        let is_it = |outgoing: &Outgoing| matches!(outgoing.message, Call::Request { number, .. } if number == id);
-        let index = self.unsent.iter().position(is_it);
+    fn withdraw(&mut self, wanted: u64) -> bool {
+        let index = self.unsent.iter().position(
+            |outgoing| matches!(outgoing.message, Call::Request { number, .. } if number == wanted),
+        );
         let Some(request) = index.and_then(|at| self.unsent.remove(at)) else { return false };
         self.bytes -= request.counted_size();
         true
     }
 
+    /// Drops the unsent messages of a connection that has ended.
     fn forget(&mut self, conn: Conn) {
         self.blocked.remove(&conn);
         self.unsent.retain(|outgoing| outgoing.conn != conn);
@@ -567,6 +641,7 @@ impl CallOutbox {
     }
 }
 
+/// Returns a received message, or a breach if its payload is too long.
 fn within_limit(message: Call) -> Result<Call, Breach> {
-    (message.payload_size() <= MAX_PAYLOAD).then_some(message).ok_or(Breach)
+    if message.payload_size() <= MAX_PAYLOAD { Ok(message) } else { Err(Breach) }
 }

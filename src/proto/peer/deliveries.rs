@@ -1,4 +1,5 @@
-//! Connects the order of deliveries with the parts that receive them, and that give them to the program.
+//! Connects the order of deliveries with the parts that receive them, and that give them to the
+//! program.
 
 use super::PeerMachine;
 use super::connections::Session;
@@ -31,10 +32,12 @@ impl PeerMachine {
         &self,
         name: &str,
     ) -> Option<crate::proto::machine::claims::MissingWrites> {
-        Some(self.order.missing_for(&self.cx, self.replica.store(), self.claims.fetching(name)?))
+        let token = self.claims.fetching(name)?;
+        Some(self.order.missing_for(&self.cx, self.replica.store(), token))
     }
 
-    /// Changes the order, and makes the deliveries that are due then.
+    /// Calls `change` with the order of deliveries and the parts that it reads. Then gives the
+    /// program each delivery whose wait has ended, through the part that owns its kind.
     pub(super) fn with_order(
         &mut self,
         change: impl FnOnce(&mut DeliveryOrder, &mut Context, Sources<'_>),
@@ -46,6 +49,7 @@ impl PeerMachine {
             has_member_list: self.knows_members() || self.has_member_list(),
         };
         change(&mut self.order, &mut self.cx, from);
+
         while let Some(due) = self.order.next_due() {
             let cx = &mut self.cx;
             match due {
@@ -69,7 +73,7 @@ impl PeerMachine {
         }
     }
 
-    /// Handles a request or a reply.
+    /// Handles a direct request or its reply. The program gets it once the replica has its `past`.
     pub(super) fn call_received(
         &mut self,
         from: Remote,
@@ -77,18 +81,24 @@ impl PeerMachine {
         past: VersionVector,
         is_reply: bool,
     ) -> Result<(), Breach> {
-        let received = match is_reply {
-            true => self.calls.reply_received(&self.cx, from, call)?,
-            false => Some(self.calls.request_received(&mut self.cx, from, call)?),
+        let received = if is_reply {
+            self.calls.reply_received(&self.cx, from, call)?
+        } else {
+            Some(self.calls.request_received(&mut self.cx, from, call)?)
         };
-        if let Some(received) = received {
-            let past = if received.is_ordered { past } else { VersionVector::new() };
-            self.with_order(|order, cx, sources| order.add_call(cx, sources, received, past));
-        }
+
+        // The request for a reply may have ended meanwhile.
+        let Some(received) = received else { return Ok(()) };
+
+        // The reply to an unordered request waits for no writes.
+        let past = if received.is_ordered { past } else { VersionVector::new() };
+        self.with_order(|order, cx, sources| order.add_call(cx, sources, received, past));
         Ok(())
     }
 
-    /// Handles a message that keeps deliveries in order.
+    /// Handles a message that keeps deliveries in order (docs/design/order.md). Most carry a
+    /// delivery with its *past*, the writes that have to arrive first. Returns a breach if the
+    /// message is malformed, or does not belong to its session.
     pub(super) fn ordered_received(
         &mut self,
         conn: Conn,
@@ -97,12 +107,17 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         match (session, message) {
             (_, message) if !message.is_sane() => return Err(Breach),
+
+            // Published messages.
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Gossip(gossip, past)) => {
                 return self.gossip_received(conn, gossip, Some(past));
             }
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Unordered(gossip)) => {
                 return self.gossip_received(conn, gossip, None);
             }
+
+            // A reply comes over a connection that this peer has opened, and a request over one of
+            // the caller.
             (Session::CallsSent(addr), Ordered::Call(call, past)) => {
                 return self.call_received(Remote { conn, addr }, call, past, true);
             }
@@ -112,6 +127,8 @@ impl PeerMachine {
             ) => {
                 return self.call_received(Remote { conn, addr: from }, call, past, false);
             }
+
+            // Tags. `PromptTags` also names the unordered changes, and `Tags` has none.
             (Session::Neighbour(_), Ordered::Tags(tagged)) => {
                 let with_order = |(tagged, past)| (tagged, TagOrder { past, prompt: Vec::new() });
                 let message = Ordered::PromptTags(tagged.into_iter().map(with_order).collect());
@@ -121,19 +138,28 @@ impl PeerMachine {
                 let paths = self.gossip.paths(self.cx.now());
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
+
+            // A peer that has joined late requests the first number of an origin that it can get.
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::AskStart(tag)) => {
                 self.with_order(|order, cx, from| order.start_asked(cx, from, tag, conn));
             }
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Start(tag, number)) => {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
             }
+
+            // A subscriber wants only new messages, and its peer's neighbours name the first of
+            // them.
             (Session::Neighbour(_), Ordered::FirstNew(tag, number)) => {
                 self.with_order(|order, cx, from| order.first_new_received(cx, from, tag, number));
             }
             (Session::Neighbour(_), Ordered::WantsNew(age)) => {
+                // The age counts from when the request was sent. The ping before it shows how long
+                // it has waited in queues.
                 let sent = self.cx.now().saturating_sub(self.pings.last_delay(conn));
                 self.gossip.set_new_since(conn, sent.saturating_sub(age));
             }
+
+            // Data for which deliveries may wait is on its way nearby, which counts as progress.
             (Session::Neighbour(_), Ordered::Moving(notices)) => {
                 self.with_order(|order, cx, from| order.notices_received(cx, from, notices));
             }
@@ -142,6 +168,8 @@ impl PeerMachine {
         Ok(())
     }
 
+    /// Passes a client's request to the replica, unless this peer has none, or stops and would have
+    /// to write.
     pub(super) fn store_request(&mut self, token: u64, request: Request, seen: Option<Seen>) {
         if !self.cx.config.store.replicates {
             self.cx.turn().stored(token, Err(StoreError::NoReplica));

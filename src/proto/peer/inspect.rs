@@ -52,11 +52,14 @@ struct Question {
 }
 
 impl Question {
-    /// Adds a part of the answer. Returns the answer once it is complete. A message that does not
-    /// answer this request is a breach.
+    /// Adds a part of the answer. Returns the answer once it is complete, and None while `more`
+    /// parts follow. A message that does not answer this request is a breach, and so is an answer
+    /// beyond the limits.
     fn add(&mut self, message: Inspection) -> Result<Option<InspectionResult>, Breach> {
         match (message, &self.topic) {
             (Inspection::Versions { versions, more }, Topic::Key(_)) => {
+                // A value is named by its hash, the cid. A mismatch ends the question with an
+                // error.
                 if versions.iter().any(|version| version.value.check().is_err()) {
                     let what = "it showed a version whose cid does not match its value";
                     return Ok(Some(Err(what.to_owned())));
@@ -64,23 +67,30 @@ impl Question {
                 if self.versions.len() + versions.len() > MAX_VERSIONS {
                     return Err(Breach);
                 }
+
                 self.versions.extend(versions);
-                let all = || std::mem::take(&mut self.versions);
-                Ok((!more).then(all).map(|all| Ok(Holding::Versions(all))))
+                if more {
+                    return Ok(None);
+                }
+                Ok(Some(Ok(Holding::Versions(std::mem::take(&mut self.versions)))))
             }
             (Inspection::Keys { keys, more }, Topic::Keys) => {
                 if self.keys.len() + keys.len() > MAX_KEYS {
                     return Err(Breach);
                 }
+
                 self.keys.extend(keys);
-                let all = || std::mem::take(&mut self.keys);
-                Ok((!more).then(all).map(|all| Ok(Holding::Keys(all))))
+                if more {
+                    return Ok(None);
+                }
+                Ok(Some(Ok(Holding::Keys(std::mem::take(&mut self.keys)))))
             }
             (Inspection::Writes(seen), Topic::Writes) if seen.is_sane() => {
                 Ok(Some(Ok(Holding::Writes(seen))))
             }
             (Inspection::Arrival { received, now }, Topic::Message(_)) => {
-                let (received, now) = (received.map(Time::from_micros), Time::from_micros(now));
+                let received = received.map(Time::from_micros);
+                let now = Time::from_micros(now);
                 Ok(Some(Ok(Holding::Arrival(Arrival { received, now }))))
             }
             // All variants are listed, so that a new one does not compile until it is added here.
@@ -124,9 +134,10 @@ impl Inspector {
         if self.open.len() >= MAX_QUESTIONS {
             return false;
         }
+
         let conn = cx.dial(to, Purpose::Ask, Dial::Question { to, command });
-        let (keys, versions) = (Vec::new(), Vec::new());
-        self.open.insert(command, Question { conn, to, topic, keys, versions });
+        let question = Question { conn, to, topic, keys: Vec::new(), versions: Vec::new() };
+        self.open.insert(command, question);
         self.deadlines.set(command, cx.now() + ANSWER_TIMEOUT + cx.limits.allowance(&to));
         true
     }
@@ -134,12 +145,14 @@ impl Inspector {
     /// Requests a replica's context for this peer itself.
     pub fn ask_replica(&mut self, cx: &mut Context, to: Addr) {
         self.own_questions += 1;
-        if !self.ask(cx, RequestId(OWN_QUESTIONS + self.own_questions), to, Topic::Writes) {
+        let command = RequestId(OWN_QUESTIONS + self.own_questions);
+        if !self.ask(cx, command, to, Topic::Writes) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, answer: None });
         }
     }
 
-    /// Handles the result of dialling a peer for a request.
+    /// Handles the result of dialling a peer for a question: sends the question, or ends it with
+    /// the error.
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
@@ -159,6 +172,7 @@ impl Inspector {
                 cx.connections.insert(conn, Session::QuestionSent { to, command });
                 cx.turn().send(conn, message);
             }
+            // The question has ended during the dial.
             (Ok(_), None) => cx.turn().close(conn),
             (Err(error), _) => self.end(cx, command, Err(error.to_string())),
         }
@@ -183,17 +197,24 @@ impl Inspector {
         self.end(cx, command, Err(why.to_owned()));
     }
 
+    /// Ends a question, closes its connection, and passes the answer to whatever has asked: an
+    /// operator, or this peer's own replica.
     fn end(&mut self, cx: &mut Context, command: RequestId, answer: InspectionResult) {
         self.deadlines.cancel(&command);
         let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
+
+        // The connection may be open, or still being dialled.
         let version = cx.connections.version(conn);
         cx.connections.remove(conn);
         cx.connections.end_dial(conn);
         cx.turn().close(conn);
-        if command.0 < OWN_QUESTIONS {
+
+        let is_of_operator = command.0 < OWN_QUESTIONS;
+        if is_of_operator {
             cx.turn().operated(command.0, OperatorReply::Asked(answer));
             return;
         }
+
         let answer = match answer {
             Ok(Holding::Writes(context)) => Some((context, version)),
             _ => None,
@@ -204,13 +225,13 @@ impl Inspector {
 
 /// Returns why this peer refuses a request for its data.
 pub(super) fn objection(cx: &Context) -> Option<Refused> {
-    let is_question = |session| matches!(session, Session::QuestionReceived { .. });
     if cx.own.is_leaving() {
-        Some(Refused::Leaving)
-    } else {
-        let open = cx.connections.matching(is_question).len();
-        (open >= MAX_INQUIRERS).then_some(Refused::Full)
+        return Some(Refused::Leaving);
     }
+
+    let open =
+        cx.connections.matching(|session| matches!(session, Session::QuestionReceived { .. }));
+    (open.len() >= MAX_INQUIRERS).then_some(Refused::Full)
 }
 
 /// Reads the local data that `topic` requests.
@@ -250,6 +271,7 @@ pub(super) fn question_received(
         | Inspection::Writes(_)
         | Inspection::Arrival { .. } => return Err(Breach),
     };
+
     // The connection serves one request. It is closed after the answer, which may be long.
     cx.connections.remove(conn);
     if topic == Topic::Keys {

@@ -1,4 +1,5 @@
-//! Carries the questions of a poll (`order::poll`) over the links, for a member that takes no new connection.
+//! Carries the questions of a poll (`order::poll`) over the links, for a member that takes no new
+//! connection.
 //!
 //! Each peer passes a question to all of its neighbours once. The answer takes the same way back.
 
@@ -10,58 +11,90 @@ use crate::proto::machine::Conn;
 use crate::proto::message::poll::{PollStep, RelayedPoll};
 use crate::proto::message::{Breach, Envelope};
 
-/// For each member that has asked: the serial of its last question, and the link over which that has arrived.
-pub(super) type WaysBack = SortedMap<Addr, ((Incarnation, Time), Conn)>;
+/// For each member that has asked: the way for the answers to its last question.
+pub(super) type WaysBack = SortedMap<Addr, WayBack>;
+
+/// The last question of a member that this peer has passed on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WayBack {
+    /// The serial of the question, as in `RelayedPoll`.
+    serial: (Incarnation, Time),
+    /// The link over which the question has arrived.
+    conn: Conn,
+}
 
 impl PeerMachine {
+    /// Handles a question or an answer of a poll that has arrived over the link `conn`. Returns a
+    /// breach if it is malformed.
     pub(super) fn poll_received(
         &mut self,
         conn: Conn,
         poll: Box<RelayedPoll>,
     ) -> Result<(), Breach> {
-        let (asker, serial, me) = (poll.asker, poll.serial, self.cx.me());
-        let last = self.ways_back.get(&asker).copied();
-        let is_new = asker != me
-            && self.cx.members.alive(&asker).is_some()
-            && last.is_none_or(|(last, _)| last < serial);
+        if !poll.step.is_sane() {
+            return Err(Breach);
+        }
+
+        let me = self.cx.me();
         match &poll.step {
-            step if !step.is_sane() => return Err(Breach),
-            PollStep::Question(members) if is_new => {
-                self.ways_back.retain(|asker, _| self.cx.members.alive(asker).is_some());
-                self.ways_back.insert(asker, (serial, conn));
-                // A member that leaves may not have handed its writes over yet.
-                if members.contains(&me) && !self.cx.own.is_leaving() {
-                    let step = PollStep::Answer {
-                        member: me,
-                        writes: self.replica.deliverable(),
-                        unconfirmed: self.replica.first_unconfirmed().clone(),
-                        is_recovered: self.replica.is_recovered(),
-                    };
-                    self.cx
-                        .turn()
-                        .send(conn, Envelope::Poll(Box::new(RelayedPoll { asker, serial, step })));
-                }
-                self.cx.flood(Some(conn), Envelope::Poll(poll));
+            PollStep::Question(members) => {
+                let is_asked = members.contains(&me);
+                self.relay_question(conn, poll, is_asked);
             }
-            PollStep::Question(_) => {}
-            PollStep::Answer { member, writes, unconfirmed, is_recovered } if asker == me => {
-                if serial.0 == self.cx.own.incarnation() && self.order.poll.began() <= serial.1 {
-                    self.order.poll.unconfirmed_reported(*member, unconfirmed);
-                    if *is_recovered {
-                        self.order.poll.recovery_reported(*member);
-                    }
-                    self.with_order(|order, cx, from| {
-                        order.answered(cx, from, *member, Some(writes))
-                    });
+            PollStep::Answer { member, writes, unconfirmed, is_recovered } if poll.asker == me => {
+                // An answer to an earlier run or an earlier poll may lack later writes.
+                let (incarnation, asked_at) = poll.serial;
+                let is_current =
+                    incarnation == self.cx.own.incarnation() && self.order.poll.began() <= asked_at;
+                if !is_current {
+                    return Ok(());
                 }
+
+                self.order.poll.unconfirmed_reported(*member, unconfirmed);
+                if *is_recovered {
+                    self.order.poll.recovery_reported(*member);
+                }
+                self.with_order(|order, cx, from| order.answered(cx, from, *member, Some(writes)));
             }
+            // The answer is for another member, and goes back the way of that member's question.
             PollStep::Answer { .. } => {
-                if let Some((_, back)) = last.filter(|(_, back)| self.cx.connections.is_link(*back))
+                if let Some(back) = self.ways_back.get(&poll.asker)
+                    && self.cx.connections.is_link(back.conn)
                 {
-                    self.cx.turn().send(back, Envelope::Poll(poll));
+                    self.cx.turn().send(back.conn, Envelope::Poll(poll));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Passes another member's question to the other neighbours, and answers it if this peer
+    /// `is_asked`.
+    fn relay_question(&mut self, conn: Conn, poll: Box<RelayedPoll>, is_asked: bool) {
+        let me = self.cx.me();
+        let RelayedPoll { asker, serial, .. } = *poll;
+
+        // The question comes over several links, and only its first copy counts.
+        let is_of_other_member = asker != me && self.cx.members.alive(&asker).is_some();
+        let is_new = self.ways_back.get(&asker).is_none_or(|last| last.serial < serial);
+        if !is_of_other_member || !is_new {
+            return;
+        }
+        self.ways_back.retain(|asker, _| self.cx.members.alive(asker).is_some());
+        self.ways_back.insert(asker, WayBack { serial, conn });
+
+        // A member that leaves may not have handed its writes over yet, so it stays silent.
+        if is_asked && !self.cx.own.is_leaving() {
+            let step = PollStep::Answer {
+                member: me,
+                writes: self.replica.deliverable(),
+                unconfirmed: self.replica.first_unconfirmed().clone(),
+                is_recovered: self.replica.is_recovered(),
+            };
+            let answer = RelayedPoll { asker, serial, step };
+            self.cx.turn().send(conn, Envelope::Poll(Box::new(answer)));
+        }
+
+        self.cx.flood(Some(conn), Envelope::Poll(poll));
     }
 }

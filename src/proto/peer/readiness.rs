@@ -6,80 +6,101 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness, waiting_for};
 
-/// The end of the reason while the disk is full. That is no obstacle, because the peer still reads and deletes.
-/// `health.js` of the dashboard recognises the first words.
+/// The end of the reason while the disk is full. That is no obstacle, because the peer still reads
+/// and deletes. `health.js` of the dashboard recognises the first words.
 const DISK_FULL: &str = "; the disk is full, so writes of values are refused: delete keys, or free some space on the volume of the data directory";
 
 impl PeerMachine {
-    /// Whether the peer is ready for use: it is a member, knows the others and their tags, and has their
-    /// data.
+    /// Whether the peer is ready for use: it is a member, knows the others and their tags, and has
+    /// their data.
     pub fn is_ready(&self) -> bool {
         self.obstacle().is_none()
     }
 
     /// Whether the peer is ready for use, and why.
     pub fn readiness(&self) -> Readiness {
-        let (reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
+        let reachable = self.seeds_reachable();
+        let seed_count = self.cx.config.network.seeds().len();
+
+        // These words are the reason if there is no obstacle.
         let state = if self.cx.peers_decide() {
             "caught up with the other replicas"
-        } else if reachable < self.cx.quorum() && of > 0 {
+        } else if reachable < self.cx.quorum() && seed_count > 0 {
             "registered; a quorum of seeds cannot be reached at the moment"
         } else {
             "registered with a quorum of seeds"
         };
-        let mut readiness = Readiness::new(self.obstacle(), state, reachable, of);
+
+        let mut readiness = Readiness::new(self.obstacle(), state, reachable, seed_count);
         if self.replica.is_disk_full() {
             readiness.reason += DISK_FULL;
         }
         readiness
     }
 
-    /// The first condition that this peer does not meet.
+    /// The first condition for being ready that this peer does not meet. None if it is ready.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        let (cx, is_open) = (&self.cx, self.cx.peers_decide());
-        let fetching = match is_open {
-            true => "not caught up with an existing replica yet",
-            false => "registered; fetching what the other replicas hold",
-        };
-        Some(if cx.own.is_stopping() {
-            Obstacle::new(ObstacleKind::Stopping, "leaving the network")
-        } else if self.replica.is_disk_stalled() {
-            Obstacle::stalled_disk()
-        } else if let Some(obstacle) = self.authority.obstacle(cx) {
-            obstacle
-        } else if let Some((contact, reason)) = self.data.refusal() {
-            Obstacle::new(
-                ObstacleKind::Refused,
-                format!("refused by {contact}: {}", reason.words()),
-            )
-        } else if let Some(silent) = self.contact.silent() {
-            Obstacle::new(ObstacleKind::CutOff, silent.words())
-        } else if self.replica.lacks_room(cx.now()) {
+        // The process has to take work.
+        let cx = &self.cx;
+        if cx.own.is_stopping() {
+            return Some(Obstacle::new(ObstacleKind::Stopping, "leaving the network"));
+        }
+        if self.replica.is_disk_stalled() {
+            return Some(Obstacle::stalled_disk());
+        }
+
+        // It has to be a member, and in contact with the others.
+        if let Some(obstacle) = self.authority.obstacle(cx) {
+            return Some(obstacle);
+        }
+        if let Some((contact, reason)) = self.data.refusal() {
+            let words = format!("refused by {contact}: {}", reason.words());
+            return Some(Obstacle::new(ObstacleKind::Refused, words));
+        }
+        if let Some(silent) = self.contact.silent() {
+            return Some(Obstacle::new(ObstacleKind::CutOff, silent.words()));
+        }
+
+        // Its replica has to have the data. With seeds, a missing member list is named first.
+        if self.replica.lacks_room(cx.now()) {
             let words = "the disk has no room for the writes of other replicas; enlarge or clear the volume of the data directory, or delete keys";
-            Obstacle::new(ObstacleKind::Data, words)
-        } else if let Some(lack) = self.data.lack(cx)
-            && (self.has_member_list() || is_open)
+            return Some(Obstacle::new(ObstacleKind::Data, words));
+        }
+        if let Some(lack) = self.data.lack(cx)
+            && (self.has_member_list() || cx.peers_decide())
         {
-            let lack = match lack {
-                Lack::Writes(count, peer, others) => {
-                    waiting_for(&format!("{count} writes of {peer} have not arrived"), &others)
-                }
-                Lack::Silent(peer) => format!(
-                    "{peer} may have the data, and does not answer; {}",
-                    advice::REMOVE_SILENT
-                ),
-                Lack::Answer(awaited) => {
-                    waiting_for("no replica that has the data has answered", &awaited)
-                }
-            };
-            Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))
-        } else if !self.knows_members() || !self.data.is_ready() {
+            return Some(self.data_obstacle(lack));
+        }
+
+        if !self.knows_members() || !self.data.is_ready() {
             let words =
                 waiting_for("fetching the members and their tags", &self.sources_of_members());
-            Obstacle::new(ObstacleKind::Members, words)
+            return Some(Obstacle::new(ObstacleKind::Members, words));
+        }
+        None
+    }
+
+    /// Describes for an operator what the replica lacks, and for which addresses it waits.
+    fn data_obstacle(&self, lack: Lack) -> Obstacle {
+        let fetching = if self.cx.peers_decide() {
+            "not caught up with an existing replica yet"
         } else {
-            return None;
-        })
+            "registered; fetching what the other replicas hold"
+        };
+
+        let lack = match lack {
+            Lack::Writes(count, peer, others) => {
+                waiting_for(&format!("{count} writes of {peer} have not arrived"), &others)
+            }
+            Lack::Silent(peer) => {
+                format!("{peer} may have the data, and does not answer; {}", advice::REMOVE_SILENT)
+            }
+            Lack::Answer(awaited) => {
+                waiting_for("no replica that has the data has answered", &awaited)
+            }
+        };
+
+        Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))
     }
 
     /// The nodes from which a starting peer still needs the members or their tags.
