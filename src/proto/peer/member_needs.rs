@@ -1,9 +1,10 @@
-//! What some member of the network needs of all others, so that releases and settings can change one process at a
-//! time (docs/design/upgrades.md).
+//! What some member of the network needs of all others, so that releases and settings can change
+//! one process at a time (docs/design/upgrades.md).
 //!
-//! A member has a need because of its settings, or because of the protocol version of its links. Neighbours tell each
-//! other one such member for each need. That report ends with the member's incarnation, so it cannot circle for ever.
-//! The members before protocol version 13 report nothing, but each group of them has a newer neighbour.
+//! A member has a need because of its settings, or because of the protocol version of its links.
+//! Neighbours report to each other one such member for each need. That report ends with the
+//! member's incarnation, so it cannot circle for ever. The members before protocol version 13
+//! report nothing, but each group of them has a newer neighbour.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::needs::{Need, NeedyMember};
 use crate::proto::message::{Breach, Envelope};
 
-/// Time for which a need is still met after its member has gone. The report of a further member arrives meanwhile.
+/// Time for which a need is still met after its member has gone. The report of a further member
+/// arrives meanwhile.
 const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -59,9 +61,9 @@ impl MemberNeeds {
 
     /// Whether this peer has to meet a need. Until a neighbour has reported, it signs to be safe.
     pub fn has(&self, need: Need) -> bool {
-        self.known.iter().any(|member| member.need == need)
-            || self.lingering.is_set(&need)
-            || need == Need::Signatures && !self.is_informed
+        let is_known = self.known.iter().any(|member| member.need == need);
+        let signs_to_be_safe = need == Need::Signatures && !self.is_informed;
+        is_known || self.lingering.is_set(&need) || signs_to_be_safe
     }
 
     /// Whether a neighbour has reported that it checks signatures itself.
@@ -70,8 +72,10 @@ impl MemberNeeds {
         members.any(|member| member.need == Need::Signatures && member.peer == link.addr)
     }
 
+    /// Sends a new neighbour the needs that this peer knows.
     pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
-        if !self.update(cx) {
+        let is_sent_to_all = self.update(cx);
+        if !is_sent_to_all {
             cx.turn().send(conn, Envelope::Needs(self.known.clone()));
         }
     }
@@ -81,7 +85,8 @@ impl MemberNeeds {
         self.update(cx);
     }
 
-    /// Handles the report of a neighbour. The first one of a link is compared with the own settings.
+    /// Handles the report of a neighbour. The first one of a link is compared with the own
+    /// settings.
     pub fn received(
         &mut self,
         cx: &mut Context,
@@ -91,49 +96,62 @@ impl MemberNeeds {
         if members.len() > Need::ALL.len() {
             return Err(Breach);
         }
+
         self.is_informed = true;
         let is_first = self.reported.insert(link.conn, members).is_none();
+
         if is_first && self.checks_signatures(link) != self.checks_signatures {
             let reason = advice::SIGNING_DIFFERS;
             cx.log_reason(Severity::Info, "settings differ", "peer", link.addr, reason.to_owned());
         }
+
         self.update(cx);
         Ok(())
     }
 
-    /// Finds a member for each need, after a change of the links or the members. Returns whether the result has
-    /// changed, and was sent to the neighbours.
+    /// Finds a member for each need, after a change of the links or the members. Returns whether
+    /// the result has changed, and was sent to the neighbours.
     pub fn update(&mut self, cx: &mut Context) -> bool {
         let known: Vec<NeedyMember> =
             Need::ALL.into_iter().filter_map(|need| self.find(cx, need)).collect();
         if known == self.known {
             return false;
         }
-        for member in std::mem::replace(&mut self.known, known) {
+
+        // A need whose member has gone is met for a little longer, because the report of a further
+        // member may be on its way.
+        let before = std::mem::replace(&mut self.known, known);
+        for member in before {
             if !self.known.iter().any(|other| other.need == member.need) {
                 self.lingering.set(member.need, cx.now() + LINGER);
             }
         }
+
         let links = cx.links();
         cx.turn().send_many(links, Envelope::Needs(self.known.clone()));
         true
     }
 
-    /// A running member with a need. The one that was found last is preferred, so that reports stay rare.
+    /// A running member with a need. The one that was found last is preferred, so that reports stay
+    /// rare.
     fn find(&self, cx: &Context, need: Need) -> Option<NeedyMember> {
         if need == Need::Signatures && self.checks_signatures {
             return Some(NeedyMember { need, peer: cx.me(), incarnation: cx.own.incarnation() });
         }
-        let older = cx
+
+        // Neighbours of earlier releases report nothing, so their needs follow from their versions.
+        let old_links = cx
             .neighbours
             .iter()
             .filter(|(_, link)| follows_from(cx.connections.version(link.conn), need));
-        let older = older.filter_map(|(peer, _)| {
+        let inferred = old_links.filter_map(|(peer, _)| {
             Some(NeedyMember { need, peer: *peer, incarnation: cx.incarnation_of(peer)? })
         });
-        let mut all =
-            self.known.iter().chain(self.reported.values().flatten()).copied().chain(older);
-        all.find(|member| {
+
+        // A report ends with its member's incarnation, so that it cannot circle for ever.
+        let reported = self.reported.values().flatten();
+        let mut candidates = self.known.iter().chain(reported).copied().chain(inferred);
+        candidates.find(|member| {
             member.need == need
                 && member.peer != cx.me()
                 && cx.incarnation_of(&member.peer) == Some(member.incarnation)

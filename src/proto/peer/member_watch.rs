@@ -1,7 +1,7 @@
 //! Reports the changes of members to a host that follows them.
 //!
-//! It compares the records, tags and suspicions with those of its last report, at the end of each turn.
-//! So no part has to remember an event.
+//! It compares the records, tags and suspicions with those of its last report, at the end of each
+//! turn. So no part has to remember an event.
 
 use std::sync::Arc;
 
@@ -17,22 +17,31 @@ use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::members::{MemberDiff, MemberState};
 use crate::proto::membership::registry::{Record, Registry, Status};
 
+/// A member's record at the last report, and now. None stands for no record.
+struct RecordChange {
+    before: Option<Record>,
+    after: Option<Record>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct MemberWatch {
     /// The records of the last report. They share their memory with the list of members.
     records: CowMap<Addr, Record>,
-    /// The rest of the last report, for the members that have tags or are suspected. Their records are left out.
+    /// The rest of the last report, for the members that have tags or are suspected. Their records
+    /// are left out.
     others: SortedMap<Addr, MemberState>,
-    /// The revision of the list of members at the last report. None before the first comparison, which
-    /// reports nothing.
+    /// The revision of the list of members at the last report. None before the first comparison,
+    /// which reports nothing.
     revision: Option<u64>,
+    /// The suspects at the last report.
     suspects: Vec<Addr>,
     /// Whether this run of the peer has been in its own list of members.
     was_listed: bool,
 }
 
 impl MemberWatch {
-    /// Reports what has changed. `started` is the beginning of this peer's run.
+    /// Sends the host a `MemberDiff` for each member whose record, tags or suspicion differ from
+    /// the last report. `started` is the beginning of this peer's run.
     pub fn report(
         &mut self,
         cx: &mut Context,
@@ -40,28 +49,33 @@ impl MemberWatch {
         detector: &FailureDetector,
         started: Time,
     ) {
+        // Apart from changed records, only members with changed tags and suspects need a
+        // comparison.
         let mut touched = tags.take_changed();
         if !detector.suspects().eq(&self.suspects) {
             touched.extend(self.suspects.drain(..));
             self.suspects.extend(detector.suspects());
             touched.extend(&self.suspects);
         }
+
+        // The first comparison only notes the state, and reports nothing.
         let is_first = self.revision.is_none();
-        for (address, (earlier, record)) in self.changed_records(&cx.members, touched) {
+        for (address, records) in self.changed_records(&cx.members, touched) {
             let others =
-                state_without_record(&address, record.as_ref(), &cx.members, tags, detector);
-            let earlier_others = if others == MemberState::default() {
-                self.others.remove(&address)
-            } else {
-                self.others.insert(address, others.clone())
-            };
-            let before = MemberState { record: earlier, ..earlier_others.unwrap_or_default() };
-            let after = MemberState { record, ..others };
+                state_without_record(&address, records.after.as_ref(), &cx.members, tags, detector);
+            let earlier_others = self.replace_others(address, &others);
+            let before = MemberState { record: records.before, ..earlier_others };
+            let after = MemberState { record: records.after, ..others };
+
+            // This peer's first appearance in the list, or a rise of its own incarnation, is no
+            // join for its program.
             let is_own = address == cx.me();
             let stays = before.alive().is_some() && after.alive().is_some();
             let is_own_start = is_own && (stays || !self.was_listed);
-            self.was_listed |=
-                is_own && after.alive().is_some_and(|own| own.incarnation >= started.millis());
+            if is_own && after.alive().is_some_and(|own| own.incarnation >= started.millis()) {
+                self.was_listed = true;
+            }
+
             if before != after && !is_first {
                 let diff = MemberDiff { address, before, after, is_own_start };
                 cx.turn().reply(ToHost::Member(Arc::new(diff)));
@@ -69,29 +83,47 @@ impl MemberWatch {
         }
     }
 
-    /// The reported and the present record of each address whose record has changed, and of the `touched` ones.
+    /// Remembers a member's tags and suspicion, and returns those of the last report.
+    fn replace_others(&mut self, address: Addr, others: &MemberState) -> MemberState {
+        let earlier = if *others == MemberState::default() {
+            self.others.remove(&address)
+        } else {
+            self.others.insert(address, others.clone())
+        };
+        earlier.unwrap_or_default()
+    }
+
+    /// The reported and the present record of each address whose record has changed, and of the
+    /// `touched` ones.
     fn changed_records(
         &mut self,
         members: &MemberList,
         touched: SortedSet<Addr>,
-    ) -> SortedMap<Addr, (Option<Record>, Option<Record>)> {
+    ) -> SortedMap<Addr, RecordChange> {
+        // The records can differ only if the list has another revision.
         let mut changed = SortedMap::new();
-        if self.revision.replace(members.revision()) != Some(members.revision()) {
+        if self.revision != Some(members.revision()) {
+            self.revision = Some(members.revision());
             let reported = std::mem::replace(&mut self.records, members.records().clone());
             for (address, before, after) in self.records.changes_since(&reported) {
-                changed.insert(address, (before.cloned(), after.cloned()));
+                changed.insert(
+                    address,
+                    RecordChange { before: before.cloned(), after: after.cloned() },
+                );
             }
         }
+
         for address in touched {
             if !changed.contains_key(&address) {
                 let record = members.get(&address).cloned();
-                changed.insert(address, (record.clone(), record));
+                changed.insert(address, RecordChange { before: record.clone(), after: record });
             }
         }
         changed
     }
 }
 
+/// A member's tags and suspicion, as the program sees them. The record is left out of the result.
 fn state_without_record(
     address: &Addr,
     record: Option<&Record>,
@@ -104,6 +136,7 @@ fn state_without_record(
         Some(Status::Left | Status::Dead) => tags.last_of(members, address),
         Some(Status::Alive) | None => None,
     };
+
     MemberState {
         record: None,
         is_suspected: status == Some(Status::Alive) && detector.is_suspected(address),

@@ -23,6 +23,7 @@ const PATIENCE: u32 = 5;
 /// A link over which tags may still arrive.
 #[derive(Debug)]
 struct AwaitedLink {
+    /// When the link came up, or its table last made progress or was requested again.
     since: Time,
     /// The sum of the neighbour's table, if it has sent one.
     sum: Option<u64>,
@@ -76,19 +77,21 @@ impl TagFetch {
 
     /// Notes a neighbour's sum. Returns whether its table is awaited and not requested yet.
     pub fn sum_received(&mut self, conn: Conn, sum: u64) -> bool {
-        self.awaited.get_mut(&conn).is_some_and(|link| {
-            link.sum = Some(sum);
-            !link.is_requested
-        })
+        let Some(link) = self.awaited.get_mut(&conn) else { return false };
+        link.sum = Some(sum);
+        !link.is_requested
     }
 
     /// Notes a message of the greatest size that had new entries.
     pub fn part_received(&mut self, now: Time, conn: Conn) {
         if let Some(link) = self.awaited.get_mut(&conn) {
-            (link.since, link.may_have_more) = (now, true);
+            link.since = now;
+            link.may_have_more = true;
         }
     }
 
+    /// Ends the wait for a neighbour that has no tags. Otherwise it would have sent their sum
+    /// before its pong.
     pub fn pong_received(&mut self, now: Time, conn: Conn) {
         if self.awaited.get(&conn).is_some_and(|link| link.sum.is_none_or(|sum| sum == 0)) {
             self.table_received(now, conn);
@@ -102,42 +105,70 @@ impl TagFetch {
         }
     }
 
-    /// Checks whether the tags have arrived. Call it once the members are known. Returns the links
-    /// over which the next part of a long table has to be requested.
+    /// Checks whether the tags of all members have arrived, and ends the wait if so. Call it once
+    /// the members are known. Returns the links over which the next part of a long table has to be
+    /// requested.
     pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
-        let (now, me, timeout) = (cx.now(), cx.me(), TAGS_TIMEOUT + cx.limits.least_allowance());
-        self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
-        let mut unfinished = Vec::new();
-        for neighbour in cx.neighbours.values() {
-            let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
-            let is_over = now >= link.since + timeout;
-            let has_answered = link.sum.is_some() || neighbour.heard > link.since;
-            let marks_end =
-                link.sum.is_some() && cx.connections.has(neighbour.conn, Ability::SyncsTags);
-            let is_lost = marks_end && now >= link.since + timeout * PATIENCE;
-            if is_over && std::mem::take(&mut link.may_have_more) || is_lost {
-                link.since = now;
-                unfinished.push(neighbour.conn);
-            } else if link.sum == Some(own_sum) || is_over && has_answered && !marks_end {
-                self.table_received(now, neighbour.conn);
-            }
-        }
-        // Incarnation 0 marks a contact that has never been seen.
+        let now = cx.now();
+        let timeout = TAGS_TIMEOUT + cx.limits.least_allowance();
+        let unfinished = self.check_links(cx, own_sum, timeout);
+
+        // A peer without other members has no tags to fetch. Incarnation 0 marks a contact that has
+        // never been seen.
         let is_alone =
-            cx.members.members().all(|(peer, record)| *peer == me || record.incarnation == 0);
-        let is_waiting = !self.awaited.is_empty() || cx.connections.dialled_links() > 0;
+            cx.members.members().all(|(peer, record)| *peer == cx.me() || record.incarnation == 0);
+
+        // One neighbour has to answer. The other first links then have one timeout to follow.
+        let awaits_others = !self.awaited.is_empty() || cx.connections.dialled_links() > 0;
         let end = self.first_answer.map(|first| first + timeout);
-        if is_alone || end.is_some_and(|end| !is_waiting || now >= end) {
+        let has_all_answers = end.is_some_and(|end| !awaits_others || now >= end);
+        if is_alone || has_all_answers {
             self.complete();
             return Vec::new();
         }
-        let deadlines = self
+
+        // The timer fires at the next time at which one of these checks can have another result.
+        let link_deadlines = self
             .awaited
             .values()
             .flat_map(|link| [1, PATIENCE].map(|times| link.since + timeout * times));
-        let deadlines = deadlines.chain(end);
-        if let Some(next) = deadlines.filter(|at| *at > now).min() {
+        if let Some(next) = link_deadlines.chain(end).filter(|at| *at > now).min() {
             self.next_check.set(next);
+        }
+        unfinished
+    }
+
+    /// Ends the wait for each neighbour whose tags have arrived. Returns the links over which the
+    /// table has to be requested again.
+    fn check_links(&mut self, cx: &Context, own_sum: u64, timeout: Duration) -> Vec<Conn> {
+        let now = cx.now();
+        self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
+
+        let mut unfinished = Vec::new();
+        for neighbour in cx.neighbours.values() {
+            let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
+            let is_timed_out = now >= link.since + timeout;
+            let marks_end =
+                link.sum.is_some() && cx.connections.has(neighbour.conn, Ability::SyncsTags);
+
+            // A long table comes in parts, and each has to be requested. A table is also requested
+            // again if the mark of its end is long overdue.
+            let needs_next_part = is_timed_out && link.may_have_more;
+            let is_end_lost = marks_end && now >= link.since + timeout * PATIENCE;
+            if needs_next_part || is_end_lost {
+                link.may_have_more = false;
+                link.since = now;
+                unfinished.push(neighbour.conn);
+                continue;
+            }
+
+            // Equal sums show equal tables. A responsive neighbour that marks no end has sent its
+            // tags within the timeout.
+            let has_answered = link.sum.is_some() || neighbour.heard > link.since;
+            let has_had_time = is_timed_out && has_answered && !marks_end;
+            if link.sum == Some(own_sum) || has_had_time {
+                self.table_received(now, neighbour.conn);
+            }
         }
         unfinished
     }

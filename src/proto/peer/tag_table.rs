@@ -1,9 +1,10 @@
 //! The table with the tags of all members.
 //!
-//! A member sends a change to its neighbours. They push it along the tree of gossip, and announce it over their
-//! other links. When a link comes up, and with each round of anti-entropy, the two sides compare a sum of their
-//! tables, and then the sums of its parts. So a change that was lost arrives later, and a new member gets all tags.
-//! A neighbour of an earlier release gets each change, and the whole table if the sums differ.
+//! A member sends a change to its neighbours. They push it along the tree of gossip, and announce
+//! it over their other links. When a link comes up, and with each round of anti-entropy, the two
+//! sides compare a sum of their tables, and then the sums of its parts. So a change that was lost
+//! arrives later, and a new member gets all tags. A neighbour of an earlier release gets each
+//! change, and the whole table if the sums differ.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::proto::base::frames::frames;
 use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
-use crate::proto::base::timers::Alarm;
+use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::OpenPaths;
 use crate::proto::machine::Conn;
@@ -34,19 +35,33 @@ use crate::proto::message::tags::{TagSync, TaggedMember, Tags};
 const MAX_TAGGED: usize = 1 << 17;
 /// Maximum number of members in one message.
 const PER_MESSAGE: usize = 1_024;
-/// Maximum number of members whose tags are sent at a time, so that the queue of a link has room for
-/// them. If there are more, the next comparison sends the rest.
+/// Maximum number of members whose tags are sent at a time, so that the queue of a link has room
+/// for them. If there are more, the next comparison sends the rest.
 const AT_ONCE: usize = 8 * PER_MESSAGE;
 /// Average number of members in a part of the table.
 const PER_PART: usize = 8;
-/// Time between two announcements. A change waits for the second one, so that its push arrives first.
+/// Time between two announcements. A change waits for the second one, so that its push arrives
+/// first.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The tags with which a member has left or died.
+#[derive(Debug)]
+struct FormerTags {
+    /// The incarnation that has ended.
+    incarnation: Incarnation,
+    tags: TagMap,
+}
+
+/// For each link, the changes that were not pushed over it: the member, and the number of its
+/// entry. The pairs are those of `TagSync::Have`.
+type Unannounced = SortedMap<Conn, Vec<(Addr, u64)>>;
 
 /// The tags that this peer knows, its own included.
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
     members: SortedMap<Addr, TaggedMember>,
-    /// The order of each entry that has a past or prompt names.
+    /// The order of each entry that has a past or *prompt* names. A name is prompt if its last
+    /// change was unordered, and so waits for no writes.
     orders: SortedMap<Addr, TagOrder>,
     /// The members whose latest tags wait for their past (`order`).
     waiting: SortedMap<Addr, WaitingTags>,
@@ -57,34 +72,43 @@ pub(super) struct TagTable {
     /// Whether this table is empty and has already requested that of a neighbour.
     is_fetching: bool,
     fetch: TagFetch,
-    /// The last tags of former members, each with the incarnation that ended. They are not sent to
-    /// other peers, and are not part of the sum.
-    former: SortedMap<Addr, (Incarnation, TagMap)>,
+    /// The last tags of former members. They are not sent to other peers, and are not part of the
+    /// sum.
+    former: SortedMap<Addr, FormerTags>,
     /// The members whose entries have changed since `take_changed`. None before its first call.
     changed: Option<SortedSet<Addr>>,
-    /// The changes that were not pushed over each link: for the next announcement, and for the one after it.
-    unannounced: [SortedMap<Conn, Vec<(Addr, u64)>>; 2],
+    /// The changes for the next announcement.
+    announce_next: Unannounced,
+    /// The changes for the announcement after that. New changes begin here.
+    announce_later: Unannounced,
     next_announcement: Alarm,
 }
 
 impl TagTable {
     pub fn wake_at(&self) -> Option<Time> {
-        self.fetch.wake_at().into_iter().chain(self.next_announcement.next()).min()
+        earliest([self.fetch.wake_at(), self.next_announcement.next()])
     }
 
     pub fn wake(&mut self, cx: &mut Context) {
         self.fetch.wake();
         if self.next_announcement.next().is_some_and(|at| at <= cx.now()) {
-            self.next_announcement.cancel();
-            for (conn, changes) in std::mem::take(&mut self.unannounced[0]) {
-                for changes in frames(changes, PER_MESSAGE, |_| 1) {
-                    cx.turn().send(conn, TagSync::Have(changes));
-                }
+            self.announce(cx);
+        }
+    }
+
+    /// Announces the changes that have waited for a whole interval, so that their pushes have
+    /// arrived.
+    fn announce(&mut self, cx: &mut Context) {
+        self.next_announcement.cancel();
+        for (conn, changes) in std::mem::take(&mut self.announce_next) {
+            for changes in frames(changes, PER_MESSAGE, |_| 1) {
+                cx.turn().send(conn, TagSync::Have(changes));
             }
-            self.unannounced.swap(0, 1);
-            if !self.unannounced[0].is_empty() {
-                self.next_announcement.set(cx.now() + ANNOUNCE_INTERVAL);
-            }
+        }
+
+        self.announce_next = std::mem::take(&mut self.announce_later);
+        if !self.announce_next.is_empty() {
+            self.next_announcement.set(cx.now() + ANNOUNCE_INTERVAL);
         }
     }
 
@@ -102,15 +126,17 @@ impl TagTable {
         self.fetch.pong_received(now, conn);
     }
 
-    /// The tags of a member's present run.
+    /// The tags of a member's present run, as the program sees them. None if it has none.
     pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
-        let tagged = self
-            .waiting
-            .get(member)
-            .map(|waiting| &waiting.shown)
-            .or_else(|| self.members.get(member));
-        let tagged = tagged.filter(|tagged| !is_outdated(members, tagged));
-        tagged.map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
+        // While the latest tags wait for their past, the program sees earlier ones.
+        let shown = match self.waiting.get(member) {
+            Some(waiting) => &waiting.shown,
+            None => self.members.get(member)?,
+        };
+        if is_outdated(members, shown) || shown.tags.is_empty() {
+            return None;
+        }
+        Some(&shown.tags)
     }
 
     /// The tags of a member's present run, or those with which it has left or died.
@@ -119,8 +145,8 @@ impl TagTable {
         else {
             return self.of(members, member);
         };
-        let (incarnation, tags) = self.former.get(member)?;
-        (*incarnation == record.incarnation).then_some(tags)
+        let former = self.former.get(member)?;
+        (former.incarnation == record.incarnation).then_some(&former.tags)
     }
 
     /// The members whose entries may have changed since the last call. The first call names all.
@@ -143,15 +169,20 @@ impl TagTable {
         }
     }
 
-    /// Sets the tags that the program has chosen. Without a past, the changes do without the order.
+    /// Replaces this peer's tags by those that the program has chosen, and sends them.
+    ///
+    /// Other programs see the change once their replicas have the `past`. Without a past the change
+    /// is unordered: its names become *prompt*, and are shown at once.
     pub fn change(&mut self, cx: &mut Context, tags: TagMap, past: Option<VersionVector>) {
-        let known = self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
+        let known = self.own_tags(cx);
         let removed = known.keys().filter(|name| !tags.contains_key(*name));
         let set = tags
             .iter()
             .filter(|(name, value)| known.get(*name) != Some(value))
             .map(|(name, _)| name);
         let changed: Vec<Arc<str>> = removed.chain(set).cloned().collect();
+
+        // Only the last change of a name decides whether it is prompt.
         let mut order = self.orders.remove(&cx.me()).unwrap_or_default();
         order.prompt.retain(|name| !changed.contains(name));
         match past {
@@ -159,12 +190,19 @@ impl TagTable {
             Some(_) => {}
             None => order.prompt.extend(changed),
         }
+
+        // The names of removed tags would add up, so the oldest of them make room.
         while order.prompt_bytes() > MAX_PROMPT {
             let oldest_removed = order.prompt.iter().position(|name| !tags.contains_key(name));
             order.prompt.remove(oldest_removed.unwrap_or(0));
         }
+
         self.set_order(cx.me(), order);
         self.set(cx, tags);
+    }
+
+    fn own_tags(&self, cx: &Context) -> TagMap {
+        self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default()
     }
 
     fn set_order(&mut self, member: Addr, order: TagOrder) {
@@ -184,16 +222,24 @@ impl TagTable {
         Ordered::PromptTags(entries.into_iter().map(with_order).collect())
     }
 
-    /// Sets the tags of this peer, and sends them to its neighbours.
+    /// Sets the tags of this peer, and sends them to its neighbours, unless the table has them
+    /// already for this incarnation.
     fn set(&mut self, cx: &mut Context, tags: TagMap) {
+        let incarnation = cx.own.incarnation();
         let known = self.members.get(&cx.me());
-        if known.map_or(tags.is_empty(), |known| {
-            known.tags == tags && known.incarnation == cx.own.incarnation()
-        }) {
+        let is_unchanged = match known {
+            Some(known) => known.tags == tags && known.incarnation == incarnation,
+            None => tags.is_empty(),
+        };
+        if is_unchanged {
             return;
         }
+
+        // The entry with the higher number wins at each peer. The number follows the wall clock, so
+        // it normally also exceeds those of an earlier run.
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
-        let own = TaggedMember { member: cx.me(), incarnation: cx.own.incarnation(), number, tags };
+        let own = TaggedMember { member: cx.me(), incarnation, number, tags };
+
         let was_empty = self.members.is_empty();
         self.insert(own.clone());
         self.pass_on(cx, cx.links(), vec![own], was_empty);
@@ -209,8 +255,13 @@ impl TagTable {
         was_empty: bool,
     ) {
         cx.turn().send_many(links, self.message_of(news));
-        if was_empty && !std::mem::take(&mut self.is_fetching) {
-            self.compare(cx, cx.links());
+
+        if was_empty {
+            // A table that has requested that of a neighbour needs no further comparison.
+            let was_fetching = std::mem::take(&mut self.is_fetching);
+            if !was_fetching {
+                self.compare(cx, cx.links());
+            }
         }
     }
 
@@ -221,7 +272,8 @@ impl TagTable {
         self.compare(cx, vec![conn]);
     }
 
-    /// Sends the sum of this table over these links. Without any tags in the network it sends nothing.
+    /// Sends the sum of this table over these links. Without any tags in the network it sends
+    /// nothing.
     pub fn compare(&mut self, cx: &mut Context, links: Vec<Conn>) {
         if !self.members.is_empty() {
             self.send_sum(cx, links);
@@ -229,10 +281,13 @@ impl TagTable {
     }
 
     fn send_sum(&mut self, cx: &mut Context, links: Vec<Conn>) {
-        if !links.is_empty() {
-            links.iter().for_each(|conn| self.fetch.sum_sent(*conn));
-            cx.turn().send_many(links, Tags::Sum(self.sum));
+        if links.is_empty() {
+            return;
         }
+        for conn in &links {
+            self.fetch.sum_sent(*conn);
+        }
+        cx.turn().send_many(links, Tags::Sum(self.sum));
     }
 
     fn insert(&mut self, tagged: TaggedMember) {
@@ -241,7 +296,8 @@ impl TagTable {
         self.members.insert(tagged.member, tagged);
     }
 
-    /// Handles a message of a neighbour.
+    /// Handles a neighbour's sum of its table, or entries that have no order. Returns a breach if
+    /// an entry is too large.
     pub fn received(
         &mut self,
         cx: &mut Context,
@@ -249,36 +305,9 @@ impl TagTable {
         message: Tags,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
-        if let Tags::Sum(sum) = message
-            && self.fetch.sum_received(conn, sum)
-            && sum != self.sum
-        {
-            self.compare(cx, vec![conn]);
-        }
         match message {
-            // This table has become empty since its sum was sent, and the neighbour waits for its end.
-            Tags::Sum(0) if self.members.is_empty() => {
-                cx.turn().send(conn, Tags::Changed(Vec::new()))
-            }
-            Tags::Sum(sum) if sum == self.sum => {}
-            // A peer without tags starts no comparison, so it has to answer with its sum.
-            Tags::Sum(_) if self.members.is_empty() => {
-                self.is_fetching = true;
-                self.fetch.sum_sent(conn);
-                cx.turn().send(conn, Tags::Sum(self.sum));
-            }
-            Tags::Sum(_) if !cx.connections.has(conn, Ability::SyncsTags) => {
-                if self.send_table(cx, conn, |_| true) {
-                    cx.turn().send(conn, Tags::Changed(Vec::new()));
-                }
-            }
-            Tags::Sum(sum) if sum == 0 || self.members.len() <= PER_PART => {
-                self.send_parts(cx, conn, &[true]);
-            }
-            Tags::Sum(_) => {
-                let parts = self.parts(self.members.len() / PER_PART);
-                cx.turn().send(conn, TagSync::Parts(parts));
-            }
+            Tags::Sum(sum) => self.sum_received(cx, conn, sum),
+            // A message without entries marks the end of a table.
             Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now(), conn),
             Tags::Changed(tagged) => {
                 let tagged = tagged.into_iter().map(|tagged| (tagged, TagOrder::default()));
@@ -288,7 +317,47 @@ impl TagTable {
         Ok(())
     }
 
-    /// Handles entries of a neighbour, each with its order.
+    /// Compares the sum of a neighbour's table with the own one. If they differ, it sends the
+    /// entries of this table, or begins to find the parts that differ. A sum of 0 stands for an
+    /// empty table.
+    fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
+        // A starting peer needs the neighbour's table too, and requests it with its own sum.
+        let is_unrequested = self.fetch.sum_received(conn, sum);
+        if is_unrequested && sum != self.sum {
+            self.compare(cx, vec![conn]);
+        }
+
+        // This table has become empty since its sum was sent, and the neighbour waits for its end.
+        if sum == 0 && self.members.is_empty() {
+            return cx.turn().send(conn, Tags::Changed(Vec::new()));
+        }
+        if sum == self.sum {
+            return;
+        }
+
+        if self.members.is_empty() {
+            // A peer without tags starts no comparison, so it has to answer with its sum.
+            self.is_fetching = true;
+            self.fetch.sum_sent(conn);
+            cx.turn().send(conn, Tags::Sum(self.sum));
+        } else if !cx.connections.has(conn, Ability::SyncsTags) {
+            // A neighbour of an earlier release compares no parts. It gets the table, and its end.
+            let is_whole = self.send_table(cx, conn, |_| true);
+            if is_whole {
+                cx.turn().send(conn, Tags::Changed(Vec::new()));
+            }
+        } else if sum == 0 || self.members.len() <= PER_PART {
+            // The neighbour lacks everything, or the table is short. So it is sent as a single
+            // part.
+            self.send_parts(cx, conn, &[true]);
+        } else {
+            let parts = self.parts(self.members.len() / PER_PART);
+            cx.turn().send(conn, TagSync::Parts(parts));
+        }
+    }
+
+    /// Takes over the entries of a neighbour that are new, and passes them on to the other
+    /// neighbours. Each comes with its order. Returns a breach if an entry is too large.
     pub fn changes_received(
         &mut self,
         cx: &mut Context,
@@ -299,35 +368,49 @@ impl TagTable {
         if tagged.iter().any(|(tagged, _)| size_of(&tagged.tags) > MAX_TAGS) {
             return Err(Breach);
         }
-        let own = self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
-        let (was_empty, is_full) = (self.members.is_empty(), tagged.len() >= PER_MESSAGE);
-        let news: Vec<TaggedMember> = tagged
-            .into_iter()
-            .filter_map(|(tagged, order)| self.learn(cx, &tagged, order).then_some(tagged))
-            .collect();
-        if is_full && !news.is_empty() {
+
+        let own = self.own_tags(cx);
+        let was_empty = self.members.is_empty();
+        let is_full_message = tagged.len() >= PER_MESSAGE;
+        let mut news = Vec::new();
+        for (tagged, order) in tagged {
+            if self.learn(cx, &tagged, order) {
+                news.push(tagged);
+            }
+        }
+        if news.is_empty() {
+            return Ok(());
+        }
+
+        // The neighbour's table may be too long to be sent at once.
+        if is_full_message {
             self.fetch.part_received(cx.now(), conn);
         }
-        let (links, lazy): (Vec<Conn>, Vec<Conn>) =
-            (cx.links().into_iter()).filter(|link| *link != conn).partition(|link| {
-                paths.eager.contains(link) || !cx.connections.has(*link, Ability::SyncsTags)
-            });
+
+        // Other tags of this peer are from before its restart. Its present ones have to replace
+        // them.
         if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
-            // They are from before this peer's restart.
             self.set(cx, own);
         }
-        if !news.is_empty() {
-            for link in lazy {
-                let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
-                self.unannounced[1].entry(link).or_default().extend(changes);
-                self.next_announcement.set_if_unset(cx.now() + ANNOUNCE_INTERVAL);
-            }
-            self.pass_on(cx, links, news, was_empty);
+
+        // The entries are pushed along the tree of gossip, and to neighbours of earlier releases.
+        // The other links get an announcement later.
+        let other_links = cx.links().into_iter().filter(|link| *link != conn);
+        let (eager, lazy): (Vec<Conn>, Vec<Conn>) = other_links.partition(|link| {
+            paths.eager.contains(link) || !cx.connections.has(*link, Ability::SyncsTags)
+        });
+        for link in lazy {
+            let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
+            self.announce_later.entry(link).or_default().extend(changes);
+            self.next_announcement.set_if_unset(cx.now() + ANNOUNCE_INTERVAL);
         }
+        self.pass_on(cx, eager, news, was_empty);
         Ok(())
     }
 
-    /// Handles an announcement, or a step of a comparison.
+    /// Handles a neighbour's announcement of changed tags, or a step in which the two compare the
+    /// parts of their tables. Returns a breach if a list in the message has a length that is not
+    /// allowed.
     pub fn sync_received(
         &mut self,
         cx: &mut Context,
@@ -335,15 +418,14 @@ impl TagTable {
         message: TagSync,
     ) -> Result<(), Breach> {
         match message {
+            // Of the announced changes, this peer requests those that no push has brought.
             TagSync::Have(mut changes) if changes.len() <= PER_MESSAGE => {
                 changes.retain(|(member, number)| {
                     self.members.get(member).is_none_or(|known| known.number < *number)
                 });
                 if !changes.is_empty() {
-                    cx.turn().send(
-                        conn,
-                        TagSync::Want(changes.into_iter().map(|(member, _)| member).collect()),
-                    );
+                    let members = changes.into_iter().map(|(member, _)| member).collect();
+                    cx.turn().send(conn, TagSync::Want(members));
                 }
             }
             TagSync::Want(members) if members.len() <= PER_MESSAGE => {
@@ -353,12 +435,12 @@ impl TagTable {
                     cx.turn().send(conn, self.message_of(tagged));
                 }
             }
+
+            // The neighbour has sent a sum for each part of its table. This peer requests the parts
+            // that differ, and the neighbour sends their entries and then `End`.
             TagSync::Parts(theirs) if (1..=MAX_TAGGED).contains(&theirs.len()) => {
-                let differs = self
-                    .parts(theirs.len())
-                    .into_iter()
-                    .zip(theirs)
-                    .map(|(own, theirs)| own != theirs);
+                let own = self.parts(theirs.len());
+                let differs = own.into_iter().zip(theirs).map(|(own, theirs)| own != theirs);
                 cx.turn().send(conn, TagSync::WantParts(differs.collect()));
             }
             TagSync::WantParts(wanted) if !wanted.is_empty() => self.send_parts(cx, conn, &wanted),
@@ -378,8 +460,11 @@ impl TagTable {
         sums
     }
 
+    /// Sends the entries of the wanted parts, and marks the end if none is left. `wanted` has a
+    /// flag for each part.
     fn send_parts(&mut self, cx: &mut Context, conn: Conn, wanted: &[bool]) {
-        if self.send_table(cx, conn, |member| wanted[part_of(member, wanted.len())]) {
+        let is_whole = self.send_table(cx, conn, |member| wanted[part_of(member, wanted.len())]);
+        if is_whole {
             cx.turn().send(conn, TagSync::End);
         }
     }
@@ -391,65 +476,88 @@ impl TagTable {
         conn: Conn,
         is_wanted: impl Fn(&Addr) -> bool,
     ) -> bool {
+        // The walk begins after the entry that was sent last, and wraps around once. So the next
+        // comparison goes on with the rest of a long table.
         let after = self.last_sent.map_or(Bound::Unbounded, Bound::Excluded);
-        let all = self.members.range((after, Bound::Unbounded)).chain(&self.members);
-        let mut wanted = all.take(self.members.len()).filter(|(member, _)| is_wanted(member));
+        let rotated = self.members.range((after, Bound::Unbounded)).chain(&self.members);
+        let mut wanted = rotated.take(self.members.len()).filter(|(member, _)| is_wanted(member));
+
         let sent: Vec<TaggedMember> =
             wanted.by_ref().take(AT_ONCE).map(|(_, tagged)| tagged.clone()).collect();
         let is_whole = wanted.next().is_none();
         self.last_sent = sent.last().map(|tagged| tagged.member);
+
         for tagged in frames(sent, PER_MESSAGE, |_| 1) {
             cx.turn().send(conn, self.message_of(tagged));
         }
         is_whole
     }
 
-    /// Takes over the tags of a member, if they are later than the known ones.
+    /// Takes over the tags of a member, if they are later than the known ones. Returns whether it
+    /// has.
     fn learn(&mut self, cx: &mut Context, tagged: &TaggedMember, order: TagOrder) -> bool {
-        let known = self.members.get(&tagged.member);
+        let member = tagged.member;
+        let is_own = member == cx.me();
+        let known = self.members.get(&member);
         let is_late = known.is_some_and(|known| known.number >= tagged.number);
         let is_full = known.is_none() && self.members.len() >= MAX_TAGGED;
-        let record = cx.members.get(&tagged.member);
-        // The record of a new or restarted member may arrive after its tags.
-        let is_gone = record.is_some_and(|record| {
+
+        // The record of a new or restarted member may arrive after its tags. So only a record of
+        // this incarnation's end, or of a later one's, rules them out.
+        let is_gone = cx.members.get(&member).is_some_and(|record| {
             record.status != Status::Alive && record.incarnation >= tagged.incarnation
         });
-        if is_late || is_full || is_gone && tagged.member != cx.me() {
+        if is_late || is_full || (is_gone && !is_own) {
             return false;
         }
-        let member = tagged.member;
-        if member == cx.me() {
-            self.insert(tagged.clone());
-            return true;
+
+        // This peer's own entry keeps its order, and waits for nothing.
+        if !is_own {
+            self.wait_for_past(cx, tagged, &order);
+            self.set_order(member, order);
         }
-        let waiting = self.waiting.remove(&member);
-        let may_wait = !order.past.is_empty() || waiting.is_some();
-        if may_wait
-            && (!self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full))
-        {
-            // The first list of a starting peer waits for no writes.
-            cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
-        } else if may_wait {
-            let mut waiting = waiting.unwrap_or_else(|| WaitingTags::new(known, tagged));
-            waiting.add_prompt(tagged, &order.prompt);
-            if !waiting.shows(tagged) {
-                self.waiting.insert(member, waiting);
-                cx.report(PeerEvent::TagsArrived(tagged.clone(), order.past.clone()));
-            }
-        }
-        self.set_order(member, order);
         self.insert(tagged.clone());
         true
     }
 
+    /// Hides another member's new entry from the program until the replica has its past, and the
+    /// member's earlier entries are shown. Call it before the entry replaces the known one.
+    fn wait_for_past(&mut self, cx: &mut Context, tagged: &TaggedMember, order: &TagOrder) {
+        let member = tagged.member;
+        let waiting = self.waiting.remove(&member);
+        if order.past.is_empty() && waiting.is_none() {
+            return;
+        }
+
+        // The first list of a starting peer waits for no writes. A wait also ends once it has to
+        // remember too many prompt names.
+        if !self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full) {
+            cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
+            return;
+        }
+
+        // The prompt changes are shown at once. If there are no others, nothing has to wait.
+        let mut waiting =
+            waiting.unwrap_or_else(|| WaitingTags::new(self.members.get(&member), tagged));
+        waiting.add_prompt(tagged, &order.prompt);
+        if !waiting.shows(tagged) {
+            self.waiting.insert(member, waiting);
+            cx.report(PeerEvent::TagsArrived(tagged.clone(), order.past.clone()));
+        }
+    }
+
     /// Shows the program tags that have waited.
     pub fn show(&mut self, tagged: TaggedMember) {
-        let (member, number) = (tagged.member, tagged.number);
-        // The member may be gone by now.
+        let member = tagged.member;
+        let number = tagged.number;
+
+        // The member may be gone by now, or later tags may have been shown.
         let Some(waiting) = self.waiting.get_mut(&member) else { return };
         if !waiting.show(tagged) {
             return;
         }
+
+        // Once the latest entry is shown, the program reads the table itself again.
         if self.members.get(&member).is_none_or(|latest| latest.number <= number) {
             self.waiting.remove(&member);
         }
@@ -461,8 +569,7 @@ impl TagTable {
     /// Takes the tags of the members that these changes remove out of the table.
     pub fn members_changed(&mut self, cx: &Context, changes: &Changes) {
         for change in changes.among(&self.members) {
-            let is_alive =
-                matches!(change, MemberChange::Accepted(_, it) if it.status == Status::Alive);
+            let is_alive = matches!(change, MemberChange::Accepted(_, record) if record.status == Status::Alive);
             if !is_alive && change.peer() != cx.me() {
                 self.member_gone(cx, &change.peer());
             }
@@ -472,16 +579,27 @@ impl TagTable {
     /// Takes the tags of a member that is gone out of the table, unless they belong to its next
     /// incarnation.
     pub fn member_gone(&mut self, cx: &Context, member: &Addr) {
-        let both = self.members.get(member).zip(cx.members.get(member));
-        if both.is_some_and(|(tagged, record)| tagged.incarnation > record.incarnation) {
-            return;
+        if let Some(record) = cx.members.get(member) {
+            let is_of_next_run = self
+                .members
+                .get(member)
+                .is_some_and(|tagged| tagged.incarnation > record.incarnation);
+            if is_of_next_run {
+                return;
+            }
+
+            // The program can still read the tags with which the member has ended.
+            if let Some(tags) = self.of(&cx.members, member) {
+                let former = FormerTags { incarnation: record.incarnation, tags: tags.clone() };
+                self.former.insert(*member, former);
+            }
         }
-        if let Some((tags, record)) = self.of(&cx.members, member).zip(cx.members.get(member)) {
-            self.former.insert(*member, (record.incarnation, tags.clone()));
-        }
+
         self.remove(member);
         self.orders.remove(member);
         self.waiting.remove(member);
+
+        // The last tags of members without a record are dropped, once there are many.
         if self.former.len() > 2 * cx.members.len() {
             self.former.retain(|member, _| cx.members.get(member).is_some());
         }
@@ -498,6 +616,7 @@ impl TagTable {
     }
 }
 
+/// The index of a member's part, in a table of so many parts.
 fn part_of(member: &Addr, parts: usize) -> usize {
     (fingerprint(*member, 0) % parts as u64) as usize
 }
@@ -511,8 +630,8 @@ fn is_outdated(members: &Registry, tagged: &TaggedMember) -> bool {
 }
 
 /// The FNV-1a hash of an entry (<http://www.isthe.com/chongo/tech/comp/fnv/>). All builds have to
-/// compute the same one, and the standard library may change its own. A length before each text tells
-/// where it ends.
+/// compute the same one, and the standard library may change its own. A length before each text
+/// marks where it ends.
 fn hash_of(TaggedMember { member, number, tags, .. }: &TaggedMember) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let mut hash = format!("{member} {number}").bytes().fold(0xcbf2_9ce4_8422_2325, step);

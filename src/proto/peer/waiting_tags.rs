@@ -1,7 +1,8 @@
-//! The tags that the program sees of a member while its latest ones wait for their past (docs/design/order.md).
+//! The tags that the program sees of a member while its latest ones wait for their past
+//! (docs/design/order.md).
 //!
-//! A member always sends all its tags. A change without an order must not show the others early, so it is copied into
-//! the earlier tags.
+//! A member always sends all its tags. A change without an order must not show the others early, so
+//! it is copied into the earlier tags.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use crate::proto::message::tags::TaggedMember;
 
 #[derive(Debug)]
 pub(super) struct WaitingTags {
-    /// The last entry that has waited for its past, with the later changes that need not.
+    /// The last entry that has waited for its past, with the later changes that need not wait.
     pub shown: TaggedMember,
-    /// The names of those changes, each with the number of the latest entry that has it.
+    /// The names of those *prompt* changes, each with the number of the latest entry that has it.
     prompt: SortedMap<Arc<str>, u64>,
 }
 
@@ -28,9 +29,11 @@ impl WaitingTags {
 
     /// Shows the changes of an entry that wait for nothing.
     pub fn add_prompt(&mut self, next: &TaggedMember, names: &[Arc<str>]) {
+        // The tags of an earlier run must not mix with those of the new one.
         if !names.is_empty() && !self.is_of_same_run(next) {
             self.shown = TaggedMember { number: self.shown.number, tags: TagMap::new(), ..*next };
         }
+
         for name in names {
             copy(name, &next.tags, &mut self.shown.tags);
             self.prompt.insert(Arc::clone(name), next.number);
@@ -56,6 +59,8 @@ impl WaitingTags {
         if tagged.number <= self.shown.number {
             return false;
         }
+
+        // The prompt changes of later entries are shown already, and must not be undone.
         self.prompt.retain(|_, number| *number > tagged.number);
         for name in self.prompt.keys() {
             copy(name, &self.shown.tags, &mut tagged.tags);
