@@ -1,7 +1,8 @@
-//! Measures whether this peer limps, and reports that to all nodes (docs/design/slow-links.md).
+//! Measures whether this peer is slow, and reports that to all nodes (docs/design/slow-links.md).
 //!
-//! Each peer judges only itself, because from behind a slow link all others seem slow. It takes samples while data
-//! moves, and sends a report only while it is slow. So an idle or healthy network pays no bytes.
+//! Each peer judges only itself, because from behind a slow link all others seem slow. It takes
+//! samples while data moves, and sends a report only while it is slow. So an idle or healthy
+//! network pays no bytes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::proto::machine::slow_members::REPORT_INTERVAL;
 use crate::proto::message::Envelope;
 use crate::proto::message::slowness::{SlowReport, Slowness};
 
+/// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Lag from which a member is named. Data crosses the world in less.
 const LATE: Duration = Duration::from_secs(3);
@@ -29,16 +31,27 @@ const SLOW_SYNC: Duration = Duration::from_millis(200);
 const SYNC_LIFETIME: Duration = Duration::from_secs(60);
 /// Maximum number of samples in a wait. A longer one is measured more coarsely.
 const MAX_SAMPLES: usize = 64;
-/// Maximum number of peers that pass a report on. So it dies out even on links that delay it beyond its lifetime.
+/// Maximum number of peers that pass a report on. So it dies out even on links that delay it beyond
+/// its lifetime.
 const MAX_HOPS: u8 = 16;
+
+/// The writes that a replica lacked at one moment.
+#[derive(Debug)]
+struct Sample {
+    at: Time,
+    missing: VersionVector,
+}
 
 /// The writes that some replica lacked at earlier samples, and still lacks.
 #[derive(Debug, Default)]
-struct Overdue(VecDeque<(Time, VersionVector)>);
+struct Overdue {
+    /// The oldest sample comes first.
+    samples: VecDeque<Sample>,
+}
 
 impl Overdue {
-    /// Adds a sample, and returns the age of the oldest one with a missing write. The replica should have the `wanted`
-    /// writes, and has `count` of each writer.
+    /// Adds a sample, and returns the age of the oldest one with a missing write. The replica
+    /// should have the `wanted` writes, and has `count` of each writer.
     fn sample(
         &mut self,
         now: Time,
@@ -46,20 +59,46 @@ impl Overdue {
         count: impl Fn(&str) -> u64,
     ) -> Duration {
         wanted.retain(|replica, last| count(replica) < last);
-        let is_over = |writes: &VersionVector| {
-            writes.iter().all(|(replica, last)| last.min(wanted.get(replica)) <= count(replica))
-        };
-        while self.0.front().is_some_and(|(_, writes)| is_over(writes)) {
-            self.0.pop_front();
+
+        // A sample is over when each of its writes has arrived, or is no longer wanted.
+        while let Some(oldest) = self.samples.front()
+            && oldest
+                .missing
+                .iter()
+                .all(|(replica, last)| last.min(wanted.get(replica)) <= count(replica))
+        {
+            self.samples.pop_front();
         }
-        if self.0.len() >= MAX_SAMPLES {
-            self.0 = self.0.drain(..).step_by(2).collect();
+
+        // In a long wait every second sample makes room. The oldest one stays.
+        if self.samples.len() >= MAX_SAMPLES {
+            self.samples = self.samples.drain(..).step_by(2).collect();
         }
         if !wanted.is_empty() {
-            self.0.push_back((now, wanted));
+            self.samples.push_back(Sample { at: now, missing: wanted });
         }
-        self.0.front().map_or(Duration::ZERO, |(since, _)| now.since(*since))
+
+        self.samples.front().map_or(Duration::ZERO, |oldest| now.since(oldest.at))
     }
+
+    fn is_empty(&self) -> bool {
+        self.samples.is_empty()
+    }
+}
+
+/// For how long writes have been overdue. The fields are named as those of `Lag`.
+#[derive(Default)]
+struct WriteDelays {
+    missing: Duration,
+    passed_by: Duration,
+    unsent: Duration,
+}
+
+/// The messages that have arrived since the last sample.
+#[derive(Debug, Default)]
+struct Arrivals {
+    count: u32,
+    total_age: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -71,18 +110,23 @@ pub(super) struct Lag {
     passed_by: Overdue,
     /// The own writes that no neighbour has.
     unsent: Overdue,
-    /// Number of the messages since the last sample, and the sum of their ages.
-    arrivals: (u32, Duration),
-    /// The mean age in the last sample with messages, and its time.
-    message_age: (Duration, Time),
-    /// The durations of the last syncs, and when the latest has ended. One large commit makes no disk slow.
-    syncs: ([Duration; 3], Time),
+    arrivals: Arrivals,
+    /// The mean age in the last sample with messages.
+    message_age: Duration,
+    /// When `message_age` was set.
+    message_age_at: Time,
+    /// The durations of the disk's last syncs, the latest last. One large commit makes no disk
+    /// slow.
+    syncs: [Duration; 3],
+    /// When the latest sync has ended.
+    last_sync: Time,
+    /// Since when the disk is stalled.
     stalled_since: Option<Time>,
     /// When this peer was synced. It is not behind for earlier messages.
     synced: Option<Time>,
     /// Time by which this peer is behind, whatever the cause.
     pub behind: Duration,
-    /// The last report, if that said that this peer is slow.
+    /// The last report, if it showed this peer as slow.
     reported: Option<SlowReport>,
 }
 
@@ -107,23 +151,29 @@ impl Lag {
         self.synced = Some(now);
     }
 
+    /// Counts the age of a message that has arrived, unless its delay may have another cause than
+    /// this peer.
     pub fn message_arrived(&mut self, cx: &Context, origin: Addr, published: Time) {
         let now = cx.now();
-        if origin != cx.me()
-            && self.synced.is_some_and(|at| at <= published)
-            && cx.slow_members.of(now, &origin).unsent.is_zero()
-        {
-            self.arrivals = (self.arrivals.0 + 1, self.arrivals.1 + now.since(published));
+
+        // A message that is held up at its origin counts against that origin.
+        let is_since_sync = self.synced.is_some_and(|at| at <= published);
+        if origin != cx.me() && is_since_sync && cx.slow_members.of(now, &origin).unsent.is_zero() {
+            self.arrivals.count += 1;
+            self.arrivals.total_age += now.since(published);
         }
+
         self.watch(now);
     }
 
     pub fn disk_synced(&mut self, now: Time, took: Duration) {
-        let [_, second, third] = self.syncs.0;
-        self.syncs = ([second, third, took], now);
+        let [_, second, third] = self.syncs;
+        self.syncs = [second, third, took];
+        self.last_sync = now;
     }
 
-    /// Takes a sample. Returns a report if one is due.
+    /// Takes a sample of how far this peer is behind, and how slow its disk is. Returns a report
+    /// for the other nodes if one is due.
     pub fn wake(
         &mut self,
         cx: &Context,
@@ -132,92 +182,139 @@ impl Lag {
         copies: &Copies,
     ) -> Option<SlowReport> {
         let now = cx.now();
-        let (count, ages) = std::mem::take(&mut self.arrivals);
-        if count > 0 || now.since(self.message_age.1) > REPORT_INTERVAL {
-            self.message_age = (ages / count.max(1), now);
-        }
-        let [missing, passed_by, unsent] = self.sample_writes(cx, replica, copies);
-        self.behind = missing.max(self.message_age.0);
-        let (syncs, since_sync) = (self.syncs.0, now.since(self.syncs.1));
-        let sync = match syncs.into_iter().min() {
-            Some(quickest) if since_sync < SYNC_LIFETIME => quickest,
-            _ => Duration::ZERO,
+        self.sample_messages(now);
+        let writes = self.sample_writes(cx, replica, copies);
+        let sync_time = self.sample_disk(now, replica);
+        self.behind = writes.missing.max(self.message_age);
+
+        // Only times beyond their thresholds are reported, and none while this peer is starting.
+        let slowness = if cx.is_starting {
+            Slowness::default()
+        } else {
+            Slowness {
+                lag: zero_below(writes.passed_by.max(self.message_age), LATE),
+                unsent: zero_below(writes.unsent.max(gossip.unsent_for(now)), LATE),
+                sync: zero_below(sync_time, SLOW_SYNC),
+            }
         };
-        track_since(&mut self.stalled_since, replica.is_disk_stalled(), now);
-        let sync = self.stalled_since.map_or(sync, |since| SAMPLE_INTERVAL + now.since(since));
-        let at_least =
-            |time, least| if time >= least && !cx.is_starting { time } else { Duration::ZERO };
-        let slowness = Slowness {
-            lag: at_least(passed_by.max(self.message_age.0), LATE),
-            unsent: at_least(unsent.max(gossip.unsent_for(now)), LATE),
-            sync: at_least(sync, SLOW_SYNC),
-        };
+
+        // The samples go on only while there is something to measure or to take back.
         self.next_sample.cancel();
-        let is_waiting =
-            !self.missing.0.is_empty() || !self.unsent.0.is_empty() || gossip.owes_any();
-        if is_waiting
-            || slowness.is_slow()
-            || self.reported.is_some()
-            || self.behind >= SAMPLE_INTERVAL
-        {
+        let is_waiting = !self.missing.is_empty() || !self.unsent.is_empty() || gossip.owes_any();
+        let is_or_was_slow = slowness.is_slow() || self.reported.is_some();
+        if is_waiting || is_or_was_slow || self.behind >= SAMPLE_INTERVAL {
             self.watch(now);
         }
-        let is_due = self
-            .reported
-            .map_or(slowness.is_slow(), |last| now.since(last.serial.1) >= REPORT_INTERVAL);
-        is_due.then(|| {
-            let report = SlowReport {
-                peer: cx.me(),
-                serial: (cx.own.incarnation(), now),
-                slowness,
-                hops: 0,
-            };
-            self.reported = slowness.is_slow().then_some(report);
-            report
-        })
+
+        self.report_if_due(cx, slowness)
     }
 
+    /// Returns a report when this peer becomes slow, and then once in each `REPORT_INTERVAL`. The
+    /// last report shows that it is no longer slow.
+    fn report_if_due(&mut self, cx: &Context, slowness: Slowness) -> Option<SlowReport> {
+        let now = cx.now();
+        let is_due = match self.reported {
+            Some(SlowReport { serial: (_, reported_at), .. }) => {
+                now.since(reported_at) >= REPORT_INTERVAL
+            }
+            None => slowness.is_slow(),
+        };
+        if !is_due {
+            return None;
+        }
+
+        let serial = (cx.own.incarnation(), now);
+        let report = SlowReport { peer: cx.me(), serial, slowness, hops: 0 };
+        self.reported = slowness.is_slow().then_some(report);
+        Some(report)
+    }
+
+    /// Updates the mean age of arriving messages. Without messages, the last mean counts for a
+    /// `REPORT_INTERVAL`, and then becomes zero.
+    fn sample_messages(&mut self, now: Time) {
+        let Arrivals { count, total_age } = std::mem::take(&mut self.arrivals);
+        if count > 0 || now.since(self.message_age_at) > REPORT_INTERVAL {
+            self.message_age = total_age / count.max(1);
+            self.message_age_at = now;
+        }
+    }
+
+    /// The time that the disk takes for a sync: that of the quickest of the last ones, or the
+    /// duration of a stall.
+    fn sample_disk(&mut self, now: Time, replica: &Replication) -> Duration {
+        track_since(&mut self.stalled_since, replica.is_disk_stalled(), now);
+        if let Some(since) = self.stalled_since {
+            return SAMPLE_INTERVAL + now.since(since);
+        }
+
+        match self.syncs.into_iter().min() {
+            Some(quickest) if now.since(self.last_sync) < SYNC_LIFETIME => quickest,
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Compares this replica with the writes that its neighbours have announced. Returns for how
+    /// long it has lacked their writes, and for how long they have lacked its own.
     fn sample_writes(
         &mut self,
         cx: &Context,
         replica: &Replication,
         copies: &Copies,
-    ) -> [Duration; 3] {
+    ) -> WriteDelays {
         if !cx.config.store.replicates {
-            return [Duration::ZERO; 3];
+            return WriteDelays::default();
         }
-        let (now, store) = (cx.now(), replica.store());
-        let (mut missing, mut passed_by, mut own) =
-            <(VersionVector, VersionVector, VersionVector)>::default();
-        let (mut replicas, mut copied) = (0, 0);
+
+        let store = replica.store();
+        let mut missing = VersionVector::new();
+        let mut passed_by = VersionVector::new();
+        let mut has_other_replica = false;
+        let mut own_copied = 0;
         for peer in cx.neighbours.keys() {
             let Some(theirs) = copies.at(peer) else { continue };
-            (replicas, copied) = (replicas + 1, theirs.get(store.name()).max(copied));
+            has_other_replica = true;
+            own_copied = theirs.get(store.name()).max(own_copied);
+
             for (name, last) in theirs.iter().filter(|(name, last)| store.count(name) < *last) {
                 missing.raise(name, last);
-                if cx.neighbours.len() == 1 || run_of(name).is_none_or(|(at, _)| *peer != at.into())
-                {
+
+                // A neighbour's own writes may be held up at that neighbour. They count against
+                // this peer only if it has no other neighbour.
+                let is_neighbours_own = run_of(name).is_some_and(|(at, _)| *peer == at.into());
+                if !is_neighbours_own || cx.neighbours.len() == 1 {
                     passed_by.raise(name, last);
                 }
             }
         }
-        if replicas > 0 {
+
+        // Own writes can be overdue only if some neighbour has a replica.
+        let mut own = VersionVector::new();
+        if has_other_replica {
             own.raise(store.name(), store.count(store.name()));
         }
-        [
-            self.missing.sample(now, missing, |name| store.count(name)),
-            self.passed_by.sample(now, passed_by, |name| store.count(name)),
-            self.unsent.sample(now, own, |_| copied),
-        ]
+
+        let now = cx.now();
+        WriteDelays {
+            missing: self.missing.sample(now, missing, |name| store.count(name)),
+            passed_by: self.passed_by.sample(now, passed_by, |name| store.count(name)),
+            unsent: self.unsent.sample(now, own, |_| own_copied),
+        }
     }
 }
 
-/// Keeps a member's report, and passes it on if it is news. `from` is the link over which it has arrived.
+fn zero_below(time: Duration, threshold: Duration) -> Duration {
+    if time >= threshold { time } else { Duration::ZERO }
+}
+
+/// Keeps a member's report, and passes it on if it is news. `from` is the link over which it has
+/// arrived.
 pub(super) fn spread(cx: &mut Context, from: Option<Conn>, report: SlowReport) {
-    if cx.members.alive(&report.peer).is_some()
-        && cx.slow_members.add(cx.now(), report)
-        && report.hops < MAX_HOPS
-    {
+    if cx.members.alive(&report.peer).is_none() {
+        return;
+    }
+
+    let is_news = cx.slow_members.add(cx.now(), report);
+    if is_news && report.hops < MAX_HOPS {
         cx.flood(from, Envelope::Slow(Box::new(SlowReport { hops: report.hops + 1, ..report })));
     }
 }

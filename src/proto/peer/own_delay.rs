@@ -1,7 +1,8 @@
 //! How long this peer has recently had to wait for a processor, as its late timers show.
 //!
-//! On a busy machine each answer is late, which looks like distance or like a seed that hangs. Probing, measuring or
-//! dialling anew would only make the machine busier. Many timers are on time even then, so a delay is remembered.
+//! On a busy machine each answer is late, which looks like distance or like a seed that hangs.
+//! Probing, measuring or dialling anew would only make the machine busier. Many timers are on time
+//! even then, so a delay is remembered.
 
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use crate::proto::base::time::Time;
 const HALF_LIFE: Duration = Duration::from_secs(15);
 /// Greatest delay that is remembered. So the longest pause of a process is forgotten after 75 s.
 const MAX_DELAY: Duration = Duration::from_millis(500);
-/// Number of delays in a round trip: each side waits for a processor to read, and may wait again before it has written.
+/// Number of delays in a round trip: each side waits for a processor to read, and may wait again
+/// before it has written.
 const DELAYS_OF_ROUND_TRIP: u32 = 4;
-/// A timer that fires this late means that the machine is busy. The timers of Windows alone may be 16 ms late.
+/// A timer that fires this late means that the machine is busy. The timers of Windows alone may be
+/// 16 ms late.
 const BUSY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
@@ -26,7 +29,8 @@ impl OwnDelay {
     /// Notes how late a timer was.
     pub fn add(&mut self, now: Time, late: Duration) {
         if late > BUSY && late >= self.recent(now) {
-            (self.delay, self.at) = (late.min(MAX_DELAY), now);
+            self.delay = late.min(MAX_DELAY);
+            self.at = now;
         }
     }
 

@@ -32,12 +32,12 @@ impl OwnMessages {
     /// Publishes one of the messages that this peer generates. The settings give their number.
     pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
         self.next.cancel();
-        let (count, interval) =
-            (cx.config.broadcast.gossip_count, cx.config.broadcast.gossip_interval);
+        let count = cx.config.broadcast.gossip_count;
         if cx.own.is_stopping() || self.published >= count {
             return;
         }
         self.published += 1;
+
         let at = moment_of(cx.config.me.port(), cx.wall());
         let ip = match cx.config.me.ip() {
             IpAddr::V4(ip) => ip.to_string(),
@@ -45,16 +45,19 @@ impl OwnMessages {
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
         let text = format!("{at}:{ip}:{}", self.published);
+
         // The text is far below every limit, so it cannot be refused.
         let _ = gossip.publish(&mut cx.turn(), Bytes::from(text), Some(VersionVector::new()));
+
         if self.published < count {
-            self.next.set(cx.now() + interval);
+            self.next.set(cx.now() + cx.config.broadcast.gossip_interval);
         }
     }
 }
 
-/// Replaces the microseconds within the millisecond by the last digits of `port`. A generated message contains the
-/// time and IP, but no port. So peers on near ports of one host generate no identical texts.
+/// Replaces the microseconds within the millisecond by the last digits of `port`. A generated
+/// message contains the time and IP, but no port. So peers on near ports of one host generate no
+/// identical texts.
 fn moment_of(port: u16, now: Time) -> Time {
     let since = now.micros().saturating_sub(port.into()) % 1_000;
     Time::from_micros(now.micros().saturating_sub(since))

@@ -2,6 +2,10 @@
 //!
 //! All work that is due once in a ping interval runs with the round of pings, so that an idle peer
 //! rarely wakes up.
+//!
+//! A link's round trip is *in doubt* if its last answers were all late. Its route may have become
+//! longer, or the answers may only have waited behind payloads. A *quiet* ping settles that: it is
+//! sent while no payload is under way.
 
 use std::time::Duration;
 
@@ -21,10 +25,11 @@ const ROUNDS_PER_MEASUREMENT: u32 = 16;
 /// In a large network the older of two neighbours pings only after a silence of this many ping
 /// intervals. With exactly one interval it would often ping just before the younger one does.
 const SILENT_INTERVALS: f64 = 1.1;
-/// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait behind
-/// that message, so it gets no answers.
+/// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait
+/// behind that message, so it gets no answers.
 const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
-/// Longest doubted round trip for which payloads are held back. They wait for at most three of them.
+/// Longest doubted round trip for which payloads are held back. They wait for at most three of
+/// them.
 const MAX_DOUBT: Duration = Duration::from_millis(500);
 
 /// The rounds of pings.
@@ -36,20 +41,29 @@ pub(super) struct Pings {
     /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
     clock_set: Time,
     /// Since when the links whose distance is in doubt wait for an empty uplink, to be pinged then.
-    measures: Option<Time>,
-    /// When that was last done without any payload on its way.
+    measuring_since: Option<Time>,
+    /// When those links were last pinged without any payload on its way.
     quiet_ping: Option<Time>,
     /// The neighbours that were busy when they sent their next pong.
     busy: SortedSet<Conn>,
     transits: SortedMap<Conn, Transit>,
 }
 
-/// The microseconds from the time in a neighbour's ping to its arrival. They include the difference of the two clocks.
+/// The microseconds from the time in a neighbour's ping to its arrival. They include the difference
+/// of the two clocks.
 #[derive(Clone, Copy, Debug)]
 struct Transit {
+    /// The shortest transit so far, which counts as one without a wait in a queue.
     least: i64,
     last: i64,
+    /// When the last ping has arrived.
     arrived: Time,
+}
+
+/// A link whose payloads are held back for a quiet ping, at most until this time.
+struct Wait {
+    conn: Conn,
+    until: Time,
 }
 
 impl Pings {
@@ -69,10 +83,13 @@ impl Pings {
         self.next_round.set(cx.now() + first);
     }
 
-    /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings all, because
-    /// the others cannot tell its queues from a distance.
+    /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings
+    /// all, because the others cannot tell its queues from a distance.
     pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
-        self.measures = (cx.is_scale_free() && doubts(cx).next().is_some()).then(|| cx.now());
+        // Each round begins a new attempt to measure the round trips that are in doubt.
+        let has_doubts = cx.is_scale_free() && doubts(cx).next().is_some();
+        self.measuring_since = has_doubts.then_some(cx.now());
+
         self.next_round.set(cx.now() + cx.config.detection.ping_interval);
         if cx.is_scale_free() {
             ping_neighbours(cx, is_busy);
@@ -81,7 +98,8 @@ impl Pings {
         }
     }
 
-    /// Pings a neighbour now and then while parts of its message arrive.
+    /// Pings a neighbour now and then while parts of its message arrive. The neighbour's own pings
+    /// wait behind that message, so it would get no sign of life otherwise.
     pub fn part_arrived(&mut self, cx: &mut Context, conn: Conn) {
         let last = self.reassured.entry(conn).or_default();
         if cx.now().since(*last) >= PING_WHILE_ARRIVING {
@@ -99,42 +117,59 @@ impl Pings {
         }
     }
 
-    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Their further payloads
-    /// wait for that. Returns the time at which the next of these waits ends.
+    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Their
+    /// further payloads wait for that. Returns the time at which the next of these waits ends.
     ///
-    /// Each link waits only as long as its own doubt allows, because that of a limping neighbour may never be empty. The
-    /// other links go on, because their prompt answers show that they fill no queue at this peer.
+    /// Each link waits only as long as its own doubt allows, because that of a limping neighbour
+    /// may never be empty. The other links go on, because their prompt answers show that they fill
+    /// no queue at this peer.
     pub fn measure(&mut self, cx: &mut Context, gossip: &mut Plumtree) -> Option<Time> {
-        let mut waits: Vec<(Conn, Time)> = Vec::new();
-        if let Some(since) = self.measures {
-            waits.extend(doubts(cx).map(|(conn, doubt)| (conn, since + doubt.min(MAX_DOUBT) * 3)));
-            let is_empty = !waits.iter().any(|(conn, _)| gossip.uplink.is_link_busy(*conn));
-            if is_empty && !gossip.is_receiving(cx.now()) {
+        let mut waits: Vec<Wait> = Vec::new();
+        if let Some(since) = self.measuring_since {
+            waits.extend(
+                doubts(cx)
+                    .map(|(conn, doubt)| Wait { conn, until: since + doubt.min(MAX_DOUBT) * 3 }),
+            );
+
+            // The pings are quiet if neither they nor their answers can wait behind payloads.
+            let are_links_empty = !waits.iter().any(|wait| gossip.uplink.is_link_busy(wait.conn));
+            if are_links_empty && !gossip.is_receiving(cx.now()) {
                 self.quiet_ping = Some(cx.now());
-                ping(cx, waits.iter().map(|(conn, _)| *conn).collect());
+                ping(cx, waits.iter().map(|wait| wait.conn).collect());
             }
-            waits.retain(|(_, until)| !is_empty && cx.now() < *until);
-            self.measures.take_if(|_| waits.is_empty());
+
+            // The attempt ends when the links are empty, or when all have waited long enough.
+            waits.retain(|wait| !are_links_empty && cx.now() < wait.until);
+            if waits.is_empty() {
+                self.measuring_since = None;
+            }
         }
-        gossip.uplink.hold_back(waits.iter().map(|(conn, _)| *conn).collect());
-        waits.into_iter().map(|(_, until)| until).min()
+
+        gossip.uplink.hold_back(waits.iter().map(|wait| wait.conn).collect());
+        waits.iter().map(|wait| wait.until).min()
     }
 
+    /// Notes how long a neighbour's ping has taken. Its `number` is the time at which it was sent.
     pub fn ping_received(&mut self, now: Time, conn: Conn, number: u64) {
         let last = now.micros().wrapping_sub(number).cast_signed();
-        // Clocks drift apart by less than a microsecond in each millisecond.
-        let drifted = |before: &Transit| {
-            before.least.saturating_add(now.since(before.arrived).as_millis() as i64)
+
+        // Clocks drift apart by less than a microsecond in each millisecond. The least transit may
+        // have risen by that much.
+        let least = match self.transits.get(&conn) {
+            Some(before) => {
+                let drift = now.since(before.arrived).as_millis() as i64;
+                before.least.saturating_add(drift).min(last)
+            }
+            None => last,
         };
-        let least = self.transits.get(&conn).map_or(last, drifted).min(last);
         self.transits.insert(conn, Transit { least, last, arrived: now });
     }
 
     /// The time that a neighbour's last ping has spent in queues.
     pub fn last_delay(&self, conn: Conn) -> Duration {
-        Duration::from_micros(
-            self.transits.get(&conn).map_or(0, |transit| transit.last.abs_diff(transit.least)),
-        )
+        let micros =
+            self.transits.get(&conn).map_or(0, |transit| transit.last.abs_diff(transit.least));
+        Duration::from_micros(micros)
     }
 
     pub fn mark_busy(&mut self, conn: Conn) {
@@ -143,7 +178,9 @@ impl Pings {
 
     /// Whether the pong that has just arrived cannot have waited behind payloads.
     pub fn is_quiet(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
-        !self.busy.remove(&conn) && self.quiet_ping.is_some_and(|at| at + took == now)
+        let was_neighbour_busy = self.busy.remove(&conn);
+        let answers_quiet_ping = self.quiet_ping.is_some_and(|at| at + took == now);
+        answers_quiet_ping && !was_neighbour_busy
     }
 
     pub fn link_down(&mut self, conn: Conn) {
@@ -156,17 +193,20 @@ impl Pings {
         self.clock_set = now;
     }
 
-    /// The round trip that a pong with this number shows.
+    /// The round trip that a pong with this number shows. The number is the wall clock at the ping.
+    /// None if that time is in the future, or before the clock was last set.
     pub fn round_trip(&self, cx: &Context, number: u64) -> Option<Duration> {
         let sent = Time::from_micros(number).shifted(cx.ahead().saturating_neg());
         (self.clock_set..=cx.now()).contains(&sent).then(|| cx.now().since(sent))
     }
 }
 
-/// The links whose route may have become longer, each with its new round trip. This peer's own delay may explain others.
+/// The links whose route may have become longer, each with its new round trip. Those are left out
+/// whose late answers this peer's own wait for a processor may explain.
 fn doubts(cx: &Context) -> impl Iterator<Item = (Conn, Duration)> {
-    let all = cx.neighbours.values().filter_map(|link| Some((link.conn, link.measured.doubt()?)));
-    all.filter(|(_, doubt)| !cx.own_delay.explains(cx.now(), *doubt))
+    let doubted =
+        cx.neighbours.values().filter_map(|link| Some((link.conn, link.measured.doubt()?)));
+    doubted.filter(|(_, doubt)| !cx.own_delay.explains(cx.now(), *doubt))
 }
 
 /// Sends a ping over each connection. It carries the time of this peer's wall clock.
@@ -179,15 +219,18 @@ pub(super) fn ping(cx: &mut Context, conns: Vec<Conn>) {
 /// pings are most of an idle peer's work. So in a large network only the younger of two
 /// neighbours pings regularly. The older one pings now and then, to measure the round trip.
 fn ping_neighbours(cx: &mut Context, is_busy: bool) {
-    let all = is_busy || !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
-    let detection = &cx.config.detection;
-    let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
-    // Cap the silence, so that after a skipped ping the next one still has a full interval to
-    // be answered before the suspect timeout.
-    let silent = interval.mul_f64(SILENT_INTERVALS).min(timeout.saturating_sub(interval * 2));
-    let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now());
+    let pings_all = is_busy || !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
+
+    // A silent neighbour is pinged in any case. Cap the silence, so that after a skipped ping the
+    // next one still has a full interval to be answered before the suspect timeout.
+    let interval = cx.config.detection.ping_interval;
+    let timeout = cx.config.detection.suspect_timeout;
+    let max_silence = interval.mul_f64(SILENT_INTERVALS).min(timeout.saturating_sub(interval * 2));
+
+    let mine = seniority(&cx.members, &cx.me());
     let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
-        all || seniority(&cx.members, peer) < mine || now.since(neighbour.heard) >= silent
+        let is_silent = cx.now().since(neighbour.heard) >= max_silence;
+        pings_all || is_silent || seniority(&cx.members, peer) < mine
     });
     ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
 }
@@ -196,13 +239,14 @@ fn ping_neighbours(cx: &mut Context, is_busy: bool) {
 /// full overlays use this to save messages. The older of two neighbours waits one interval
 /// longer, because one ping shows both sides that the other is alive.
 fn ping_silent_neighbours(cx: &mut Context) {
-    let detection = &cx.config.detection;
-    let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
-    let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now());
+    let interval = cx.config.detection.ping_interval;
+    let timeout = cx.config.detection.suspect_timeout;
+    let mine = seniority(&cx.members, &cx.me());
+
     let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
-        let is_older = mine < seniority(&cx.members, peer);
-        let left = if is_older { interval } else { interval * 2 };
-        now.since(neighbour.heard) >= timeout.saturating_sub(left)
+        let is_this_peer_older = mine < seniority(&cx.members, peer);
+        let time_left = if is_this_peer_older { interval } else { interval * 2 };
+        cx.now().since(neighbour.heard) >= timeout.saturating_sub(time_left)
     });
     ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
 }

@@ -3,8 +3,8 @@
 //! Each peer announces its latency to the root to its younger neighbours, which are those that
 //! joined later. Its parent is the older neighbour with the shortest path. These are distance
 //! vectors, as in RIP (RFC 2453, section 3.4). On a local network the path with the fewest links
-//! wins. Around the world it is the one that crosses the fewest oceans. A neighbour in another region
-//! is no candidate while an older one is nearer, so that a message enters a region once.
+//! wins. Around the world it is the one that crosses the fewest oceans. A neighbour in another
+//! region is no candidate while an older one is nearer, so that a message enters a region once.
 //!
 //! A parent is always older than its child. So parents never form a cycle, even if announced
 //! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
@@ -82,8 +82,9 @@ impl Tree {
         self.paths.remove(&conn);
     }
 
-    /// With `all`, changed distances are announced now instead of after a delay.
-    fn update(&mut self, cx: &mut Context, gossip: &mut Plumtree, all: bool) {
+    /// Chooses the parent, passes it to gossip, and announces the distance to the root. With
+    /// `announces_now`, a changed distance is announced now instead of after a delay.
+    fn update(&mut self, cx: &mut Context, gossip: &mut Plumtree, announces_now: bool) {
         let position = match cx.config.topology.overlay {
             // There is no tree: each peer sends its own messages to all others.
             Shape::Full => Position::default(),
@@ -93,26 +94,32 @@ impl Tree {
                 let is_root = parent.is_none() && older(&cx.members, &cx.me(), 1) == 0;
                 Position { parent, is_root, distance: None }
             }
-            Shape::ScaleFree => {
-                let all = cx.neighbours.iter().filter(|(_, neighbour)| !neighbour.is_hanging);
-                let mine = seniority(&cx.members, &cx.me());
-                let older = all.clone().filter(|(peer, _)| seniority(&cx.members, peer) < mine);
-                let nearest = older.filter_map(|(_, neighbour)| neighbour.round_trip()).min();
-                let all = all.filter(|(_, neighbour)| {
-                    neighbour
-                        .round_trip()
-                        .zip(nearest)
-                        .is_none_or(|(own, least)| !is_far(own, least))
-                });
-                let unknown = RootDistance::default();
-                let path = |conn| self.paths.get(&conn).unwrap_or(&unknown);
-                let all =
-                    all.map(|(peer, neighbour)| (*peer, neighbour.conn, path(neighbour.conn)));
-                self.choice.choose(cx.me(), cx.now(), &cx.members, cx.older_hanging(), all)
-            }
+            Shape::ScaleFree => self.choose_position(cx),
         };
+
         gossip.set_parent(&mut cx.turn(), position.parent, position.is_root);
-        self.announce_distance(cx, position.distance, all);
+        self.announce_distance(cx, position.distance, announces_now);
+    }
+
+    /// Chooses the parent among the neighbours that do not hang, and are not in another region.
+    fn choose_position(&mut self, cx: &Context) -> Position {
+        let working = cx.neighbours.iter().filter(|(_, neighbour)| !neighbour.is_hanging);
+
+        // A neighbour that is far compared with the nearest older one is no candidate, so that a
+        // message enters a region once.
+        let mine = seniority(&cx.members, &cx.me());
+        let older = working.clone().filter(|(peer, _)| seniority(&cx.members, peer) < mine);
+        let nearest = older.filter_map(|(_, neighbour)| neighbour.round_trip()).min();
+        let near = working.filter(|(_, neighbour)| match (neighbour.round_trip(), nearest) {
+            (Some(round_trip), Some(nearest)) => !is_far(round_trip, nearest),
+            _ => true,
+        });
+
+        let unknown = RootDistance::default();
+        let candidates = near.map(|(peer, neighbour)| {
+            (*peer, neighbour.conn, self.paths.get(&neighbour.conn).unwrap_or(&unknown))
+        });
+        self.choice.choose(cx.me(), cx.now(), &cx.members, cx.older_hanging(), candidates)
     }
 
     /// Whether the parent choice can be skipped after these members changed. It can if this peer
@@ -123,28 +130,40 @@ impl Tree {
     }
 
     /// Announces the distance to the root to younger neighbours. A neighbour's first announcement
-    /// is sent immediately. Later changes are batched until the timer fires and passes `all`.
-    fn announce_distance(&mut self, cx: &mut Context, distance: Option<Duration>, all: bool) {
-        let (members, mine) = (&cx.members, seniority(&cx.members, &cx.me()));
-        let (mut conns, mut is_later) = (Vec::new(), false);
+    /// is sent immediately. Later changes are batched until the timer fires and passes
+    /// `announces_now`.
+    fn announce_distance(
+        &mut self,
+        cx: &mut Context,
+        distance: Option<Duration>,
+        announces_now: bool,
+    ) {
+        let mine = seniority(&cx.members, &cx.me());
+        let mut conns = Vec::new();
+        let mut has_postponed = false;
         for (peer, neighbour) in cx.neighbours.iter() {
+            // An older neighbour cannot choose this peer as its parent, so it needs no distance.
             let path = self.paths.entry(neighbour.conn).or_default();
-            let announced = path.announced;
-            if !is_worth_announcing(announced, distance) || seniority(members, peer) < mine {
+            if !is_worth_announcing(path.announced, distance) || seniority(&cx.members, peer) < mine
+            {
                 continue;
             }
-            if all || announced.is_none() {
+
+            if announces_now || path.announced.is_none() {
                 path.announced = distance;
                 conns.push(neighbour.conn);
             } else {
-                is_later = true;
+                has_postponed = true;
             }
         }
+
         let micros = distance.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
         cx.turn().send_many(conns, Broadcast::Distance(micros));
-        if all {
+
+        // Each batch lengthens the delay of the next one.
+        if announces_now {
             self.choice.count_announcement(cx.now());
-        } else if is_later {
+        } else if has_postponed {
             let delay = self.choice.announce_delay(cx.now());
             self.announcement.set_if_unset(cx.now() + delay);
         }
@@ -154,11 +173,13 @@ impl Tree {
     pub fn distance_announced(&mut self, cx: &mut Context, link: Remote, micros: Option<u64>) {
         let reported = micros.map(Duration::from_micros);
         let path = self.paths.entry(link.conn).or_default();
-        if std::mem::replace(&mut path.reported, reported) != reported {
+        if path.reported != reported {
+            path.reported = reported;
             path_changed(cx, &link.addr);
         }
     }
 
+    /// Sets the round trip of a link. Only a change in whole milliseconds counts as a changed path.
     pub fn set_round_trip(&mut self, cx: &mut Context, link: Remote, least: Duration) {
         let before = self.paths.entry(link.conn).or_default().round_trip.replace(least);
         if before.is_none_or(|before| before.as_millis() != least.as_millis()) {
@@ -188,8 +209,8 @@ struct RootDistance {
 impl RootDistance {
     /// Distance to the root through this neighbour.
     fn total(&self) -> Option<Duration> {
-        let there = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
-        Some(self.reported?.saturating_add(there + HOP))
+        let one_way = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
+        Some(self.reported?.saturating_add(one_way + HOP))
     }
 }
 
@@ -203,13 +224,34 @@ struct Position {
     distance: Option<Duration>,
 }
 
+/// An older neighbour that could be the parent. The least candidate is the best: it has the
+/// shortest path, and among equal paths it is the oldest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    /// The distance to the root through this neighbour. `Duration::MAX` if it is unknown.
+    distance: Duration,
+    /// The neighbour's place in the order of joining.
+    joined: u64,
+    peer: Addr,
+    conn: Conn,
+}
+
+impl Candidate {
+    /// Whether this path is so much shorter than the other that it justifies a change of the
+    /// parent.
+    fn is_clearly_better_than(&self, other: &Self) -> bool {
+        self.distance.saturating_add(MIN_GAIN + self.distance / MIN_PART) < other.distance
+    }
+}
+
 /// The choice of the parent, and when a changed distance was announced.
 #[derive(Debug, Default)]
 struct ParentChoice {
     parent: Option<Addr>,
     changes: RateLimit,
-    /// Number of consecutive announcements, and the time of the last one.
-    announced: (u32, Time),
+    /// Number of consecutive announcements.
+    announcements: u32,
+    last_announcement: Time,
 }
 
 impl ParentChoice {
@@ -224,31 +266,43 @@ impl ParentChoice {
         hanging: usize,
         neighbours: impl Iterator<Item = (Addr, Conn, &'a RootDistance)>,
     ) -> Position {
+        // Find the best candidate, and the present parent if the path through it is still known.
         let mine = seniority(members, &me);
-        let (mut best, mut kept) = (None, None);
-        for (peer, conn, distance) in neighbours {
-            let age = seniority(members, &peer);
-            if age >= mine {
+        let mut best: Option<Candidate> = None;
+        let mut present = None;
+        for (peer, conn, path) in neighbours {
+            let (joined, _) = seniority(members, &peer);
+            let is_older = (joined, peer) < mine;
+            if !is_older {
                 continue;
             }
-            let total = distance.total();
-            let way = (total.unwrap_or(Duration::MAX), age, conn);
-            best = Some(best.map_or(way, |best| way.min(best)));
+
+            let total = path.total();
+            let candidate =
+                Candidate { distance: total.unwrap_or(Duration::MAX), joined, peer, conn };
+            if best.is_none_or(|best| candidate < best) {
+                best = Some(candidate);
+            }
             if self.parent == Some(peer) && total.is_some() {
-                kept = Some(way);
+                present = Some(candidate);
             }
         }
-        let is_better = best.zip(kept).is_some_and(|(best, kept)| {
-            best.0.saturating_add(MIN_GAIN + best.0 / MIN_PART) < kept.0
-        });
-        let changes = is_better && self.changes.allows(now, PARENT_CHANGES_A_MINUTE);
-        let chosen = if changes { best } else { kept.or(best) };
-        self.parent = chosen.map(|(_, (_, peer), _)| peer);
+
+        // Each change causes a few duplicates, so it needs a clear gain, and its rate is limited.
+        let is_better = match (best, present) {
+            (Some(best), Some(present)) => best.is_clearly_better_than(&present),
+            _ => false,
+        };
+        let switches = is_better && self.changes.allows(now, PARENT_CHANGES_A_MINUTE);
+        let chosen = if switches { best } else { present.or(best) };
+        self.parent = chosen.map(|parent| parent.peer);
+
         match chosen {
-            Some((distance, _, conn)) => {
-                let distance = Some(distance).filter(|distance| *distance < Duration::MAX);
+            Some(Candidate { distance, conn, .. }) => {
+                let distance = (distance < Duration::MAX).then_some(distance);
                 Position { parent: Some(conn), is_root: false, distance }
             }
+            // No member is older than this peer, except for neighbours that hang.
             None if older(members, &me, hanging + 1) <= hanging => {
                 Position { parent: None, is_root: true, distance: Some(Duration::ZERO) }
             }
@@ -266,12 +320,12 @@ impl ParentChoice {
 
     /// Counts an announcement.
     fn count_announcement(&mut self, now: Time) {
-        self.announced = (self.times_announced(now).saturating_add(1), now);
+        self.announcements = self.times_announced(now).saturating_add(1);
+        self.last_announcement = now;
     }
 
     fn times_announced(&self, now: Time) -> u32 {
-        let (times, last) = self.announced;
-        if now.since(last) > ANNOUNCE_RESET { 0 } else { times }
+        if now.since(self.last_announcement) > ANNOUNCE_RESET { 0 } else { self.announcements }
     }
 }
 
