@@ -249,7 +249,8 @@ fn a_young_peer_asks_the_oldest_members_once_it_has_waited_for_its_older_neighbo
         let state = PeerState { is_stopping: false, replica: ReplicaState::Fetching };
         stage.hear(conn, Custody::State(state));
     }
-    // The wait begins after the second of the initial sync. The turn of the 41st member comes 13 s later.
+    // The wait begins after the second of the initial sync. The turn of the 41st member comes 13 s
+    // later.
     stage.pass(Duration::from_millis(13_500));
     assert_eq!(question(&stage), None);
     stage.pass(Duration::from_secs(1));

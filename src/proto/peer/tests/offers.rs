@@ -229,7 +229,8 @@ fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its
 }
 
 impl Stage {
-    /// A peer that has just begun to stop, with a message for a silent neighbour at this round trip.
+    /// A peer that has just begun to stop, with a message for a silent neighbour at this round
+    /// trip.
     fn stopping(round_trip: Duration) -> Self {
         let mut stage = Stage::new(4, 0);
         stage.link_with_signals(1);
@@ -257,7 +258,8 @@ impl Stage {
 
 #[test]
 fn a_pause_of_a_stopping_peer_counts_for_at_most_100_ms_of_its_wait() {
-    // The round trip, the pause at the beginning of the stop, and the length of the hand-over, in milliseconds.
+    // The round trip, the pause at the beginning of the stop, and the length of the hand-over, in
+    // milliseconds.
     let table = [
         (0, 0, 1_200),
         (0, 75, 1_200),
@@ -278,7 +280,8 @@ fn a_pause_of_a_stopping_peer_counts_for_at_most_100_ms_of_its_wait() {
 
 #[test]
 fn repeated_pauses_of_a_stopping_peer_do_not_renew_its_wait() {
-    // The time for which the peer runs after each pause, in milliseconds, and the number of pauses until it gives up.
+    // The time for which the peer runs after each pause, in milliseconds, and the number of pauses
+    // until it gives up.
     for (running, pauses) in [(900, 2), (200, 4), (0, 12)] {
         let mut stage = Stage::stopping(Duration::ZERO);
         for _ in 0..pauses {

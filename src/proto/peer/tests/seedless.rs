@@ -567,8 +567,8 @@ impl Stage {
         stage
     }
 
-    /// Lets the process at address 1 refuse each dial for some seconds, or stay silent without an `origin`.
-    /// Returns the number of warnings so far.
+    /// Lets the process at address 1 refuse each dial for some seconds, or stay silent without an
+    /// `origin`. Returns the number of warnings so far.
     fn refused_for(&mut self, seconds: u32, origin: Option<&Origin>) -> usize {
         let error = origin.cloned().map_or(OpenError::TimedOut.into(), OpenFailure::Stranger);
         for _ in 0..seconds * 10 {
