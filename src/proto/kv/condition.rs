@@ -29,8 +29,11 @@ impl ETag {
             hash.update(replica.as_bytes());
             hash.update(count.to_be_bytes());
         }
+
         let mut tag = [0; 16];
-        tag.iter_mut().zip(hash.finalize()).for_each(|(byte, of)| *byte = of);
+        for (byte, hashed) in tag.iter_mut().zip(hash.finalize()) {
+            *byte = hashed;
+        }
         Self(tag)
     }
 }

@@ -107,8 +107,9 @@ impl StoreSync {
     }
 
     /// The TTLs of the expiring values in this message, each with its value's index. If a part of a
-    /// TTL has passed, a second entry with the same index has the time that is left. A receiver that
-    /// knows only one entry for each value keeps the last one, so it expires the value in time too.
+    /// TTL has passed, a second entry with the same index has the time that is left. A receiver
+    /// that knows only one entry for each value keeps the last one, so it expires the value in time
+    /// too.
     pub(crate) fn ttls(&self) -> Vec<ValueTtl> {
         let values: Vec<Option<&Value>> = match self {
             Self::Write(write) => vec![write.value.as_ref()],
@@ -119,11 +120,18 @@ impl StoreSync {
             }
             Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => Vec::new(),
         };
-        let values = (0..).zip(values).filter_map(|(index, value)| Some((index, value?)));
-        let times = |(index, value): (u32, &Value)| {
-            [value.ttl(), value.time_left()].into_iter().flatten().map(move |time| (index, time))
-        };
-        values.flat_map(times).collect()
+
+        let mut ttls = Vec::new();
+        for (index, value) in (0..).zip(values) {
+            let Some(value) = value else { continue };
+            if let Some(ttl) = value.ttl() {
+                ttls.push((index, ttl));
+            }
+            if let Some(left) = value.time_left() {
+                ttls.push((index, left));
+            }
+        }
+        ttls
     }
 
     /// Applies the TTLs that follow this message on the wire. Returns false if an index does not
@@ -138,16 +146,19 @@ impl StoreSync {
             }
             Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => Vec::new(),
         };
-        ttls.into_iter().all(|(index, ttl)| {
-            let value = usize::try_from(index).ok().and_then(|index| values.get_mut(index));
-            let value = value.and_then(|value| value.as_deref_mut());
-            let Some(value) = value else { return false };
+
+        for (index, time) in ttls {
+            let slot = usize::try_from(index).ok().and_then(|index| values.get_mut(index));
+            let Some(Some(value)) = slot else { return false };
+
+            // The first entry of a value is its whole time to live. A second one is the time that
+            // is left.
             match value.ttl() {
-                None => *value = value.clone().with_ttl(ttl),
-                Some(_) => value.set_time_left(ttl),
+                None => **value = value.clone().with_ttl(time),
+                Some(_) => value.set_time_left(time),
             }
-            true
-        })
+        }
+        true
     }
 }
 
@@ -160,7 +171,8 @@ fn value_of(write: &mut Arc<Write>) -> Option<&mut Value> {
 /// Requests for the data of a peer, and their answers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Inspection {
-    /// Requests the versions of this key or, without a key, all keys. The classic names are `GET_VALUE` and `GET_KEYS`.
+    /// Requests the versions of this key or, without a key, all keys. The classic names are
+    /// `GET_VALUE` and `GET_KEYS`.
     Ask(Option<Arc<str>>),
     /// The versions of the requested key, in frames.
     Versions {

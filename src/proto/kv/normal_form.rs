@@ -1,6 +1,8 @@
-//! Rewrites JSON text in a normal form: without white space, and with the members of each object in order.
+//! Rewrites JSON text in a normal form: without white space, and with the members of each object in
+//! order.
 //!
-//! No tree is built, because a tree takes up to a hundred times the bytes of its text, and most of the time.
+//! No tree is built, because a tree takes up to a hundred times the bytes of its text, and most of
+//! the time.
 
 use std::fmt;
 use std::ops::Range;
@@ -10,8 +12,8 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 /// A magic name in serde_json: `{RAW: "[1]"}` is parsed as `[1]` if this name comes first. A
 /// dependency turns this on (serde_json's feature `raw_value`).
 pub(super) const RAW: &str = "$serde_json::private::RawValue";
-/// The name under which serde_json passes the digits of a number, if any crate of the program turns on its feature
-/// `arbitrary_precision`.
+/// The name under which serde_json passes the digits of a number, if any crate of the program turns
+/// on its feature `arbitrary_precision`.
 const DIGITS: &str = "$serde_json::private::Number";
 /// Greatest integer up to which a double represents each integer exactly.
 const EXACT_INTEGERS: u64 = 1 << 53;
@@ -21,7 +23,8 @@ const EXACT_INTEGERS: u64 = 1 << 53;
 pub(super) enum Form {
     /// The text of a stored value, as serde_json prints it. Names are in the order of their bytes.
     Stored,
-    /// The text that is hashed (RFC 8785). Numbers are doubles, and names are in the order of UTF-16.
+    /// The text that is hashed (RFC 8785). Numbers are doubles, and names are in the order of
+    /// UTF-16.
     Canonical,
 }
 
@@ -54,12 +57,15 @@ pub(super) fn rewrite(text: &[u8], form: Form) -> Result<Rewritten, serde_json::
         names: String::new(),
         unsorted: Vec::new(),
     };
+
     let mut parser = serde_json::Deserializer::from_slice(text);
     parser.deserialize_any(&mut rewriter)?;
     parser.end()?;
     Ok(rewriter.output)
 }
 
+/// Whether serde_json was built with its feature `arbitrary_precision`. Only then does it accept a
+/// number beyond the range of a double.
 fn has_arbitrary_precision() -> bool {
     "1e999".parse::<serde_json::Number>().is_ok()
 }
@@ -72,6 +78,8 @@ struct Member {
     text: Range<usize>,
 }
 
+/// A visitor that prints each part of a JSON value as the parser finds it, and sorts the members of
+/// an object at its end.
 struct Rewriter {
     form: Form,
     output: Rewritten,
@@ -95,12 +103,15 @@ impl Rewriter {
         number: &impl serde::Serialize,
         double: f64,
     ) -> Result<(), E> {
-        let (start, mut buffer) = (self.output.text.len(), ryu_js::Buffer::new());
+        let start = self.output.text.len();
+        let mut buffer = ryu_js::Buffer::new();
         let canonical = buffer.format_finite(double).as_bytes();
         match self.form {
             Form::Stored => self.print(number)?,
             Form::Canonical => self.output.text.extend_from_slice(canonical),
         }
+
+        // The stored spelling is not made for the canonical form, so there it counts as different.
         self.output.forms_differ |=
             self.form == Form::Canonical || self.output.text[start..] != *canonical;
         Ok(())
@@ -126,7 +137,8 @@ impl Rewriter {
         self.output.text.push(bracket);
     }
 
-    /// Sorts the members from number `first` on, which are the end of the output.
+    /// Sorts the members of the object that has just been read. They are `members[first..]`, and
+    /// their text is the end of the output. Fails if the object has a name twice.
     fn sort_members<E: Error>(&mut self, first: usize) -> Result<(), E> {
         let Self { form, output, members, names, unsorted, .. } = self;
         let members = &mut members[first..];
@@ -135,12 +147,16 @@ impl Rewriter {
             Form::Stored => name(one).cmp(name(other)),
             Form::Canonical => name(one).encode_utf16().cmp(name(other).encode_utf16()),
         };
+
+        // The test is strict, so an object with two equal names counts as unsorted.
         if !members.is_sorted_by(|one, other| order(one, other).is_lt()) {
             let start = members[0].text.start;
             members.sort_unstable_by(order);
             if let Some(pair) = members.windows(2).find(|pair| name(&pair[0]) == name(&pair[1])) {
                 return Err(E::custom(format!("it has {:?} twice", name(&pair[0]))));
             }
+
+            // The text of the members is moved aside, and copied back in the new order.
             unsorted.clear();
             unsorted.extend_from_slice(&output.text[start..]);
             output.text.truncate(start);
@@ -148,6 +164,7 @@ impl Rewriter {
                 output.text.extend_from_slice(&unsorted[text.start - start..text.end - start]);
             }
         }
+
         output.begins_with_raw |= members.first().is_some_and(|member| name(member) == RAW);
         Ok(())
     }
@@ -209,29 +226,42 @@ impl<'de> Visitor<'de> for &mut Rewriter {
         Ok(())
     }
 
+    /// Prints an object. Its members are printed as they arrive, and sorted at its end.
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let (before, deepest) = (self.output.text.len(), self.output.depth);
+        let object_start = self.output.text.len();
+        let deepest_before = self.output.depth;
         self.open(b'{');
-        let (first, first_name) = (self.members.len(), self.names.len());
+
+        // `members` and `names` are stacks that all open objects share.
+        let first_member = self.members.len();
+        let first_name = self.names.len();
         loop {
-            let (start, name_start) = (self.output.text.len(), self.names.len());
+            let member_start = self.output.text.len();
+            let name_start = self.names.len();
             if entries.next_key_seed(Name(self))?.is_none() {
                 break;
             }
             let name = name_start..self.names.len();
+
+            // With `arbitrary_precision`, serde_json passes a number as an object with the name
+            // `DIGITS`. The begun object is then taken back, and the number is printed in its
+            // place.
             if self.names[name.clone()] == *DIGITS && has_arbitrary_precision() {
                 self.names.truncate(first_name);
-                self.output.text.truncate(before);
-                (self.depth, self.output.depth) = (self.depth - 1, deepest);
+                self.output.text.truncate(object_start);
+                self.depth -= 1;
+                self.output.depth = deepest_before;
                 return self.print_digits(&entries.next_value::<String>()?);
             }
+
             self.output.text.push(b':');
             entries.next_value_seed(&mut *self)?;
             self.output.text.push(b',');
-            self.members.push(Member { name, text: start..self.output.text.len() });
+            self.members.push(Member { name, text: member_start..self.output.text.len() });
         }
-        self.sort_members(first)?;
-        self.members.truncate(first);
+
+        self.sort_members(first_member)?;
+        self.members.truncate(first_member);
         self.names.truncate(first_name);
         self.close(b'}');
         Ok(())
@@ -260,7 +290,8 @@ impl Visitor<'_> for Name<'_> {
         let Self(rewriter) = self;
         rewriter.names.push_str(name);
         rewriter.output.has_raw |= name == RAW;
-        // The two orders differ only for characters that take two units of UTF-16, and four bytes here.
+        // The order of bytes and that of UTF-16 differ only for characters that take two units of
+        // UTF-16. In UTF-8 those take four bytes, of which the first is at least 0xf0.
         rewriter.output.forms_differ |= name.bytes().any(|byte| byte >= 0xf0);
         rewriter.print(name)
     }

@@ -1,5 +1,6 @@
-//! The frequent messages of the store, with numbers for replicas and with only the changes of a context. Since
-//! protocol version 12. The hosts convert them (`net::codec::Numbering`), so no machine sees one.
+//! The frequent messages of the store, with numbers for replicas and with only the changes of a
+//! context. Since protocol version 12. The hosts convert them (`net::codec::Numbering`), so no
+//! machine sees one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use super::value::Value;
 use crate::proto::base::replica_name::Name;
 use crate::proto::base::time::Time;
 
-/// `(index, time to live)` of an expiring value. The index counts the writes or versions in one message, from 0.
+/// `(index, time to live)` of an expiring value. The index counts the writes or versions in one
+/// message, from 0.
 pub type ValueTtl = (u32, Duration);
 /// Numbers of replicas, each with a count.
 pub type Entries = Vec<(u32, u64)>;
@@ -24,7 +26,8 @@ pub struct Numbered {
     pub message: NumberedMessage,
 }
 
-/// A context has only the entries that differ from the last one of its lane, and 0 for one that is gone.
+/// A context has only the entries that differ from the last one of its lane, and 0 for one that is
+/// gone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NumberedMessage {
     Write(Box<NumberedWrite>, Vec<ValueTtl>),
@@ -52,7 +55,8 @@ pub struct NumberedWrite {
 }
 
 impl Numbered {
-    /// It takes the lane of the message that it stands for.
+    /// Whether this message may overtake queued payloads. It takes the same lane as the message
+    /// that it stands for.
     pub(crate) fn goes_ahead(&self) -> bool {
         matches!(self.message, NumberedMessage::Accept(_) | NumberedMessage::Decline(_))
     }

@@ -150,7 +150,8 @@ pub enum StoreError {
         "this peer holds no replica; use the store of another peer, or start it with replicates(true)"
     )]
     NoReplica,
-    /// The disk of this peer has stopped answering. A write that was waiting for it may still take effect.
+    /// The disk of this peer has stopped answering. A write that was waiting for it may still take
+    /// effect.
     #[error("The disk of this replica does not answer; try another replica")]
     DiskStalled,
     /// The value of a key is not of the type that the program has requested.
@@ -161,7 +162,8 @@ pub enum StoreError {
         /// The difference between the value and the type.
         reason: String,
     },
-    /// The write was made, but fewer replicas than requested have confirmed it in time. It still spreads.
+    /// The write was made, but fewer replicas than requested have confirmed it in time. It still
+    /// spreads.
     #[error("{}", few_copies(*copies, *waited))]
     FewCopies {
         /// Number of replicas that have it on disk, this one included.
@@ -171,21 +173,23 @@ pub enum StoreError {
         /// The new metadata of the client.
         seen: Seen,
     },
-    /// The write of a holder was made, but its grant was over when its copies were confirmed. It still spreads.
+    /// The write of a holder was made, but its grant was over when its copies were confirmed. It
+    /// still spreads.
     #[error(
         "Written, but the claim was lost before the copies were confirmed; the next holder may not see the write, and it is not taken back"
     )]
     CopiedLate,
-    /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees this variant. A program
-    /// gets the inner error, see [`StoreError::may_have_taken_effect`].
+    /// The write was applied, and this error came before it was confirmed. Only the HTTP API sees
+    /// this variant. A program gets the inner error, see [`StoreError::may_have_taken_effect`].
     #[doc(hidden)]
     #[error(transparent)]
     Unconfirmed(Box<StoreError>),
 }
 
 impl StoreError {
-    /// Whether a write that failed with this error may have taken effect all the same. Read the key before you repeat
-    /// such a write at another peer: both writes would stand, and a delete of one leaves the other.
+    /// Whether a write that failed with this error may have taken effect all the same. Read the key
+    /// before you repeat such a write at another peer: both writes would stand, and a delete of one
+    /// leaves the other.
     pub fn may_have_taken_effect(&self) -> bool {
         matches!(
             self,
@@ -203,6 +207,7 @@ impl StoreError {
     }
 }
 
+/// The text of [`StoreError::FewCopies`].
 fn few_copies(copies: usize, waited: Duration) -> String {
     let place = if copies == 1 { "this replica".to_owned() } else { format!("{copies} replicas") };
     let further = if copies == 1 { "other" } else { "further" };
@@ -272,7 +277,10 @@ impl Request {
             Request::Edit(Edit { key, value: Some(value) }, _) => check_write(key, value, max_key),
             Request::Relayed(key, value, _) => {
                 check_key(key, max_key)?;
-                Ok(value.as_ref().map_or(Ok(()), Value::check)?)
+                if let Some(value) = value {
+                    value.check()?;
+                }
+                Ok(())
             }
             Request::All(edits) => check_edits(edits.iter(), max_key),
             Request::AllIf(edits) => check_edits(edits.iter().map(|(edit, _)| edit), max_key),
@@ -292,6 +300,7 @@ pub(super) fn check_write(key: &str, value: &Value, max_key: usize) -> Result<()
     Ok(value.check()?)
 }
 
+/// Checks a batch: its length, each of its values with its key, and that no key occurs twice.
 fn check_edits<'a>(
     edits: impl ExactSizeIterator<Item = &'a Edit>,
     max_key: usize,
@@ -299,6 +308,7 @@ fn check_edits<'a>(
     if edits.len() > MAX_EDITS {
         return Err(StoreError::TooManyEdits);
     }
+
     let mut keys = SortedSet::new();
     for Edit { key, value } in edits {
         if let Some(value) = value {
@@ -343,12 +353,18 @@ impl StoreError {
 
 /// The new metadata in a reply, to be changed.
 pub(super) fn seen_in(reply: &mut Reply) -> Option<&mut Seen> {
-    reply.as_mut().map_or_else(StoreError::seen_mut, |done| Some(&mut done.seen))
+    match reply {
+        Ok(done) => Some(&mut done.seen),
+        Err(error) => error.seen_mut(),
+    }
 }
 
 /// The new metadata of the client, if the reply carries it.
 pub fn seen_of(reply: &Reply) -> Option<&Seen> {
-    reply.as_ref().map_or_else(StoreError::seen, |done| Some(&done.seen))
+    match reply {
+        Ok(done) => Some(&done.seen),
+        Err(error) => error.seen(),
+    }
 }
 
 /// A change of a key, as reported to an application that subscribes to the store.

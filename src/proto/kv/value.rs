@@ -95,7 +95,8 @@ impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { text, cid, lifetime, .. } = self;
         if serializer.is_human_readable() {
-            let (ttl, deadline) = (lifetime.as_ref().map(|lifetime| lifetime.ttl), self.deadline());
+            let ttl = lifetime.as_ref().map(|lifetime| lifetime.ttl);
+            let deadline = self.deadline();
             ValueOnDisk { text: text.clone(), cid: *cid, ttl, deadline }.serialize(serializer)
         } else {
             (text, cid).serialize(serializer)
@@ -162,7 +163,11 @@ impl Value {
             let what = format!("an object has the reserved name {RAW:?}; use another name");
             return Err(ValueError::NotJson(what));
         }
+
+        // The cid is the hash of the canonical form. For most values that is the stored text, which
+        // saves a second pass.
         let cid = if forms_differ { cid_of(&canonical(&text)?.text) } else { cid_of(&text) };
+
         // The text is long-lived, so drop the vector's spare capacity.
         let text = text.into_boxed_slice().into();
         Ok(Self { text, cid, lifetime: None, is_checked: IgnoredInEq(true) })
@@ -180,14 +185,17 @@ impl Value {
         if self.text.len() > MAX_VALUE {
             return Err(ValueError::TooLong);
         }
+
         let canonical = match canonical(&self.text) {
             Ok(canonical) if !canonical.has_raw => canonical,
-            // Readers take the last of two equal names, and interpret `RAW`. Their result is hashed.
+            // The text may have a name twice, or the name `RAW`. Readers take the last of two equal
+            // names, and interpret `RAW`. So the JSON that they get is hashed.
             _ => canonical_of(&read(&self.text)?)?,
         };
         if canonical.depth > MAX_DEPTH {
             return Err(ValueError::TooDeep);
         }
+
         if cid_of(&canonical.text) == self.cid { Ok(()) } else { Err(ValueError::WrongCid) }
     }
 
@@ -200,9 +208,12 @@ impl Value {
         if !text.contains(RAW) || self.check().is_ok() {
             return;
         }
-        let Ok(Literal(json)) = serde_json::from_str(text) else { return };
+
+        // The cid has to match the literal reading of the text. Otherwise the value is invalid for
+        // another reason, and stays so.
+        let Ok(Literal(literal)) = serde_json::from_str(text) else { return };
         let readable = read(&self.text).unwrap_or_else(|_| text.into());
-        if cid(&json).is_ok_and(|cid| cid == self.cid)
+        if cid(&literal).is_ok_and(|cid| cid == self.cid)
             && let Ok(readable) = Self::new(&readable)
         {
             *self = Self { lifetime: self.lifetime.take(), ..readable };
@@ -227,7 +238,8 @@ impl Value {
     /// Replaces the text, for a disk that stores it apart from the rest.
     #[cfg(feature = "durable")]
     pub(crate) fn set_text(&mut self, text: Bytes) {
-        (self.text, *self.is_checked) = (text, false);
+        self.text = text;
+        *self.is_checked = false;
     }
 
     pub fn cid(&self) -> Cid {
@@ -239,8 +251,9 @@ impl Value {
         Self { text, cid, lifetime: None, is_checked: IgnoredInEq(false) }
     }
 
-    /// Sets the time to live. It begins when the value is written. Each replica counts it by its own
-    /// clock, so no two clocks have to agree. Times are rounded to milliseconds, from 1 ms to [`MAX_TTL`].
+    /// Sets the time to live. It begins when the value is written. Each replica counts it by its
+    /// own clock, so no two clocks have to agree. Times are rounded to milliseconds, from 1 ms to
+    /// [`MAX_TTL`].
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);
@@ -347,6 +360,7 @@ impl<'de> Deserialize<'de> for Literal {
     }
 }
 
+/// Builds the JSON of a [`Literal`].
 struct AnyJson;
 
 impl<'de> Visitor<'de> for AnyJson {

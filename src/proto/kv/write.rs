@@ -10,8 +10,8 @@ use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 
-/// Maximum number of entries that a write lists of its client's past. That is ten writers, and the entries of their
-/// ended runs and seals.
+/// Maximum number of entries that a write lists of its client's past. That is ten writers, and the
+/// entries of their ended runs and seals.
 pub(super) const MAX_WRITERS: usize = 16;
 /// Approximate bytes that a write takes in addition to its value and key.
 const OVERHEAD: usize = 160;
@@ -69,16 +69,20 @@ impl Version {
     }
 }
 
-/// Whether a version has the floor of its write. The dot stands for that anyway, so only a write that shows a vector
-/// clock keeps it, and only a short one.
+/// Whether a version keeps the floor of its write. The version's dot stands for that floor anyway.
+/// So the floor is kept only if the writer's past has a version vector, which is shown as the
+/// vector clock, and only if the floor is short.
 fn keeps_floor(past: &Seen, own: u64) -> bool {
-    (own > 0 || !past.clock.is_empty()) && past.floor.len() <= MAX_WRITERS
+    let shows_clock = own > 0 || !past.clock.is_empty();
+    shows_clock && past.floor.len() <= MAX_WRITERS
 }
 
+/// The part of a write's past that its version keeps.
 fn kept_past(past: &Seen, own: u64) -> Seen {
-    match keeps_floor(past, own) {
-        true => past.clone(),
-        false => Seen { clock: past.clock.clone(), extra: past.extra.clone(), ..Seen::default() },
+    if keeps_floor(past, own) {
+        past.clone()
+    } else {
+        Seen { clock: past.clock.clone(), extra: past.extra.clone(), ..Seen::default() }
     }
 }
 
@@ -95,7 +99,9 @@ pub(crate) fn size_of(key: &str, versions: &[Version]) -> usize {
 /// Copies versions for a client or another replica, with the time that is left at `now`.
 pub(super) fn exported(versions: &[Version], now: Time) -> Vec<Version> {
     let mut versions = versions.to_vec();
-    versions.iter_mut().for_each(|version| version.value.export(now));
+    for version in &mut versions {
+        version.value.export(now);
+    }
     versions
 }
 
@@ -135,9 +141,9 @@ impl Write {
 
     /// Approximate size in bytes of the version that this write creates.
     pub(super) fn version_size(&self) -> usize {
+        let Some(value) = &self.value else { return 0 };
         let left_out = if keeps_floor(&self.past, self.own) { 0 } else { self.past.floor.size() };
-        let of = |value: &Value| OVERHEAD + self.past.size() - left_out + value.text().len();
-        self.value.as_ref().map_or(0, of)
+        OVERHEAD + self.past.size() - left_out + value.text().len()
     }
 
     pub(super) fn size(&self) -> usize {
@@ -165,26 +171,33 @@ impl Write {
     /// `replaces` lists. A version already deleted at the writer's replica may still exist here, if
     /// the write overtook the delete.
     pub(super) fn had_seen(&self, in_past: impl Fn(&Dot) -> bool, dot: &Dot) -> bool {
-        let own = dot.replica == self.dot.replica && dot.count <= self.own;
-        own || in_past(dot) || self.past.extra.contains(dot)
+        let is_own_earlier = dot.replica == self.dot.replica && dot.count <= self.own;
+        is_own_earlier || in_past(dot) || self.past.extra.contains(dot)
     }
 
     /// Whether the write's metadata is well-formed and within limits.
     pub(super) fn is_sane(&self) -> bool {
         let Self { dot, past, own, lamport, .. } = self;
+
+        // Of its own replica, a write can have seen only earlier writes. Their count belongs in
+        // `own`, and in no version vector.
         let is_earlier = |single: &Dot| single.replica != dot.replica || single.count < dot.count;
-        dot.is_sane()
-            && past.is_sane()
-            && past.clock.get(&dot.replica) == 0
+        let follows_own_writes = past.clock.get(&dot.replica) == 0
             && past.floor.get(&dot.replica) == 0
             && past.extra.iter().all(is_earlier)
-            && *own < dot.count
+            && *own < dot.count;
+
+        dot.is_sane()
+            && past.is_sane()
+            && follows_own_writes
             && *lamport <= MAX_COUNT
             && (!self.is_seal() || is_sane_seal(self))
     }
 }
 
-/// Whether a seal is well-formed and within limits.
+/// Whether a seal is well-formed and within limits. A seal has no key and no value, and its past
+/// has only other seals. `replaces` has the last write of each ended incarnation, in the order of
+/// their names.
 pub(super) fn is_sane_seal(write: &Write) -> bool {
     let Write { dot, past, own, key, replaces, value, .. } = write;
     replica_name::is_seal_name(&dot.replica)
