@@ -26,6 +26,7 @@ struct BufferedWrite {
     arrival: u64,
 }
 
+/// The waiting writes, with indexes by the write that they wait for and by age.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CausalBuffer {
     writes: SortedMap<Dot, BufferedWrite>,
@@ -52,12 +53,14 @@ impl CausalBuffer {
     /// Stores a write that depends on the missing write `cause`. Returns the number of older writes
     /// evicted to make room. Anti-entropy resends the evicted writes.
     pub fn insert(&mut self, write: Arc<Write>, cause: Dot) -> usize {
-        let (dot, arrival) = (write.dot.clone(), self.arrivals);
+        let dot = write.dot.clone();
+        let arrival = self.arrivals;
         self.arrivals += 1;
         self.bytes += write.size();
         self.by_cause.insert((cause.clone(), dot.clone()));
         self.by_arrival.insert(arrival, dot.clone());
         self.writes.insert(dot, BufferedWrite { write, cause, arrival });
+
         let mut dropped = 0;
         while (Bound::CausalBuffer.is_exceeded(self.writes.len(), MAX_BUFFERED_WRITES)
             || self.bytes > MAX_BUFFERED_BYTES)
@@ -71,9 +74,11 @@ impl CausalBuffer {
 
     /// Removes and returns the writes that wait for `after`, or for an earlier dot of that replica.
     pub fn take_ready(&mut self, after: &Dot) -> Vec<Arc<Write>> {
-        let none = |replica: Replica| Dot { replica, count: 0 };
-        let first = (none(after.replica.clone()), none("".into()));
-        let ready = self.by_cause.range(first..).take_while(|(cause, _)| cause <= after);
+        // No write has the count 0, so this pair sorts before all pairs whose cause is of that
+        // replica.
+        let before_first = |replica: Replica| Dot { replica, count: 0 };
+        let start = (before_first(after.replica.clone()), before_first("".into()));
+        let ready = self.by_cause.range(start..).take_while(|(cause, _)| cause <= after);
         let ready: Vec<Dot> = ready.map(|(_, dot)| dot.clone()).collect();
         ready.iter().filter_map(|dot| self.remove(dot)).collect()
     }

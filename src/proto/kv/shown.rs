@@ -1,7 +1,7 @@
 //! The writes that the programs at this peer may depend on (docs/design/order.md).
 //!
-//! A replica also has the writes of strangers, which no program here has read. Those are in no past, so no other
-//! program waits for them.
+//! A replica also has writes of other peers that no program here has read. Those are in no past, so
+//! no other program waits for them.
 
 use std::sync::Arc;
 
@@ -12,11 +12,13 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 use crate::proto::message::order::SHORT_PAST;
 
+/// The writes that this replica has confirmed or shown to its clients.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
     /// Dots that stand for the writes in all answers and watched changes so far.
     writes: VersionVector,
-    /// The last write that was confirmed to a client. Barriers and deletes of expired values have no client.
+    /// The last write that was confirmed to a client. Barriers and deletes of expired values have
+    /// no client.
     confirmed: Option<Dot>,
     /// The last write that was accepted from a client. It may still wait for the disk.
     accepted: Option<Dot>,
@@ -33,11 +35,13 @@ impl Shown {
         self.accepted.as_ref()
     }
 
-    /// Dots that stand for all confirmed and shown writes. The heads of the store take the place of many.
+    /// Dots that stand for all confirmed and shown writes. If they are many and the heads of the
+    /// store are fewer, the heads take their place.
     pub fn writes(&mut self, store: &StoreState) -> &VersionVector {
         if self.writes.len() > SHORT_PAST && store.cover().len() + 1 < self.writes.len() {
             self.writes = store.cover().clone();
-            // A head may never reach the disk, and the next holder of a lock then goes on without it.
+            // A head may never reach the disk, and the next holder of a lock then goes on without
+            // that head. So the last confirmed write stays named.
             if let Some(confirmed) = &self.confirmed {
                 self.writes.add(confirmed);
             }
@@ -57,7 +61,8 @@ impl Shown {
         }
     }
 
-    /// Notes an answer of the replica `me` that has to wait for the disk. A grant may end meanwhile.
+    /// Notes an answer of the replica `me` that has to wait for the disk. A grant may end
+    /// meanwhile.
     ///
     /// The own writes that a read has found are left out, because they may never reach the disk.
     pub fn add_waiting_answer(&mut self, reply: &Reply, me: &str) {
@@ -94,13 +99,17 @@ impl Shown {
     pub fn unwatch(&mut self, prefix: &str) {
         match self.watched.get_mut(prefix) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.watched.remove(prefix)),
+            _ => {
+                self.watched.remove(prefix);
+            }
         }
     }
 }
 
+/// The last write that was made for the request with this reply. None for a read or an error.
 fn last_write_of(reply: &Reply) -> Option<&Dot> {
-    reply.iter().flat_map(|done| &done.edited).rev().find_map(Edited::dot)
+    let done = reply.as_ref().ok()?;
+    done.edited.iter().rev().find_map(Edited::dot)
 }
 
 #[cfg(test)]

@@ -88,36 +88,48 @@ impl Table {
 
     /// Replaces the versions of a key. Without versions, the key is removed.
     pub fn set(&mut self, key: &Arc<str>, versions: impl Into<Arc<[Version]>>) {
-        self.set_shared(key, Some(versions.into()).filter(|versions| !versions.is_empty()));
+        let versions: Arc<[Version]> = versions.into();
+        self.set_shared(key, if versions.is_empty() { None } else { Some(versions) });
     }
 
+    /// Replaces the versions of a key, or removes the key if there are none. Keeps the indexes and
+    /// the totals in step.
     fn set_shared(&mut self, key: &Arc<str>, versions: Option<Arc<[Version]>>) {
         let before = match &versions {
             Some(versions) => self.versions.insert(key.clone(), versions.clone()),
             None => self.versions.remove(key),
         };
+
         if let Some(before) = before {
             let bytes = size_of(key, &before);
             self.bytes -= bytes;
             self.version_count -= before.len();
+            // A copy of the table still holds these versions, so their memory is not freed yet.
             if Arc::strong_count(&before) > 1 {
                 *self.replaced_while_shared += bytes as u64;
             }
-            before.iter().for_each(|version| self.unindex(version));
+            for version in before.iter() {
+                self.unindex(version);
+            }
         }
+
         if let Some(versions) = versions {
             self.bytes += size_of(key, &versions);
             self.version_count += versions.len();
-            versions.iter().for_each(|version| self.index(key, version));
+            for version in versions.iter() {
+                self.index(key, version);
+            }
         }
     }
 
+    /// Enters a new version into the indexes of live dots and of deadlines.
     fn index(&mut self, key: &Arc<str>, Version { dot, value, .. }: &Version) {
         let live = self.live.entry(dot.replica.clone()).or_default();
         if live.len() == 0 {
             self.live_writers.insert(fingerprint(&dot.replica), dot.replica.clone());
         }
         live.insert(dot.count, ());
+
         match value.deadline() {
             Some(deadline) => {
                 let deadlines = self.deadlines.entry(dot.replica.clone()).or_default();
@@ -127,11 +139,13 @@ impl Table {
         }
     }
 
+    /// Removes a version from the indexes of live dots and of deadlines.
     fn unindex(&mut self, Version { dot, value, .. }: &Version) {
         remove(&mut self.live, &dot.replica, &dot.count);
         if !self.live.contains_key(&dot.replica) {
             self.live_writers.remove(&fingerprint(&dot.replica));
         }
+
         match value.deadline() {
             Some(deadline) => remove(&mut self.deadlines, &dot.replica, &(deadline, dot.count)),
             None => self.undated -= usize::from(value.ttl().is_some()),
@@ -156,14 +170,30 @@ impl Table {
 
     /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
     pub fn is_any_live_between(&self, after: u64, before: &Dot) -> bool {
-        after + 1 < before.count
-            && self.live.get(&before.replica).is_some_and(|counts| {
-                let next = counts.at(counts.seek(|count| *count <= after));
-                next.is_some_and(|(count, ())| *count < before.count)
-            })
+        if after + 1 >= before.count {
+            return false;
+        }
+        let Some(counts) = self.live.get(&before.replica) else { return false };
+        let next = counts.at(counts.seek(|count| *count <= after));
+        next.is_some_and(|(count, ())| *count < before.count)
+    }
+
+    /// Frees one chunk of the versions or, once those are gone, of the deadlines. Returns the
+    /// number of freed entries, or None if no chunk is left. The table is inconsistent afterwards,
+    /// so this is only for garbage.
+    fn drop_chunk(&mut self) -> Option<usize> {
+        if let Some(freed) = self.versions.drop_chunk() {
+            return Some(freed);
+        }
+
+        let (replica, mut deadlines) = self.deadlines.pop_last()?;
+        let Some(freed) = deadlines.drop_chunk() else { return Some(0) };
+        self.deadlines.insert(replica, deadlines);
+        Some(freed)
     }
 }
 
+/// Removes an entry from an index by replica, and the replica with its last entry.
 fn remove<K: Clone + Ord, V: Clone>(
     index: &mut SortedMap<Replica, CowMap<K, V>>,
     replica: &Replica,
@@ -208,36 +238,35 @@ pub(super) struct Garbage {
 }
 
 impl Garbage {
-    /// Takes a table. If it has another owner, that one frees it.
+    /// Takes a table. If the table has another owner, that owner frees it.
     pub fn add_table(&mut self, table: Arc<Table>) {
         self.tables.extend(Arc::into_inner(table));
     }
 
     pub fn add_entries(&mut self, entries: VecDeque<SharedEntry>) {
-        self.entries.extend(Some(entries).filter(|entries| !entries.is_empty()));
+        if !entries.is_empty() {
+            self.entries.push(entries);
+        }
     }
 
     pub fn is_empty(&self) -> bool {
         self.tables.is_empty() && self.entries.is_empty()
     }
 
-    /// Frees as much as one step allows.
+    /// Frees as much as one step allows: first tables, a chunk at a time, and then the keys of
+    /// snapshots.
     pub fn step(&mut self) {
         let mut work = 0;
         while work < MAX_STEP
             && let Some(table) = self.tables.last_mut()
         {
-            let freed = table.versions.drop_chunk().or_else(|| {
-                let (replica, mut deadlines) = table.deadlines.pop_last()?;
-                let Some(freed) = deadlines.drop_chunk() else { return Some(0) };
-                table.deadlines.insert(replica, deadlines);
-                Some(freed)
-            });
+            let freed = table.drop_chunk();
             if freed.is_none() {
                 self.tables.pop();
             }
             work += 1 + CHANGE * freed.unwrap_or(0);
         }
+
         while work < MAX_STEP
             && let Some(entries) = self.entries.last_mut()
         {

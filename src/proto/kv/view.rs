@@ -41,11 +41,13 @@ impl View {
 
     /// Lists keys in order, one at a time.
     pub fn entries(&self, listing: &Listing) -> impl Iterator<Item = Entry> + use<> {
-        let (table, now, values) = (self.store.table.clone(), self.now, listing.values);
+        let table = self.store.table.clone();
+        let now = self.now;
+        let with_values = listing.values;
         let mut cursor = ListCursor::new(&table, listing);
         std::iter::from_fn(move || {
             let (key, versions) = cursor.next(&table)?;
-            Some((key.clone(), if values { exported(versions, now) } else { Vec::new() }))
+            Some((key.clone(), if with_values { exported(versions, now) } else { Vec::new() }))
         })
     }
 
@@ -53,14 +55,22 @@ impl View {
     /// listed key.
     pub fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {
         let Listing { prefix, after, limit, values } = listing;
-        if *values && prefix.is_empty() && after.is_none() && limit.is_none() {
+        let is_whole_store = prefix.is_empty() && after.is_none() && limit.is_none();
+        if *values && is_whole_store {
             return self.seen_with_all(before);
         }
-        let mut cursor = ListCursor::new(&self.store.table, listing);
-        let listed = std::iter::from_fn(|| cursor.next(&self.store.table)).take_while(|_| *values);
-        let listed: Vec<_> = listed.map(|(_, versions)| versions).collect();
-        let prefix = listing.whole_prefix(listed.len());
-        self.store.seen_with_listed(prefix, listed.into_iter().flatten(), before)
+
+        // A list without values shows the client no version.
+        let mut shown = Vec::new();
+        if *values {
+            let mut cursor = ListCursor::new(&self.store.table, listing);
+            while let Some((_, versions)) = cursor.next(&self.store.table) {
+                shown.push(versions);
+            }
+        }
+
+        let prefix = listing.whole_prefix(shown.len());
+        self.store.seen_with_listed(prefix, shown.into_iter().flatten(), before)
     }
 
     /// The metadata of a client that was shown only this key.
@@ -74,7 +84,8 @@ impl View {
         self.store.seen_with_all(before)
     }
 
-    /// Lets a few later writes stand for all of this view: the floor of a client that has listed keys since.
+    /// Lets a few later writes stand for all writes of this view, in place of its heads. `later` is
+    /// the metadata of a client that has listed keys since the view was taken.
     pub fn covered_by(mut self, later: &Seen) -> Self {
         Arc::make_mut(&mut self.store).heads = later.bound();
         self
