@@ -17,6 +17,14 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 
+/// An entry of the context, with the address and the incarnation that its name contains.
+struct Run<'a> {
+    addr: SocketAddr,
+    incarnation: u64,
+    replica: &'a Replica,
+    count: u64,
+}
+
 impl StoreState {
     /// This replica's context, including its own entries even if clock compaction has removed them.
     /// A neighbour replies with its count for a removed entry only if the received context lists
@@ -32,38 +40,48 @@ impl StoreState {
     /// Incarnations of replicas that seem to have ended, each with its write count. An incarnation
     /// qualifies if its address has a later incarnation, or no longer belongs to a member.
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
-        let usual = self.context.iter().filter_map(|(replica, count)| {
-            replica_name::run_of(replica)
-                .map(|(addr, incarnation)| (addr, incarnation, replica, count))
-        });
-        let usual: Vec<(SocketAddr, u64, &Replica, u64)> = usual.collect();
+        // Names of another form, such as those of seals, belong to no incarnation.
+        let mut runs = Vec::new();
         let mut newest: SortedMap<SocketAddr, u64> = SortedMap::new();
-        for &(addr, incarnation, ..) in &usual {
-            newest.entry(addr).and_modify(|of| *of = incarnation.max(*of)).or_insert(incarnation);
+        for (replica, count) in self.context.iter() {
+            let Some((addr, incarnation)) = replica_name::run_of(replica) else { continue };
+            runs.push(Run { addr, incarnation, replica, count });
+            let latest = newest.entry(addr).or_insert(incarnation);
+            *latest = incarnation.max(*latest);
         }
+
         let own = replica_name::run_of(&self.me);
-        let is_over = |addr: SocketAddr, incarnation: u64| {
-            Some((addr, incarnation)) != own
-                && (newest.get(&addr) != Some(&incarnation) || !is_member(addr))
-        };
-        let over = usual.iter().filter(|(addr, incarnation, ..)| is_over(*addr, *incarnation));
-        over.map(|(_, _, replica, count)| ((*replica).clone(), *count)).collect()
+        let mut ended = VersionVector::new();
+        for Run { addr, incarnation, replica, count } in runs {
+            let is_own = own == Some((addr, incarnation));
+            let has_successor = newest.get(&addr) != Some(&incarnation);
+            if !is_own && (has_successor || !is_member(addr)) {
+                ended.raise(replica, count);
+            }
+        }
+        ended
     }
 
     /// Makes a seal, the write that replaces the entries `last` in version vectors. None if the
     /// context has no room for the seal, or no entry of `last` is current.
     pub fn seal(&mut self, now: Time, last: &VersionVector) -> Option<Arc<Write>> {
         let replica = seal::seal_name(&self.me);
-        let room = self.context.has_room_for(&replica);
-        let last = last.iter().filter(|(replica, count)| self.context.get(replica) == *count);
+        let has_room = self.context.has_room_for(&replica);
+
+        // An entry of `last` is current if the context still has exactly that count.
+        let current = last.iter().filter(|(replica, count)| self.context.get(replica) == *count);
         let mut replaces: Vec<Dot> =
-            last.map(|(replica, count)| Dot { replica: replica.clone(), count }).collect();
+            current.map(|(replica, count)| Dot { replica: replica.clone(), count }).collect();
         replaces.truncate(Bound::Sealed.applied_to(replaces.len(), MAX_ENDED));
-        if !room || replaces.is_empty() {
+        if !has_room || replaces.is_empty() {
             return None;
         }
+
+        // The past of a seal has only the seals of other replicas. The new seal then covers all
+        // that those cover.
         let mut past = self.context.without(&replica);
         past.retain(|name, _| replica_name::is_seal_name(name));
+
         let own = self.count(&replica);
         self.step_lamport();
         let write = Arc::new(Write {
@@ -80,9 +98,11 @@ impl StoreState {
         Some(write)
     }
 
+    /// Stores a seal, and removes the entries that it covers from the context.
     pub(super) fn apply_seal(&mut self, write: &Write) {
         self.seals.insert(write);
         self.seals.compact(&mut self.context);
+
         // If a sealed incarnation made deletes, the seal takes over its entry in `deletes`.
         if write.replaces.iter().any(|last| self.deletes.get(&last.replica) > 0) {
             self.deletes.add(&write.dot);
@@ -91,8 +111,8 @@ impl StoreState {
     }
 }
 
-/// A number from 0 to 1 that differs between replicas, for work that one of them should do first. Small ones are
-/// rare, so that one replica is well ahead even among a thousand.
+/// A number from 0 to 1 that differs between replicas, for work that one of them should do first.
+/// Small ones are rare, so that one replica is well ahead even among a thousand.
 pub(super) fn spread_of(names: impl Hash) -> f64 {
     let mut hasher = DefaultHasher::new();
     names.hash(&mut hasher);

@@ -5,10 +5,13 @@
 //!   that arrive before their causal past wait in `causal_buffer`.
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
 //!   their requests and answers, and `condition` their conditions on versions.
-//! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has the JSON of that.
-//! - `heads` lets few dots stand for a whole context in the past of a write, and `summary` with `anchors` in what a client has
-//!   seen. `clock_compaction` removes ended runs from the context, with the seals in `seal`.
-//! - `shown` has the writes that the next holder of a name needs, and `write_off` gives up those that are lost.
+//! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has
+//!   the JSON of that.
+//! - `heads` lets few dots stand for a whole context in the past of a write, and `summary` with
+//!   `anchors` in what a client has seen. `clock_compaction` removes ended runs from the context,
+//!   with the seals in `seal`.
+//! - `shown` has the writes that the next holder of a lock needs, and `write_off` gives up those
+//!   that are lost.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a

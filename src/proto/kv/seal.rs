@@ -51,9 +51,19 @@ struct SealRecord {
     not_covered: Vec<u32>,
 }
 
+/// An incarnation that a seal has ended. Its address is the key in `Seals::ended`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct EndedIncarnation {
     incarnation: u64,
+    /// Number of its writes that the seal covers.
+    count: u64,
+    /// Index of that seal.
+    seal: u32,
+}
+
+/// The first `count` writes of some replica, which the seal with the index `seal` covers.
+#[derive(Clone, Copy)]
+struct SealedCount {
     count: u64,
     seal: u32,
 }
@@ -61,7 +71,9 @@ struct EndedIncarnation {
 /// The seals that a replica has seen.
 #[derive(Clone, Debug, Default)]
 pub struct Seals {
+    /// The seals in the order of their arrival. The *index* of a seal is its position here.
     records: Vec<SealRecord>,
+    /// For each name `NAME!`, the indexes of the seals that were made under it, in order.
     by_sealer: SortedMap<Replica, Vec<u32>>,
     /// The ended incarnations of each address, in ascending order. This map never shrinks. To save
     /// memory, it holds incarnation numbers instead of full replica names.
@@ -72,6 +84,8 @@ pub struct Seals {
 pub(super) struct ClockView<'a> {
     seals: &'a Seals,
     clock: &'a VersionVector,
+    /// The indexes of the newest seals in `clock`, one for each sealer. They are looked up at their
+    /// first use.
     newest_seals: OnceCell<Vec<u32>>,
 }
 
@@ -101,32 +115,40 @@ impl ClockView<'_> {
     /// Number of writes of a replica that were seen.
     pub fn count(&self, replica: &str) -> u64 {
         let implied =
-            self.seals.counts_of(replica).filter(|(_, seal)| self.covers_seal(*seal, None));
-        implied.map(|(count, _)| count).fold(self.clock.get(replica), u64::max)
+            self.seals.counts_of(replica).filter(|sealed| self.covers_seal(sealed.seal, None));
+        implied.map(|sealed| sealed.count).fold(self.clock.get(replica), u64::max)
     }
 
+    /// Whether a seal in the version vector covers the first `count` writes of a replica.
     fn is_implied(&self, replica: &str, count: u64) -> bool {
-        !self.seals.records.is_empty()
-            && self
-                .seals
-                .counts_of(replica)
-                .any(|(of, seal)| of >= count && self.covers_seal(seal, None))
+        !self.seals.records.is_empty() && self.is_sealed(replica, count, None)
     }
 
     /// Whether this entry is redundant, because a seal in the version vector covers its writes.
     fn is_redundant(&self, replica: &str, count: u64) -> bool {
-        let itself = self.seals.by_sealer.get(replica).and_then(|of| of.get(index_of(count)?));
-        self.seals
-            .counts_of(replica)
-            .any(|(of, seal)| of >= count && self.covers_seal(seal, itself.copied()))
+        // The entry may name a seal. Each seal covers itself, which must not make its own entry
+        // redundant.
+        let itself =
+            self.seals.by_sealer.get(replica).and_then(|seals| seals.get(index_of(count)?));
+        self.is_sealed(replica, count, itself.copied())
     }
 
-    fn covers_seal(&self, seal: u32, but: Option<u32>) -> bool {
-        let tops = self.newest_seals.get_or_init(|| self.seals.newest_in(self.clock));
-        tops.iter().any(|top| Some(*top) != but && self.seals.covers(*top, seal))
+    /// Whether a seal in the version vector, other than `except`, covers the first `count` writes
+    /// of a replica.
+    fn is_sealed(&self, replica: &str, count: u64, except: Option<u32>) -> bool {
+        let mut counts = self.seals.counts_of(replica);
+        counts.any(|sealed| sealed.count >= count && self.covers_seal(sealed.seal, except))
+    }
+
+    /// Whether one of the newest seals in the version vector, other than `except`, covers the seal
+    /// with this index.
+    fn covers_seal(&self, seal: u32, except: Option<u32>) -> bool {
+        let newest = self.newest_seals.get_or_init(|| self.seals.newest_in(self.clock));
+        newest.iter().any(|newest| Some(*newest) != except && self.seals.covers(*newest, seal))
     }
 }
 
+/// The position of a seal among those of its sealer. Counts begin at 1.
 fn index_of(count: u64) -> Option<usize> {
     usize::try_from(count.checked_sub(1)?).ok()
 }
@@ -159,30 +181,39 @@ impl Seals {
         if self.records.is_empty() {
             return 0;
         }
-        self.counts_of(replica).map(|(count, _)| count).max().unwrap_or(0)
+        self.counts_of(replica).map(|sealed| sealed.count).max().unwrap_or(0)
     }
 
-    /// Yields `(write count, seal index)` for each seal that ends `replica` or was made under that
-    /// name.
-    fn counts_of(&self, replica: &str) -> impl Iterator<Item = (u64, u32)> + '_ {
-        let seals = self.by_sealer.get(replica).into_iter().flatten();
-        let itself = seals.zip(1_u64..).map(|(seal, count)| (count, *seal));
-        let incarnation =
+    /// Yields a count of writes for each seal that was made under the name `replica`, or that ends
+    /// that replica.
+    fn counts_of(&self, replica: &str) -> impl Iterator<Item = SealedCount> + '_ {
+        let made = self.by_sealer.get(replica).into_iter().flatten();
+        let made = made.zip(1_u64..).map(|(&seal, count)| SealedCount { count, seal });
+        let ending = self
+            .endings_of(replica)
+            .map(|ended| SealedCount { count: ended.count, seal: ended.seal });
+        made.chain(ending)
+    }
+
+    /// The entries of `ended` for this replica. Several seals may have ended it.
+    fn endings_of(&self, replica: &str) -> impl Iterator<Item = &EndedIncarnation> + '_ {
+        let run =
             if replica_name::is_seal_name(replica) { None } else { replica_name::parse(replica) };
-        let ended =
-            incarnation.and_then(|(addr, incarnation)| Some((self.ended.get(&addr)?, incarnation)));
-        let ended = ended.into_iter().flat_map(|(of, incarnation)| {
-            let from = of.partition_point(|ended| ended.incarnation < incarnation);
-            of[from..].iter().take_while(move |ended| ended.incarnation == incarnation)
-        });
-        itself.chain(ended.map(|ended| (ended.count, ended.seal)))
+        let found = run.and_then(|(addr, incarnation)| Some((self.ended.get(&addr)?, incarnation)));
+        found.into_iter().flat_map(|(at_address, incarnation)| {
+            let first = at_address.partition_point(|ended| ended.incarnation < incarnation);
+            at_address[first..].iter().take_while(move |ended| ended.incarnation == incarnation)
+        })
     }
 
+    /// Whether the seal with the index `one` is the seal `other`, or has it in its causal past.
     fn covers(&self, one: u32, other: u32) -> bool {
-        let kept = self.records.get(one as usize);
-        one == other
-            || other < one
-                && kept.is_some_and(|kept| kept.not_covered.binary_search(&other).is_err())
+        // A seal is stored after all seals of its past.
+        if other >= one {
+            return other == one;
+        }
+        let record = self.records.get(one as usize);
+        record.is_some_and(|record| record.not_covered.binary_search(&other).is_err())
     }
 
     /// For each `NAME!` entry of `clock`, the index of the newest stored seal that the entry
@@ -190,9 +221,9 @@ impl Seals {
     fn newest_in(&self, clock: &VersionVector) -> Vec<u32> {
         let sealers = clock.iter().filter(|(name, _)| replica_name::is_seal_name(name));
         let newest = sealers.filter_map(|(name, count)| {
-            let of = self.by_sealer.get(name)?;
-            let known = of.len().min(usize::try_from(count).unwrap_or(usize::MAX));
-            of.get(known.checked_sub(1)?).copied()
+            let stored = self.by_sealer.get(name)?;
+            let included = stored.len().min(usize::try_from(count).unwrap_or(usize::MAX));
+            stored.get(included.checked_sub(1)?).copied()
         });
         newest.collect()
     }
@@ -202,13 +233,16 @@ impl Seals {
     /// would block all later seals.
     fn newest_before(&self, write: &Write) -> Option<Vec<u32>> {
         let Write { dot, past, .. } = write;
-        let of = self.by_sealer.get(&dot.replica).map_or(&[][..], Vec::as_slice);
-        if of.len() as u64 + 1 != dot.count || !self.has_all_of(&past.clock) {
+        let of_sealer = self.by_sealer.get(&dot.replica).map_or(&[][..], Vec::as_slice);
+        let is_next_of_sealer = of_sealer.len() as u64 + 1 == dot.count;
+        if !is_next_of_sealer || !self.has_all_of(&past.clock) {
             return None;
         }
-        let mut tops = self.newest_in(&past.clock);
-        tops.extend(of.last());
-        Some(tops)
+
+        // The past of a write leaves out its own replica, so the sealer's previous seal is added.
+        let mut causes = self.newest_in(&past.clock);
+        causes.extend(of_sealer.last());
+        Some(causes)
     }
 
     /// Whether this replica has all seals that a new one depends on.
@@ -220,43 +254,59 @@ impl Seals {
     pub(super) fn has_all_of(&self, clock: &VersionVector) -> bool {
         let mut sealers = clock.iter().filter(|(name, _)| replica_name::is_seal_name(name));
         sealers.all(|(name, count)| {
-            self.by_sealer.get(name).is_some_and(|of| of.len() as u64 >= count)
+            self.by_sealer.get(name).is_some_and(|stored| stored.len() as u64 >= count)
         })
     }
 
     /// Adds the seal `write`. Returns false if `write` depends on a seal that this replica lacks.
     pub(super) fn insert(&mut self, write: &Write) -> bool {
         let Write { dot, past, lamport, at, replaces, .. } = write;
-        let Ok(number) = u32::try_from(self.records.len()) else { return false };
-        let Some(tops) = self.newest_before(write) else { return false };
-        let is_beside = |other: &u32| !tops.iter().any(|top| self.covers(*top, *other));
-        // The newest of them covers all earlier seals but a few.
-        let newest =
-            tops.iter().max().and_then(|top| Some((top + 1, self.records.get(*top as usize)?)));
-        let (later, earlier) =
-            newest.map_or((0, &[][..]), |(later, top)| (later, &top.not_covered));
-        let beside = earlier.iter().copied().chain(later..number).filter(is_beside).collect();
-        let depths = tops.iter().filter_map(|top| Some(self.records.get(*top as usize)?.depth));
+        let Ok(index) = u32::try_from(self.records.len()) else { return false };
+        let Some(causes) = self.newest_before(write) else { return false };
+
+        let not_covered = self.not_covered_by(&causes, index);
+        let depths =
+            causes.iter().filter_map(|cause| Some(self.records.get(*cause as usize)?.depth));
         let depth = depths.max().map_or(0, |deepest| deepest.saturating_add(1));
-        let (dot, past) = (dot.clone(), past.clock.clone());
-        self.by_sealer.entry(dot.replica.clone()).or_default().push(number);
+        self.by_sealer.entry(dot.replica.clone()).or_default().push(index);
         self.records.push(SealRecord {
-            dot,
-            past,
+            dot: dot.clone(),
+            past: past.clock.clone(),
             lamport: *lamport,
             at: *at,
             ended_lives: replaces.len(),
             depth,
-            not_covered: beside,
+            not_covered,
         });
+
+        // A seal lists the last write of each incarnation that it ends. The list of each address
+        // stays sorted.
         for last in replaces {
             if let Some((addr, incarnation)) = replica_name::parse(&last.replica) {
-                let of = self.ended.entry(addr).or_default();
-                let ended = EndedIncarnation { incarnation, count: last.count, seal: number };
-                of.insert(of.partition_point(|other| *other < ended), ended);
+                let at_address = self.ended.entry(addr).or_default();
+                let ended = EndedIncarnation { incarnation, count: last.count, seal: index };
+                at_address.insert(at_address.partition_point(|other| *other < ended), ended);
             }
         }
         true
+    }
+
+    /// The indexes below `end` of the seals that none of the seals `causes` covers, in ascending
+    /// order.
+    fn not_covered_by(&self, causes: &[u32], end: u32) -> Vec<u32> {
+        // The newest cause covers all earlier seals but a few. So only those few and the later
+        // seals have to be tested.
+        let mut earlier: &[u32] = &[];
+        let mut first_later = 0;
+        if let Some(&newest) = causes.iter().max()
+            && let Some(record) = self.records.get(newest as usize)
+        {
+            earlier = &record.not_covered;
+            first_later = newest + 1;
+        }
+
+        let candidates = earlier.iter().copied().chain(first_later..end);
+        candidates.filter(|seal| !causes.iter().any(|cause| self.covers(*cause, *seal))).collect()
     }
 
     /// Indexes of the seals that `clock` has not seen, in dependency order. The order is the same
@@ -266,32 +316,38 @@ impl Seals {
         let lacking =
             self.records.iter().zip(0_u32..).filter(|(_, seal)| !view.covers_seal(*seal, None));
         let mut lacking: Vec<(&SealRecord, u32)> = lacking.collect();
-        sort_by_key(&mut lacking, |&(kept, _)| (kept.depth, &kept.dot));
+        sort_by_key(&mut lacking, |&(record, _)| (record.depth, &record.dot));
         lacking.into_iter().map(|(_, seal)| seal).collect()
     }
 
     /// Approximate bytes of the incarnations that a seal ends.
     pub(super) fn size(&self, seal: u32) -> usize {
-        self.records.get(seal as usize).map_or(0, |kept| kept.ended_lives * ENDED_BYTES)
+        self.records.get(seal as usize).map_or(0, |record| record.ended_lives * ENDED_BYTES)
     }
 
-    /// Rebuilds the original writes for these seal indexes, in the given order.
+    /// Rebuilds the original writes for these seal indexes, in the given order. To save memory,
+    /// seals are not kept as writes.
     pub(super) fn writes(&self, seals: &[u32]) -> Vec<Arc<Write>> {
         let mut ends: SortedMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
         if ends.is_empty() {
             return Vec::new();
         }
-        for (addr, of) in &self.ended {
-            for EndedIncarnation { incarnation, count, seal } in of {
+
+        // The ended incarnations are stored by address, so one pass collects them for all requested
+        // seals.
+        for (addr, at_address) in &self.ended {
+            for EndedIncarnation { incarnation, count, seal } in at_address {
                 if let Some(replaces) = ends.get_mut(seal) {
                     let replica = replica_name::format_name(*addr, *incarnation).into();
                     replaces.push(Dot { replica, count: *count });
                 }
             }
         }
+
         let writes = seals.iter().filter_map(|seal| {
             let SealRecord { dot, past, lamport, at, .. } = self.records.get(*seal as usize)?;
             let mut replaces = ends.remove(seal)?;
+            // Other replicas accept a seal only if its list is in the order of the names.
             sort(&mut replaces);
             Some(Arc::new(Write {
                 own: dot.count.saturating_sub(1),
@@ -312,11 +368,13 @@ impl Seals {
         if self.records.is_empty() {
             return;
         }
+
+        // The view borrows `clock`, so all entries are judged before the first one is removed.
         let view = self.view(clock);
-        let spare: Vec<bool> =
+        let redundant: Vec<bool> =
             view.clock.iter().map(|(replica, count)| view.is_redundant(replica, count)).collect();
-        let mut spare = spare.into_iter();
-        clock.retain(|_, _| !spare.next().unwrap_or(false));
+        let mut redundant = redundant.into_iter();
+        clock.retain(|_, _| !redundant.next().unwrap_or(false));
     }
 
     /// Removes from a client's metadata the writes that are covered by a seal in that metadata.
@@ -324,8 +382,10 @@ impl Seals {
         if self.records.is_empty() {
             return;
         }
+
         self.compact(&mut seen.clock);
         self.compact(&mut seen.floor);
+
         let view = self.view(&seen.clock);
         seen.floor.retain(|replica, count| !view.has(replica, count));
         seen.extra.retain(|single| !view.contains(single));

@@ -1,11 +1,14 @@
-//! A *write-off* gives up the lost writes of all names at once, as after a restore (docs/design/order.md).
+//! A *write-off* gives up the lost writes of all locks at once, as after a restore
+//! (docs/design/order.md).
 //!
-//! The seeds remember which writes the next holder of each name needs, for up to a hundred thousand names. After a
-//! restore no member has many of those writes. So the restored store gets a write without an effect, and each later
-//! release names it. A past that does not name it is from before the restore.
+//! The seeds remember which writes the next holder of each lock needs, for up to a hundred thousand
+//! locks. After a restore no member has many of those writes. So the restored store gets a write
+//! without an effect, and each later release of a lock names it. A past that does not name it is
+//! from before the restore.
 //!
-//! Like an anchor, a write-off has a replica's name of its own. That has the usual form, so every release stores it. Its
-//! address is one that no peer can have, and its time orders several write-offs.
+//! Like an anchor, a write-off has a replica's name of its own. That name has the usual form, so
+//! every release of this program stores it. Its address is one that no peer can have, and its time
+//! orders several write-offs.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +21,8 @@ use crate::proto::base::version_vector::Dot;
 
 /// The address in the name of each write-off.
 pub(crate) const NO_WRITER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-/// The start of such a name. It comes before those of all peers, so a search of the context ends at once.
+/// The start of such a name. It comes before those of all peers, so a search of the context ends at
+/// once.
 const PREFIX: &str = "0.0.0.0:0@";
 
 impl StoreState {
@@ -27,19 +31,27 @@ impl StoreState {
         Some(Dot { replica: format_name(NO_WRITER, self.time_of_write_off()?).into(), count: 1 })
     }
 
+    /// The time in the name of the latest write-off. A seal may have removed that name from the
+    /// context.
     fn time_of_write_off(&self) -> Option<u64> {
         let names = self.context.iter().map(|(name, _)| &**name).skip_while(|name| *name < PREFIX);
         let names = names.take_while(|name| name.starts_with(PREFIX));
-        let times = names.filter_map(|name| Some(parse(name)?.1));
+        let times = names.filter_map(parse).map(|(_, time)| time);
         times.chain(self.seals.last_ended_at(NO_WRITER)).max()
     }
 
-    /// Makes a write-off that comes after all writes of this replica. None if the context has no room for it.
+    /// Makes a write-off that comes after all writes of this replica. None if the context has no
+    /// room for it.
     pub(super) fn make_write_off(&mut self, now: Time) -> Option<Arc<Write>> {
+        // The new write-off has to be the latest one, even if the clock has gone back.
         let after_last = self.time_of_write_off().map_or(0, |time| time.saturating_add(1));
         let name: Replica = format_name(NO_WRITER, now.millis().max(after_last)).into();
+        if !self.context.has_room_to_begin(&name) {
+            return None;
+        }
+
         let floor = self.heads.without(&name);
-        self.context.has_room_to_begin(&name).then(|| self.write_keyless(now, name, floor))
+        Some(self.write_keyless(now, name, floor))
     }
 }
 
