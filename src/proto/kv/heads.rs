@@ -1,14 +1,15 @@
 //! Few dots that stand for many writes (docs/design/store.md).
 //!
-//! A replica applies a write only after the writes that it depends on. So to have a write is to have its whole
-//! past. The *heads* of a replica are its writes on which no other one depends, and they stand for its context.
-//! A *barrier* is a write without an effect that depends on all heads, and so takes their place. Anchors are barriers
-//! too, and the oldest members make them now and then (`replica::upkeep`). Other replicas make a barrier only when a client needs one.
+//! A replica applies a write only after the writes that it depends on. So to have a write is to
+//! have its whole past. The *heads* of a replica are its writes on which no other one depends, and
+//! they stand for its context. A *barrier* is a write without an effect that depends on all heads,
+//! and so takes their place. Anchors are barriers too, and the oldest members make them now and
+//! then (`replica::upkeep`). Other replicas make a barrier only when a client needs one.
 
 use std::sync::Arc;
 
 use super::metadata::Bounds;
-use super::store::{RESERVED_KEY, StoreState};
+use super::store::{NeighbourHeads, RESERVED_KEY, StoreState};
 use super::write::Write;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
@@ -22,7 +23,8 @@ impl StoreState {
         Bound::Writers.note(self.context.len() > self.bounds.entries)
     }
 
-    /// Writes that stand for the whole context.
+    /// Writes that stand for the whole context: the context itself if it is short, and otherwise
+    /// its heads.
     pub(crate) fn cover(&self) -> &VersionVector {
         if self.is_large() || !self.bounds.fits_floor(&self.context) {
             &self.heads
@@ -31,54 +33,80 @@ impl StoreState {
         }
     }
 
-    /// Updates the heads, and the cover of the deletes, after a write was applied.
+    /// Updates the heads, and the writes that stand for the deletes, after a write was applied.
     pub(super) fn advance_heads(&mut self, write: &Write) {
+        // The writes on which the new one depends are heads no longer.
         let Seen { clock, extra, floor } = &write.past;
         let singles = extra.iter().chain(&write.replaces).map(|dot| (&dot.replica, dot.count));
         for (replica, count) in clock.iter().chain(floor.iter()).chain(singles) {
             self.heads.remove_up_to(replica, count);
         }
+
         self.heads.add(&write.dot);
         self.shorten_covers();
     }
 
-    /// Notes the heads of a neighbour's context. After a start or a snapshot, this replica does not know its own.
+    /// Notes the heads of a neighbour's context. After a start or a snapshot, this replica does not
+    /// know its own.
     pub(super) fn learn_heads(&mut self, context: VersionVector, heads: VersionVector) {
-        self.learnt = Some((context, heads));
+        self.neighbour_heads = Some(NeighbourHeads { context, heads });
         self.shorten_covers();
     }
 
-    /// Uses a neighbour's heads once this replica has them, and lets few heads stand for many deletes.
+    /// Shortens `heads` and `deletes`, which each stand for many writes, if fewer entries can stand
+    /// for those writes.
     pub(super) fn shorten_covers(&mut self) {
-        if self.learnt.as_ref().is_some_and(|(_, heads)| self.covers(heads))
-            && let Some((context, mut heads)) = self.learnt.take()
-        {
-            let covered = self.seals.view(&context);
-            let beyond =
-                self.heads.iter().filter(|(replica, count)| covered.count(replica) < *count);
-            beyond.for_each(|(replica, count)| heads.raise(replica, count));
-            if heads.len() < self.heads.len() {
-                self.heads = heads;
-            }
-        }
+        self.use_neighbour_heads();
+
+        // The summary stands for the whole context too.
         if self.unanchored.len() < self.heads.len() {
             self.heads = self.unanchored.clone();
         }
+
+        // The heads stand for all writes, and so for all deletes. Tests plant a flaw here, which
+        // their checks have to find.
         let Bounds { entries, flaw, .. } = self.bounds;
         if self.deletes.len() > entries && self.heads.len() <= entries {
-            let is_right = flaw != StoreFlaw::ForgetsDeletes;
-            self.deletes = if is_right { self.heads.clone() } else { VersionVector::new() };
+            let is_flawed = flaw == StoreFlaw::ForgetsDeletes;
+            self.deletes = if is_flawed { VersionVector::new() } else { self.heads.clone() };
         }
     }
 
-    /// Makes a barrier.
+    /// Takes over the heads that a neighbour has reported, once this replica has those writes, and
+    /// if that gives fewer heads.
+    fn use_neighbour_heads(&mut self) {
+        let have_arrived =
+            self.neighbour_heads.as_ref().is_some_and(|reported| self.covers(&reported.heads));
+        if !have_arrived {
+            return;
+        }
+        let Some(NeighbourHeads { context, mut heads }) = self.neighbour_heads.take() else {
+            return;
+        };
+
+        // The neighbour's heads stand only for its context. Heads of this replica beyond that
+        // context stay.
+        let covered = self.seals.view(&context);
+        for (replica, count) in self.heads.iter() {
+            if covered.count(replica) < count {
+                heads.raise(replica, count);
+            }
+        }
+
+        if heads.len() < self.heads.len() {
+            self.heads = heads;
+        }
+    }
+
+    /// Makes a barrier: a write without an effect that depends on all heads, and so becomes the
+    /// only head.
     #[doc(hidden)]
     pub fn barrier(&mut self, now: Time) -> Arc<Write> {
         self.write_keyless(now, self.me.clone(), self.heads.without(&self.me))
     }
 
-    /// Makes the next write of `replica`, which depends on `floor` and has no effect. To release 0.1.1 it is a
-    /// delete that replaces nothing.
+    /// Makes the next write of `replica`, which depends on `floor` and has no effect. To release
+    /// 0.1.1 it is a delete that replaces nothing.
     pub(super) fn write_keyless(
         &mut self,
         now: Time,
@@ -99,14 +127,16 @@ impl StoreState {
         write
     }
 
-    /// Makes a barrier if a client's metadata needs one to fit a header, and puts it in place of the floor.
+    /// Puts the heads in place of the floor of a client's metadata, if that metadata does not fit a
+    /// header. If the heads are too many as well, first makes a barrier, and returns it.
     #[doc(hidden)]
     pub fn barrier_for(&mut self, now: Time, seen: &mut Seen) -> Option<Arc<Write>> {
         if self.bounds.fits(seen) {
             return None;
         }
+
         let needs_barrier = !self.bounds.fits_floor(&self.heads) && self.has_room_to_write();
-        let barrier = needs_barrier.then(|| self.barrier(now));
+        let barrier = if needs_barrier { Some(self.barrier(now)) } else { None };
         seen.floor = self.heads.clone();
         barrier
     }

@@ -36,8 +36,9 @@ pub const RESERVED_KEY: &str = "sync";
 const MAX_LOG_WRITES: usize = 16_384;
 /// Maximum bytes of the writes that are kept for replicas that lack them.
 const MAX_LOG_BYTES: usize = 16 << 20;
-/// Microseconds by which the Lamport time may be ahead of this replica's clock. A later one comes from a wrong clock
-/// or a forged write. If it were followed, the time of later writes would no longer order them.
+/// Microseconds by which the Lamport time may be ahead of this replica's clock. A later one comes
+/// from a wrong clock or a forged write. If it were followed, the time of later writes would no
+/// longer order them.
 const MAX_LAMPORT_AHEAD: u64 = 10_000_000;
 /// Up to this many missing writes are sent from the log, even if a snapshot would be smaller.
 const MIN_SNAPSHOT_WRITES: usize = 512;
@@ -84,6 +85,37 @@ struct WriteLog {
     starts_after: VersionVector,
 }
 
+impl WriteLog {
+    /// An empty log of a replica that has this context.
+    fn starting_after(context: &VersionVector) -> Self {
+        Self { writes: VecDeque::new(), size: 0, starts_after: context.clone() }
+    }
+
+    /// Adds a write that was applied, and drops the oldest writes beyond the limits.
+    fn push(&mut self, write: &Arc<Write>, seals: &Seals) {
+        self.size += write.size();
+        self.writes.push_back(write.clone());
+
+        while (Bound::WriteLog.is_exceeded(self.writes.len(), MAX_LOG_WRITES)
+            || self.size > MAX_LOG_BYTES)
+            && let Some(oldest) = self.writes.pop_front()
+        {
+            self.size -= oldest.size();
+            self.starts_after.add(&oldest.dot);
+            if oldest.is_seal() {
+                seals.compact(&mut self.starts_after);
+            }
+        }
+    }
+}
+
+/// The heads that a neighbour has reported, and the context for which they stand.
+#[derive(Clone, Debug)]
+pub(super) struct NeighbourHeads {
+    pub context: VersionVector,
+    pub heads: VersionVector,
+}
+
 /// The state of one replica.
 #[derive(Clone, Debug)]
 pub struct StoreState {
@@ -99,11 +131,11 @@ pub struct StoreState {
     /// disk. After a start or a snapshot, deletes cannot be distinguished from other writes, so it
     /// then covers all writes that were seen.
     pub(super) deletes: VersionVector,
-    /// The writes on which no other one is known to depend (`heads`). After a start or a snapshot, these are
-    /// the last ones of all replicas.
+    /// The writes on which no other one is known to depend (`heads`). After a start or a snapshot,
+    /// these are the last ones of all replicas.
     pub(super) heads: VersionVector,
-    /// The context of a neighbour and its heads, until this replica has those.
-    pub(super) learnt: Option<(VersionVector, VersionVector)>,
+    /// The last report of a neighbour's heads, until this replica has those writes.
+    pub(super) neighbour_heads: Option<NeighbourHeads>,
     pub(super) anchors: Arc<Anchors>,
     /// The entries of the context that no anchor names, with those of the anchors (`anchors`).
     pub(super) unanchored: VersionVector,
@@ -125,31 +157,38 @@ impl StoreState {
         seals: impl IntoIterator<Item = Arc<Write>>,
         versions: impl IntoIterator<Item = (Arc<str>, Vec<Version>)>,
     ) -> Self {
-        let mut kept = Seals::default();
-        seals.into_iter().for_each(|seal| _ = kept.insert(&seal));
-        kept.compact(&mut context);
+        let mut recovered_seals = Seals::default();
+        for seal in seals {
+            recovered_seals.insert(&seal);
+        }
+        recovered_seals.compact(&mut context);
+
         let mut table = Table::default();
         for (key, mut versions) in versions {
             for version in &mut versions {
                 version.intern(&context);
+                // An earlier release may have stored a value that other replicas refuse.
                 version.value.make_readable();
             }
             sort_versions(&mut versions);
             table.set(&key, versions);
         }
+
+        // The disk does not record which writes are deletes, heads or named by anchors. So the
+        // whole context stands for each of these.
         Self {
             me,
             lamport,
-            log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: context.clone() },
+            log: WriteLog::starting_after(&context),
             deletes: context.clone(),
             heads: context.clone(),
-            learnt: None,
+            neighbour_heads: None,
             anchors: Arc::default(),
             unanchored: context.clone(),
             form: Form::Anchored,
             bounds: Bounds::default(),
             context,
-            seals: kept,
+            seals: recovered_seals,
             table: Arc::new(table),
             buffer: CausalBuffer::default(),
         }
@@ -172,10 +211,10 @@ impl StoreState {
             seals: self.seals.clone(),
             table: self.table.clone(),
             buffer: CausalBuffer::default(),
-            log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: self.context.clone() },
+            log: WriteLog::starting_after(&self.context),
             deletes: self.deletes.clone(),
             heads: self.heads.clone(),
-            learnt: None,
+            neighbour_heads: None,
             anchors: self.anchors.clone(),
             unanchored: self.unanchored.clone(),
             form: self.form,
@@ -185,12 +224,15 @@ impl StoreState {
 
     /// Continues with a fork that has all writes of this state. Returns the state that it replaces.
     pub(super) fn adopt(&mut self, mut fork: Self) -> Self {
+        // A fork lacks the waiting writes, and whatever has changed here without a write since it
+        // was made.
         fork.me = self.me.clone();
         fork.lamport = fork.lamport.max(self.lamport);
         fork.buffer = std::mem::take(&mut self.buffer);
-        fork.learnt = self.learnt.take();
+        fork.neighbour_heads = self.neighbour_heads.take();
         fork.anchors = std::mem::take(&mut self.anchors);
         fork.form = self.form;
+
         fork.shorten_summary();
         fork.shorten_covers();
         std::mem::replace(self, fork)
@@ -267,9 +309,11 @@ impl StoreState {
     /// compaction are added back if `theirs` still lists them. That replica may lack the seal that
     /// replaces them.
     pub fn context_for(&self, theirs: &VersionVector) -> VersionVector {
-        let named = self.context.zip_counts(theirs).filter(|(_, _, here)| *here == 0);
-        let ended = named.map(|(replica, ..)| (replica.clone(), self.seals.count(replica)));
-        let context = self.context.with_entries(ended.filter(|(_, count)| *count > 0));
+        let only_theirs = self.context.zip_counts(theirs).filter(|(_, _, here)| *here == 0);
+        let sealed = only_theirs.map(|(replica, ..)| (replica.clone(), self.seals.count(replica)));
+        let context = self.context.with_entries(sealed.filter(|(_, count)| *count > 0));
+
+        // The added entries may make the context larger than the receiver accepts.
         if context.is_sane() { context } else { self.context.clone() }
     }
 
@@ -297,23 +341,23 @@ impl StoreState {
     /// next one of exactly one replica, or was seen before.
     pub(super) fn relayed_past(&self, clock: &VersionVector) -> Option<VersionVector> {
         let mut ahead = clock.iter().filter(|(name, count)| self.count(name) < *count);
-        match (ahead.next(), ahead.next()) {
-            (None, _) => Some(clock.clone()),
-            (Some((name, count)), None)
-                if self.count(name) + 1 == count && !replica_name::is_seal_name(name) =>
-            {
-                let mut past = clock.without(name);
-                past.raise(name, count - 1);
-                Some(past)
-            }
-            _ => None,
+        let Some((name, count)) = ahead.next() else { return Some(clock.clone()) };
+
+        let is_only_one_ahead = ahead.next().is_none();
+        let is_next_write = self.count(name) + 1 == count;
+        if !is_only_one_ahead || !is_next_write || replica_name::is_seal_name(name) {
+            return None;
         }
+
+        let mut past = clock.without(name);
+        past.raise(name, count - 1);
+        Some(past)
     }
 
     /// Applies a write that a replica of another program relays with its own version vector. None
     /// if it was seen before. Such a write has no Lamport time, so the sum of its version vector is
-    /// used instead. That sum grows with causality too, and is the same at every replica. It is far below
-    /// the clock times of other writes, so a relayed write ranks behind its siblings.
+    /// used instead. That sum grows with causality too, and is the same at every replica. It is far
+    /// below the clock times of other writes, so a relayed write ranks behind its siblings.
     pub(super) fn apply_relayed(
         &mut self,
         now: Time,
@@ -321,13 +365,16 @@ impl StoreState {
         value: Option<Value>,
         clock: &VersionVector,
     ) -> Option<Arc<Write>> {
+        // The one entry that is ahead of this replica is the dot of the write.
         let (replica, count) = clock.iter().find(|(name, count)| self.count(name) < *count)?;
         let past = self.relayed_past(clock)?;
+
+        // The write replaces the versions of its key that are in its past.
         let view = self.seals.view(&past);
-        let stands = self.get(key).iter().filter(|version| view.contains(&version.dot));
+        let replaced = self.get(key).iter().filter(|version| view.contains(&version.dot));
         let write = Arc::new(Write {
             dot: Dot { replica: replica.clone(), count },
-            replaces: stands.map(|version| version.dot.clone()).collect(),
+            replaces: replaced.map(|version| version.dot.clone()).collect(),
             past: Seen::of(past.without(replica)),
             own: count - 1,
             lamport: clock.total().min(MAX_COUNT),
@@ -349,7 +396,10 @@ impl StoreState {
         self.receive_some(write, usize::MAX, &mut Vec::new())
     }
 
-    /// Like [`Self::receive`], but applies at most `most` of the writes that waited for this one.
+    /// Checks a write of another replica, and applies it, or buffers it until its causal past has
+    /// arrived.
+    ///
+    /// Unlike [`Self::receive`], it applies at most `most` of the writes that waited for this one.
     /// Further ones that are ready leave the buffer for `ready`, and have to be received again.
     pub(super) fn receive_some(
         &mut self,
@@ -357,16 +407,19 @@ impl StoreState {
         most: usize,
         ready: &mut Vec<Arc<Write>>,
     ) -> Result<ReceiveResult, WriteError> {
+        // Separate copies of the replicas' names would take more memory than the values.
         if let Some(write) = Arc::get_mut(&mut write) {
             self.context.intern(&mut write.dot.replica);
             write.past.intern(&self.context);
         }
+
         if write.key.chars().count() > MAX_KEY {
             return Err(WriteError::Key);
         }
         if !write.is_sane() {
             return Err(WriteError::Metadata);
         }
+
         if self.has(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
@@ -376,28 +429,25 @@ impl StoreState {
         if cause.is_some() && self.buffer.contains(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
+
         // Applying a new write gives its replica an entry in the context, even after clock
         // compaction.
         if !self.context.has_room_for(&write.dot.replica) {
             return Err(WriteError::Replica);
         }
-        if let Some(value) = &write.value
-            && let Err(error) = value.check()
-        {
-            let Some(value) = &mut Arc::make_mut(&mut write).value else {
-                return Err(error.into());
-            };
-            value.make_readable();
-            value.check()?;
-        }
+        check_value(&mut write)?;
+
         if let Some(cause) = cause {
             let dropped = self.buffer.insert(write, cause);
             return Ok(if dropped == 0 { ReceiveResult::Held } else { ReceiveResult::Dropped });
         }
+
+        // This check needs the write's past, so it cannot be made earlier.
         if !self.replaces_only_seen(&write) {
             return Err(WriteError::Metadata);
         }
         self.apply(&write);
+
         ready.extend(self.buffer.take_ready(&write.dot));
         let mut applied = vec![write];
         applied.extend(self.apply_ready(ready, most));
@@ -419,12 +469,17 @@ impl StoreState {
     /// A dependency of `write` that this replica lacks, if any.
     fn missing_cause(&self, write: &Write) -> Option<Dot> {
         let Write { dot, past, .. } = write;
-        let before = Dot { replica: dot.replica.clone(), count: dot.count.saturating_sub(1) };
+
+        // A write depends on the previous one of its replica. A seal also depends on the last
+        // writes of the incarnations that it ends.
+        let previous = Dot { replica: dot.replica.clone(), count: dot.count.saturating_sub(1) };
         let ended = if write.is_seal() { &write.replaces[..] } else { &[] };
-        let mut single = [&before].into_iter().chain(&past.extra).chain(ended);
-        let mut clocks = [&past.clock, &past.floor].into_iter();
-        let lacking = single.find(|single| !self.has(single)).cloned();
-        lacking.or_else(|| clocks.find_map(|clock| self.missing_of(clock)))
+        let mut singles = [&previous].into_iter().chain(&past.extra).chain(ended);
+        if let Some(missing) = singles.find(|single| !self.has(single)) {
+            return Some(missing.clone());
+        }
+
+        self.missing_of(&past.clock).or_else(|| self.missing_of(&past.floor))
     }
 
     /// Whether a write replaces only versions that its writer had seen. The write's past must be
@@ -437,8 +492,8 @@ impl StoreState {
         write.replaces.iter().all(|replaced| write.had_seen(|dot| past.contains(dot), replaced))
     }
 
-    /// Applies waiting writes whose past is now complete, and those that waited for them, up to
-    /// `most`.
+    /// Applies the writes in `ready`, and those that waited for them, up to `most`. Returns the
+    /// applied writes in their order.
     fn apply_ready(&mut self, ready: &mut Vec<Arc<Write>>, most: usize) -> Vec<Arc<Write>> {
         let mut applied = Vec::new();
         while applied.len() < most
@@ -447,6 +502,9 @@ impl StoreState {
             if self.has(&write.dot) {
                 continue;
             }
+
+            // A buffered write waits for one dependency at a time, so it may lack a further one. An
+            // invalid write is dropped.
             if let Some(cause) = self.missing_cause(&write) {
                 self.buffer.insert(write, cause);
             } else if self.replaces_only_seen(&write) {
@@ -469,6 +527,7 @@ impl StoreState {
         self.buffer.take_all()
     }
 
+    /// Applies a valid write whose causal past this replica has, and adds it to the log.
     pub(super) fn apply(&mut self, write: &Arc<Write>) {
         self.context.add(&write.dot);
         if write.is_seal() {
@@ -476,35 +535,30 @@ impl StoreState {
         } else if write.has_key() {
             self.apply_to_key(write);
         }
+
         self.advance_summary(write);
         self.advance_heads(write);
         debug_assert!(self.covers(&self.heads), "a head is no write of this replica's context");
+
         self.raise_lamport(write.lamport);
-        self.log.size += write.size();
-        self.log.writes.push_back(write.clone());
-        while (Bound::WriteLog.is_exceeded(self.log.writes.len(), MAX_LOG_WRITES)
-            || self.log.size > MAX_LOG_BYTES)
-            && let Some(oldest) = self.log.writes.pop_front()
-        {
-            self.log.size -= oldest.size();
-            self.log.starts_after.add(&oldest.dot);
-            if oldest.is_seal() {
-                self.seals.compact(&mut self.log.starts_after);
-            }
-        }
+        self.log.push(write, &self.seals);
     }
 
+    /// Removes the versions of a key that the writer had seen, and adds the new version, if any.
+    /// The other versions stay as siblings.
     fn apply_to_key(&mut self, write: &Write) {
         let past = self.seals.view(&write.past.clock);
-        let stays = |version: &&Version| !write.had_seen(|dot| past.contains(dot), &version.dot);
-        let staying = self.table.get(&write.key).iter().filter(stays).cloned();
-        let mut versions: Vec<Version> = staying.chain(write.version()).collect();
+        let current = self.table.get(&write.key).iter();
+        let siblings =
+            current.filter(|version| !write.had_seen(|dot| past.contains(dot), &version.dot));
+        let mut versions: Vec<Version> = siblings.cloned().chain(write.version()).collect();
         sort_versions(&mut versions);
         debug_assert!(
             versions.windows(2).all(|pair| pair[0].dot != pair[1].dot),
             "a key has one version twice"
         );
         Arc::make_mut(&mut self.table).set(&write.key, versions);
+
         if write.value.is_none() {
             self.deletes.add(&write.dot);
         }
@@ -514,9 +568,13 @@ impl StoreState {
     /// None if some of them are no longer kept, or if a snapshot would be smaller.
     pub fn since(&self, context: &VersionVector) -> Option<Vec<Arc<Write>>> {
         let theirs = self.seals.view(context);
-        let reaches = theirs.covers(&self.log.starts_after);
+        let is_log_enough = theirs.covers(&self.log.starts_after);
+        if !is_log_enough {
+            return None;
+        }
+
         let lacking = self.log.writes.iter().filter(|write| !theirs.contains(&write.dot));
-        let lacking: Vec<Arc<Write>> = reaches.then(|| lacking.cloned().collect())?;
+        let lacking: Vec<Arc<Write>> = lacking.cloned().collect();
         let is_snapshot_smaller = lacking.len() > 2 * self.keys().len()
             && Bound::SnapshotWrites.is_exceeded(lacking.len(), MIN_SNAPSHOT_WRITES);
         (!is_snapshot_smaller).then_some(lacking)
@@ -534,28 +592,35 @@ impl StoreState {
         missing.fold(0, u64::saturating_add)
     }
 
-    /// Number of the writes in `writes` that a replica with the context `theirs` lacks, of the replicas for
-    /// which `is_counted` holds. A seal counts as the writes that it covers.
+    /// Number of the writes in `writes` that a replica with the context `theirs` lacks, of the
+    /// replicas for which `is_counted` holds. A seal counts as the writes that it covers.
     pub(crate) fn count_unseen(
         &self,
         writes: &VersionVector,
         theirs: &VersionVector,
         is_counted: impl Fn(&str) -> bool,
     ) -> u64 {
-        let (ours, mut all) = (self.seals.view(writes), writes.clone());
-        let seals = self.seals.writes(&self.seals.unseen_by(theirs));
-        let ended =
-            seals.iter().filter(|seal| ours.contains(&seal.dot)).flat_map(|seal| &seal.replaces);
-        ended.for_each(|last| all.add(last));
+        // The seals that the other replica lacks are spelled out as the writes that they end.
+        let wanted = self.seals.view(writes);
+        let mut spelled_out = writes.clone();
+        for seal in self.seals.writes(&self.seals.unseen_by(theirs)) {
+            if wanted.contains(&seal.dot) {
+                for last in &seal.replaces {
+                    spelled_out.add(last);
+                }
+            }
+        }
+
+        // Seals and anchors change no key, and are not counted themselves.
         let theirs = self.seals.view(theirs);
-        let counted = all.iter().filter(|(name, _)| {
-            !replica_name::is_seal_name(name)
-                && !replica_name::is_anchor_name(name)
-                && is_counted(name)
-        });
-        counted
-            .map(|(name, count)| count.saturating_sub(theirs.count(name)))
-            .fold(0, u64::saturating_add)
+        let mut unseen: u64 = 0;
+        for (name, count) in spelled_out.iter() {
+            let is_keyless = replica_name::is_seal_name(name) || replica_name::is_anchor_name(name);
+            if !is_keyless && is_counted(name) {
+                unseen = unseen.saturating_add(count.saturating_sub(theirs.count(name)));
+            }
+        }
+        unseen
     }
 
     /// Removes the entries of a version vector that its seals cover.
@@ -577,7 +642,7 @@ impl StoreState {
     }
 
     /// Raises `deletes` to the context, because any write of a snapshot that was just merged may be
-    /// a delete. Any may be a head too.
+    /// a delete. Any may also be a head, or be named by no anchor.
     pub(super) fn raise_deletes(&mut self) {
         self.heads = self.context.clone();
         self.unanchored = self.context.clone();
@@ -595,14 +660,25 @@ impl StoreState {
         self.lamport = self.lamport.max(lamport).min(MAX_COUNT);
     }
 
-    /// Moves the Lamport time to the wall clock before a client's write, unless it is a little ahead of that. This
-    /// makes it a hybrid logical clock (Kulkarni and others, 2014).
+    /// Moves the Lamport time to the wall clock before a client's write, unless it is a little
+    /// ahead of that. This makes it a hybrid logical clock (Kulkarni and others, 2014).
     pub(super) fn follow_clock(&mut self, now: Time) {
         let wall = now.micros();
         if !(wall..=wall.saturating_add(MAX_LAMPORT_AHEAD)).contains(&self.lamport) {
             self.lamport = wall.min(MAX_COUNT);
         }
     }
+}
+
+/// Checks the value of a received write, if it has one. A value that only an earlier release
+/// accepted is first replaced by a readable one.
+fn check_value(write: &mut Arc<Write>) -> Result<(), ValueError> {
+    let Some(value) = &write.value else { return Ok(()) };
+    let Err(error) = value.check() else { return Ok(()) };
+
+    let Some(value) = &mut Arc::make_mut(write).value else { return Err(error) };
+    value.make_readable();
+    value.check()
 }
 
 /// The result of writes that were made for a client.
@@ -630,7 +706,8 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// The prefix, if a result with this number of keys has shown all values that have it.
+    /// The prefix, if a result with this number of keys has shown the values of all keys with that
+    /// prefix.
     pub(super) fn whole_prefix(&self, keys: usize) -> Option<&str> {
         let is_whole = self.after.is_none() && self.limit.is_none_or(|limit| keys < limit);
         (self.values && is_whole).then_some(&self.prefix)
@@ -645,6 +722,7 @@ pub type Entry = (Arc<str>, Vec<Version>);
 pub(super) struct ListCursor {
     cursor: Cursor,
     prefix: String,
+    /// Number of keys that the limit still allows.
     left: usize,
 }
 
@@ -673,9 +751,7 @@ impl StoreState {
         };
         std::iter::from_fn(|| cursor.next(&self.table)).map(entry).collect()
     }
-}
 
-impl StoreState {
     /// Approximate bytes of the keys, and of the values and metadata of their versions.
     pub fn bytes(&self) -> usize {
         self.table.bytes()

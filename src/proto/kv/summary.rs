@@ -1,4 +1,5 @@
-//! The *summary* of a context: its last anchor, and the entries that have changed since (`anchors`).
+//! The *summary* of a context: its last anchor, and the entries that have changed since
+//! (`anchors`).
 
 use std::sync::Arc;
 
@@ -21,46 +22,62 @@ impl StoreState {
         }
     }
 
-    /// Whether so many replicas have written since the last anchor that a write could soon no longer list them.
+    /// Whether so many replicas have written since the last anchor that a write could soon no
+    /// longer list them.
     pub(super) fn needs_anchor(&self) -> bool {
         let writers = self.unanchored.iter().filter(|(name, _)| !is_anchor_name(name));
         self.is_large()
             && (writers.count() > self.bounds.entries / 2 || self.heads.len() > self.bounds.entries)
     }
 
-    /// Makes an anchor. To a process before protocol version 13 it is a barrier. None if this replica cannot make one.
+    /// Makes an anchor. To a process before protocol version 13 it is a barrier. None if this
+    /// replica cannot make one.
     #[doc(hidden)]
     pub fn anchor(&mut self, now: Time) -> Option<Arc<Write>> {
         let maker = anchor_name(&self.me).filter(|maker| self.context.has_room_for(maker))?;
+
+        // The first anchor of a chain names the whole context. Later ones name only the entries
+        // that have changed.
         let mut changed = self.context.without(&maker);
-        if self.count(&maker) > 0 && self.anchors.position(&maker).is_some() {
+        let continues_chain = self.count(&maker) > 0 && self.anchors.position(&maker).is_some();
+        if continues_chain {
             changed.retain(|replica, count| self.anchors.last_own.get(replica) < count);
         }
+
         // After a snapshot, the summary may also have entries that have not changed.
         changed.merge(&self.unanchored.without(&maker));
+
         Arc::make_mut(&mut self.anchors).last_own = self.context.clone();
         Some(self.write_keyless(now, maker, changed))
     }
 
     /// Updates the summary after a write was applied, and remembers an anchor.
     pub(super) fn advance_summary(&mut self, write: &Write) {
-        let Dot { replica: maker, count } = &write.dot;
         self.unanchored.add(&write.dot);
         if write.is_seal() {
             self.seals.compact(&mut self.unanchored);
-        } else if !write.has_key() && is_anchor_name(maker) {
-            let mut writes = write.past.floor.clone();
-            self.context.intern_all(&mut writes);
-            self.unanchored.retain(|replica, count| writes.get(replica) < count);
-            let anchors = Arc::make_mut(&mut self.anchors);
-            let mut chain = match anchors.position(maker) {
-                Some(index) => anchors.chains.remove(index),
-                None => AnchorChain { maker: maker.clone(), anchors: Vec::new() },
-            };
-            chain.insert(*count, &writes);
-            anchors.chains.push(chain);
-            anchors.shorten(&self.context);
+        } else if !write.has_key() && is_anchor_name(&write.dot.replica) {
+            self.apply_anchor(write);
         }
+    }
+
+    /// Removes the entries that an anchor names from the summary, and adds the anchor to the chain
+    /// of its maker.
+    fn apply_anchor(&mut self, anchor: &Write) {
+        let Dot { replica: maker, count: number } = &anchor.dot;
+        let mut named = anchor.past.floor.clone();
+        self.context.intern_all(&mut named);
+        self.unanchored.retain(|replica, count| named.get(replica) < count);
+
+        // The chain with the latest anchor has to be the last one.
+        let anchors = Arc::make_mut(&mut self.anchors);
+        let mut chain = match anchors.position(maker) {
+            Some(index) => anchors.chains.remove(index),
+            None => AnchorChain { maker: maker.clone(), anchors: Vec::new() },
+        };
+        chain.insert(*number, &named);
+        anchors.chains.push(chain);
+        anchors.shorten(&self.context);
     }
 
     /// The anchors that this replica remembers.
@@ -73,15 +90,23 @@ impl StoreState {
     #[doc(hidden)]
     pub fn learn_anchors(&mut self, chains: Vec<AnchorChain>) {
         let anchors = Arc::make_mut(&mut self.anchors);
-        // A replica that starts has no context yet, and the first anchor of a chain is a whole one.
+
+        // The room for anchors grows with the size of the context. A replica that starts has no
+        // context yet, but the first anchor of a chain is a whole one. So the largest of all these
+        // contexts sets the room.
         let mut largest = self.context.clone();
         for mut chain in chains.into_iter().rev() {
-            chain.anchors.iter_mut().for_each(|(_, writes)| self.context.intern_all(writes));
-            if let Some((_, first)) =
-                chain.anchors.first().filter(|(_, first)| first.len() > largest.len())
+            for (_, writes) in &mut chain.anchors {
+                self.context.intern_all(writes);
+            }
+            if let Some((_, first)) = chain.anchors.first()
+                && first.len() > largest.len()
             {
                 largest = first.clone();
             }
+
+            // New chains go before the known ones. The loop runs backwards, so they keep their
+            // order.
             match anchors.position(&chain.maker) {
                 Some(index) => {
                     for (number, writes) in &chain.anchors {
@@ -91,17 +116,24 @@ impl StoreState {
                 None => anchors.chains.insert(0, chain),
             }
         }
+
         anchors.shorten(&largest);
         self.shorten_summary();
     }
 
-    /// Removes the entries of the summary that the latest anchors name. After a start or a snapshot it has all.
+    /// Removes the entries of the summary that the latest anchors name. After a start or a
+    /// snapshot, the summary has all entries of the context.
     pub(super) fn shorten_summary(&mut self) {
+        // An anchor counts only once this replica has applied its write. The latest chain with such
+        // an anchor is used.
         let chains = self.anchors.chains.iter().rev();
         let mut applied = chains.map(|chain| (chain, self.count(&chain.maker)));
         let Some((chain, number)) = applied.find(|(_, number)| *number > 0) else { return };
+
         for writes in chain.up_to(number) {
-            writes.iter().for_each(|(replica, count)| self.unanchored.remove_up_to(replica, count));
+            for (replica, count) in writes.iter() {
+                self.unanchored.remove_up_to(replica, count);
+            }
         }
         self.unanchored.raise(&chain.maker, number);
     }
@@ -119,8 +151,10 @@ impl StoreState {
 
     /// Whether these entries of anchors name a write, by themselves or through a seal.
     pub(super) fn is_named_by(&self, anchored: &[&VersionVector], dot: &Dot) -> bool {
-        anchored.iter().any(|writes| writes.contains(dot))
-            || self.seals.count(&dot.replica) >= dot.count
-                && anchored.iter().any(|writes| self.seals.view(writes).contains(dot))
+        if anchored.iter().any(|writes| writes.contains(dot)) {
+            return true;
+        }
+        let is_sealed = self.seals.count(&dot.replica) >= dot.count;
+        is_sealed && anchored.iter().any(|writes| self.seals.view(writes).contains(dot))
     }
 }
