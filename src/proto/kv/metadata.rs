@@ -1,10 +1,11 @@
 //! The JSON form of a client's metadata, which always fits a header (docs/design/store.md).
 //!
-//! Short metadata names each of its writes. Long metadata names only its floor, which stands for all of them,
-//! and the newest few. The whole list is *packed* into one text, newest first, with fingerprints for names.
+//! Short metadata names each of its writes. Long metadata names only its floor, which stands for
+//! all of them, and the newest few. The whole list is *packed* into one text, newest first, with
+//! fingerprints for names.
 //!
-//! Long metadata may have *notes*. `Seen` is released and cannot gain a field, so a note is a single write with the
-//! count 0. It stands for no write, and `Seen::normalize` drops it.
+//! Long metadata may have *notes*. `Seen` is released and cannot gain a field, so a note is a
+//! single write with the count 0. It stands for no write, and `Seen::normalize` drops it.
 
 use sha2::{Digest, Sha256};
 
@@ -16,11 +17,13 @@ use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Seen, VersionVector};
 
-/// The key of the packed list. Release 0.1.1 ignores this key, and refuses any other that is no replica.
+/// The key of the packed list. Release 0.1.1 ignores this key, and refuses any other that is no
+/// replica.
 pub(crate) const PACKED: &str = "null";
 /// The start of the packed list, which names its format.
 const FORMAT: &str = "p1.";
-/// Maximum bytes of metadata. By default nginx refuses an answer with more than 4,096 bytes of headers.
+/// Maximum bytes of metadata. By default nginx refuses an answer with more than 4,096 bytes of
+/// headers.
 pub(crate) const MAX_METADATA: usize = 3_000;
 /// Maximum bytes of the newest writes that long metadata also names, for peers of release 0.1.1.
 const MAX_NEWEST: usize = 350;
@@ -41,7 +44,8 @@ const NOTE_SIGN: char = '.';
 /// Bytes of the note about a key, in hexadecimal digits.
 const NOTE_BYTES: usize = 32;
 
-/// The forms of metadata. A replica uses the last one that all members read, since a client may go to any of them.
+/// The forms of metadata. A replica uses the latest form that all members can read, since a client
+/// may go to any member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// Each write is spelled out.
@@ -52,21 +56,25 @@ pub enum Form {
     Anchored,
 }
 
+/// The note that makes [`Seen::to_metadata`] spell each write out, for members that read no packed
+/// list.
 pub(super) fn plain_note() -> Dot {
     Dot { replica: PLAIN_NOTE.into(), count: 0 }
 }
 
-/// The note that the client has seen all versions of this key that are within this floor. It names the floor too,
-/// because a client may raise that by merging metadata.
+/// The note that the client has seen all versions of this key that are within this floor. It names
+/// the floor too, because a client may raise that by merging metadata.
 pub(super) fn key_note(key: &str, floor: &VersionVector) -> Dot {
     note_of(Sha256::new().chain_update(floor.to_string()).chain_update(key))
 }
 
-/// The same note for all keys with this prefix. The byte 0xff, which no text has, keeps the two kinds apart.
+/// The same note for all keys with this prefix. The byte 0xff, which no text has, keeps the two
+/// kinds apart.
 pub(super) fn prefix_note(prefix: &str, floor: &str) -> Dot {
     note_of(Sha256::new().chain_update(prefix).chain_update([0xff]).chain_update(floor))
 }
 
+/// A note whose name is the start of the hash of its subject.
 fn note_of(subject: Sha256) -> Dot {
     let hash = subject.finalize();
     Dot { replica: Hex(&hash[..NOTE_BYTES / 2]).to_string().into(), count: 0 }
@@ -76,7 +84,8 @@ pub(super) fn is_note(dot: &Dot) -> bool {
     dot.count == 0
 }
 
-/// The bounds of vectors and metadata. Only simulations and the model of the store have smaller ones.
+/// The bounds of vectors and metadata. Only simulations and the model of the store have smaller
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
     /// Maximum number of entries that a write lists of its client's past.
@@ -101,17 +110,30 @@ impl Default for Bounds {
     }
 }
 
-/// Upper bound on the bytes of an entry in a header, which escapes all but ASCII.
+/// Upper bound on the bytes of an entry in a header, with the name of a replica and these numbers.
 fn entry_bytes(replica: &str, numbers: &[u64]) -> usize {
+    // A header escapes all but ASCII. An escape such as `\u00fc` takes five more bytes.
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\".contains(byte);
-    let name = replica.len() + 5 * replica.bytes().filter(|byte| !is_plain(byte)).count();
-    name + 4
-        + numbers
-            .iter()
-            .map(|number| 2 + number.checked_ilog10().unwrap_or(0) as usize)
-            .sum::<usize>()
+    let escaped = replica.bytes().filter(|byte| !is_plain(byte)).count();
+    let name_bytes = replica.len() + 5 * escaped;
+
+    // Each number takes its digits and a separator.
+    let number_bytes =
+        numbers.iter().map(|number| 2 + number.checked_ilog10().unwrap_or(0) as usize);
+    name_bytes + 4 + number_bytes.sum::<usize>()
 }
 
+/// Upper bound on the bytes of consecutive single writes of one replica, which share an entry:
+/// `"NAME#7-9":9`, or `"NAME#7":7`.
+fn range_bytes(range: &[Dot]) -> usize {
+    match range {
+        [first, .., last] => entry_bytes(&first.replica, &[first.count, last.count, last.count]),
+        [only] => entry_bytes(&only.replica, &[only.count, only.count]),
+        [] => 0,
+    }
+}
+
+/// Upper bounds on the bytes of each entry of a version vector.
 fn bytes_of(vector: &VersionVector) -> impl Iterator<Item = usize> {
     vector.iter().map(|(replica, count)| entry_bytes(replica, &[count]))
 }
@@ -122,60 +144,76 @@ fn is_within(mut bytes: impl Iterator<Item = usize>, most: usize) -> bool {
 }
 
 impl Bounds {
+    /// Whether this metadata is short enough to spell each write out.
     pub(super) fn is_short(&self, seen: &Seen) -> bool {
-        let runs = seen
+        let ranges = seen
             .extra
             .chunk_by(|one, next| one.replica == next.replica && one.count + 1 == next.count);
-        let singles = runs.map(|run| match run {
-            [first, .., last] => {
-                entry_bytes(&first.replica, &[first.count, last.count, last.count])
-            }
-            _ => run.iter().map(|dot| entry_bytes(&dot.replica, &[dot.count, dot.count])).sum(),
-        });
+        let singles = ranges.map(range_bytes);
         let entries = bytes_of(&seen.clock).chain(bytes_of(&seen.floor)).chain(singles);
         let is_short = seen.extra.len() <= self.writes && is_within(entries, self.short);
         !Bound::ShortMetadata.note(!is_short)
     }
 
+    /// Whether a version vector is short enough to be the floor of long metadata.
     pub(super) fn fits_floor(&self, floor: &VersionVector) -> bool {
         !Bound::MetadataFloor.note(!is_within(bytes_of(floor), self.floor))
     }
 
     /// Whether metadata that a store has made fits a header.
     pub(super) fn fits(&self, seen: &Seen) -> bool {
-        self.fits_floor(&seen.floor)
-            || !seen.extra.last().is_some_and(is_note) && self.is_short(seen)
+        if self.fits_floor(&seen.floor) {
+            return true;
+        }
+        let has_note = seen.extra.last().is_some_and(is_note);
+        !has_note && self.is_short(seen)
     }
 
-    /// Number of the first of these writes that long metadata has room for. Each one is a single write, or
-    /// stands for all up to it if it is in `seen.clock`.
+    /// Number of the first of these writes that long metadata has room for. Each one is a single
+    /// write, or stands for all up to it if it is in `seen.clock`.
     pub(super) fn room<'a>(
         &self,
         seen: &Seen,
         newest_first: impl Iterator<Item = &'a Dot>,
     ) -> usize {
+        // The packed list gets the bytes that the other parts leave. Its text has eight digits for
+        // five bytes.
         let floor = bytes_of(&seen.floor).sum::<usize>().min(self.floor);
         let most = MAX_METADATA.saturating_sub(floor + MAX_NEWEST + PACKED_BYTES) * 5 / 8;
+
+        // The size of a packed write depends on the writes before it, so the list is packed on
+        // trial.
         let mut packer = Packer::default();
-        let fits = |dot: &&Dot| {
+        let mut fitting = 0;
+        for dot in newest_first.take(self.writes) {
             packer.push(dot, seen.clock.contains(dot));
-            packer.bytes.len() <= most
-        };
-        newest_first.take(self.writes).take_while(fits).count()
+            if packer.bytes.len() > most {
+                break;
+            }
+            fitting += 1;
+        }
+        fitting
     }
 }
 
-/// Writes a packed list. An even number `2n` is a single write `n` below the last one, of the same replica. An
-/// odd number has the index of a replica, or 0 if its fingerprint follows, and whether all earlier writes are
-/// meant too. The count follows that.
+/// Writes a packed list. Each write begins with a number, which has one of two forms:
+///
+/// - An even number `2n` is a single write of the same replica as the last one. It skips `n` counts
+///   downwards.
+/// - An odd number is `index << 2 | is_run << 1 | 1`. `index` counts the replicas of the list from
+///   1, and is 0 if the fingerprint of a new replica follows. `is_run` is set if all earlier writes
+///   of the replica are meant too. The count comes last.
 #[derive(Default)]
 struct Packer {
     bytes: Vec<u8>,
+    /// The index of each replica that the list has named.
     indexes: SortedMap<Replica, u64>,
     last: Option<Dot>,
 }
 
 impl Packer {
+    /// Appends a number with seven bits in each byte, the lowest first. The top bit is set if a
+    /// further byte follows.
     fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.bytes.push(number as u8 | 0x80);
@@ -184,12 +222,19 @@ impl Packer {
         self.bytes.push(number as u8);
     }
 
+    /// Appends a write. With `is_run` it stands for all earlier writes of its replica too.
     fn push(&mut self, dot: &Dot, is_run: bool) {
-        let last =
-            self.last.replace(dot.clone()).filter(|last| last.replica == dot.replica && !is_run);
-        if let Some(gap) = last.and_then(|last| last.count.checked_sub(dot.count + 1)) {
+        // A single write below the last one of the same replica needs only the gap between the two.
+        let last = self.last.replace(dot.clone());
+        if !is_run
+            && let Some(last) = last
+            && last.replica == dot.replica
+            && let Some(gap) = last.count.checked_sub(dot.count + 1)
+        {
             return self.number(gap << 1);
         }
+
+        // A replica is named by its fingerprint once, and by its index from then on.
         let index = self.indexes.get(&dot.replica).copied();
         self.number(index.unwrap_or(0) << 2 | u64::from(is_run) << 1 | 1);
         if index.is_none() {
@@ -200,40 +245,69 @@ impl Packer {
     }
 }
 
+/// Removes a number that [`Packer::number`] has written from the start of `bytes`. None if it does
+/// not end within nine bytes.
 fn take_number(bytes: &mut &[u8]) -> Option<u64> {
-    let (number, rest) = bytes.split_at(bytes.iter().take(9).position(|byte| *byte < 0x80)? + 1);
+    let last = bytes.iter().take(9).position(|byte| *byte < 0x80)?;
+    let (number, rest) = bytes.split_at(last + 1);
     *bytes = rest;
     Some(number.iter().rev().fold(0, |all, byte| all << 7 | u64::from(byte & 0x7f)))
 }
 
-/// A write of a packed list: the fingerprint of its replica, its count, and whether it stands for a run.
-type PackedWrite = (Fingerprint, u64, bool);
+/// A write of a packed list.
+#[derive(Clone, Copy, Debug)]
+struct PackedWrite {
+    replica: Fingerprint,
+    count: u64,
+    /// Whether it stands for all earlier writes of its replica too.
+    is_run: bool,
+}
 
+/// Reads a list that [`Packer`] has written. The list comes from a client, so the result is None if
+/// it is damaged, or longer than any that a store makes.
 fn unpack(mut bytes: &[u8]) -> Option<Vec<PackedWrite>> {
-    let (mut writes, mut replicas) = (Vec::<PackedWrite>::new(), Vec::new());
+    let mut writes: Vec<PackedWrite> = Vec::new();
+    let mut replicas = Vec::new();
     while !bytes.is_empty() && writes.len() < MAX_SHOWN {
         let number = take_number(&mut bytes)?;
         let write = if number & 1 == 0 {
-            let (replica, count, _) = writes.last()?;
-            (*replica, count.checked_sub((number >> 1) + 1)?, false)
+            // An even number has the gap to the last write, which is of the same replica.
+            let last = writes.last()?;
+            let count = last.count.checked_sub((number >> 1) + 1)?;
+            PackedWrite { replica: last.replica, count, is_run: false }
         } else {
-            let replica = match usize::try_from(number >> 2).ok()?.checked_sub(1) {
-                Some(index) => *replicas.get(index)?,
-                None => {
-                    let (replica, rest) = bytes.split_first_chunk()?;
-                    bytes = rest;
-                    replicas.push(*replica);
-                    *replica
-                }
-            };
-            (replica, take_number(&mut bytes)?, number & 2 != 0)
+            // An odd number has the index of the replica, and the flag of a run. The count follows.
+            let replica = take_replica(&mut bytes, number >> 2, &mut replicas)?;
+            PackedWrite { replica, count: take_number(&mut bytes)?, is_run: number & 2 != 0 }
         };
-        writes.push(Some(write).filter(|(_, count, _)| (1..=MAX_COUNT).contains(count))?);
+
+        if !(1..=MAX_COUNT).contains(&write.count) {
+            return None;
+        }
+        writes.push(write);
     }
     bytes.is_empty().then_some(writes)
 }
 
-/// Five bits in a digit, the lowest first.
+/// The replica with this index among the `known` ones of a packed list, counted from 1. For the
+/// index 0, removes the fingerprint of a new replica from the start of `bytes`, and adds it to
+/// `known`.
+fn take_replica(
+    bytes: &mut &[u8],
+    index: u64,
+    known: &mut Vec<Fingerprint>,
+) -> Option<Fingerprint> {
+    if let Some(position) = usize::try_from(index).ok()?.checked_sub(1) {
+        return known.get(position).copied();
+    }
+
+    let (replica, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    known.push(*replica);
+    Some(*replica)
+}
+
+/// The text of a packed list: its format, and then five bits in each digit, the lowest first.
 fn to_text(bytes: &[u8]) -> String {
     let digits = bytes.chunks(5).flat_map(|chunk| {
         let bits = chunk.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte));
@@ -243,13 +317,15 @@ fn to_text(bytes: &[u8]) -> String {
     FORMAT.chars().chain(digits.map(char::from)).collect()
 }
 
+/// The bytes of the digits that [`to_text`] has written. None if a character is no such digit.
 fn from_text(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     for chunk in text.as_bytes().chunks(8) {
-        let digit = |all: u64, digit| {
-            Some(all << 5 | DIGITS.iter().position(|known| known == digit)? as u64)
-        };
-        let bits = chunk.iter().rev().try_fold(0, digit)?;
+        let mut bits = 0_u64;
+        for digit in chunk.iter().rev() {
+            let value = DIGITS.iter().position(|known| known == digit)?;
+            bits = bits << 5 | value as u64;
+        }
         bytes.extend(bits.to_le_bytes().into_iter().take(5 * chunk.len() / 8));
     }
     Some(bytes)
@@ -264,12 +340,14 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// Whether the value of the key [`PACKED`] is such a list. Clients of similar stores send other values.
+    /// Whether the value of the key [`PACKED`] is such a list. Clients of similar stores send other
+    /// values.
     pub fn is_one(value: &serde_json::Value) -> bool {
         value.as_str().is_some_and(|text| text.starts_with(FORMAT))
     }
 
-    /// None if it is damaged.
+    /// Reads the value of the key [`PACKED`]: the list, and the note that may follow it. None if it
+    /// is damaged.
     pub fn read(value: &serde_json::Value) -> Option<Self> {
         let text = value.as_str()?.strip_prefix(FORMAT)?;
         let (list, key_note) = match text.split_once(NOTE_SIGN) {
@@ -282,42 +360,64 @@ impl Packed {
         Some(Self { writes: unpack(&from_text(list)?)?, key_note })
     }
 
-    /// Adds the list to the rest of the metadata. `writer` finds a replica with a current version by its fingerprint,
-    /// and `others` are all further names that matter. The writes of other replicas are left out.
+    /// Adds the list to the rest of the metadata. `writer` finds a replica with a current version
+    /// by its fingerprint, and `others` are all further names that matter. The writes of other
+    /// replicas are left out.
     pub(super) fn add_to<'a>(
         &self,
         seen: &mut Seen,
         writer: impl Fn(&Fingerprint) -> Option<&'a Replica>,
         others: impl Iterator<Item = &'a Replica>,
     ) {
+        let names = self.names(writer, others);
+
+        // The list is packed with the newest write first, and `extra` has the newest one last. A
+        // run gets a place in that order too.
+        let spelled_out = std::mem::take(&mut seen.extra);
+        for write in self.writes.iter().rev() {
+            let Some(Some(replica)) = names.get(&write.replica) else { continue };
+            let dot = Dot { replica: Replica::clone(replica), count: write.count };
+            if write.is_run {
+                seen.clock.add(&dot);
+            }
+            seen.extra.push(dot);
+        }
+
+        // The newest writes may be spelled out as well as packed. A note has to be the last entry.
+        let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
+        seen.extra.extend(spelled_out.into_iter().filter(|dot| !listed.contains(dot)));
+        seen.extra.extend(self.key_note.clone());
+    }
+
+    /// The name of each replica in the list, by its fingerprint. None for a replica that `writer`
+    /// does not find, and that is not among `others`.
+    fn names<'a>(
+        &self,
+        writer: impl Fn(&Fingerprint) -> Option<&'a Replica>,
+        others: impl Iterator<Item = &'a Replica>,
+    ) -> SortedMap<Fingerprint, Option<&'a Replica>> {
         let mut names: SortedMap<_, Option<&Replica>> =
-            self.writes.iter().map(|(print, ..)| (*print, writer(print))).collect();
+            self.writes.iter().map(|write| (write.replica, writer(&write.replica))).collect();
+
+        // Each of `others` has to be hashed, so the search ends once all names are known.
         let mut unknown = names.values().filter(|name| name.is_none()).count();
         for name in others {
             if unknown == 0 {
                 break;
             }
-            if let Some(found @ None) = names.get_mut(&fingerprint(name)) {
-                (*found, unknown) = (Some(name), unknown - 1);
+            if let Some(slot @ None) = names.get_mut(&fingerprint(name)) {
+                *slot = Some(name);
+                unknown -= 1;
             }
         }
-        let named = std::mem::take(&mut seen.extra);
-        for (replica, count, is_run) in self.writes.iter().rev() {
-            let Some(Some(replica)) = names.get(replica) else { continue };
-            let dot = Dot { replica: Replica::clone(replica), count: *count };
-            if *is_run {
-                seen.clock.add(&dot);
-            }
-            seen.extra.push(dot);
-        }
-        let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
-        seen.extra.extend(named.into_iter().filter(|dot| !listed.contains(dot)));
-        seen.extra.extend(self.key_note.clone());
+        names
     }
 }
 
 impl Seen {
-    /// The JSON that an HTTP client gets for metadata that a store has made.
+    /// The JSON that an HTTP client gets for metadata that a store has made. Short metadata spells
+    /// each write out, and so does metadata with the note that some member reads no other form. All
+    /// other metadata is packed.
     #[doc(hidden)]
     pub fn to_metadata(&self) -> serde_json::Value {
         let mut normal = self.clone();
@@ -331,26 +431,41 @@ impl Seen {
             None if Bounds::default().is_short(&normal) => return normal.to_json(),
             _ => {}
         }
+
+        self.to_packed_json(note)
+    }
+
+    /// The JSON of long metadata: its floor, its packed list with the `note`, and the newest writes
+    /// spelled out for peers of release 0.1.1.
+    fn to_packed_json(&self, note: Option<&Dot>) -> serde_json::Value {
         debug_assert!(
             self.clock.iter().all(|(name, _)| self.extra.iter().any(|dot| dot.replica == *name)),
             "long metadata that no store has shortened would lose its clock"
         );
-        let (mut named, mut packer) =
-            (Seen { floor: self.floor.clone(), ..Seen::default() }, Packer::default());
-        // Members that read notes read the list too, and a named entry could change the floor.
-        let mut room = note.is_none().then_some(MAX_NEWEST);
+
+        // With a note, no write is spelled out. Members that read notes read the list too, and a
+        // spelled-out entry could change the floor, which the note names.
+        let mut room = if note.is_none() { Some(MAX_NEWEST) } else { None };
+        let mut spelled_out = Seen { floor: self.floor.clone(), ..Seen::default() };
+        let mut packer = Packer::default();
         for dot in self.extra.iter().rev().filter(|dot| !is_note(dot)) {
             let is_run = self.clock.contains(dot);
             packer.push(dot, is_run);
+
+            // Once a write has not fitted, no older one is spelled out.
             room =
                 room.and_then(|room| room.checked_sub(entry_bytes(&dot.replica, &[dot.count; 2])));
-            match is_run {
-                _ if room.is_none() => {}
-                true => named.clock.add(dot),
-                false => named.extra.push(dot.clone()),
+            if room.is_none() {
+                continue;
+            }
+            if is_run {
+                spelled_out.clock.add(dot);
+            } else {
+                spelled_out.extra.push(dot.clone());
             }
         }
-        let mut json = named.to_json();
+
+        let mut json = spelled_out.to_json();
         let note = note.map(|note| format!("{NOTE_SIGN}{}", note.replica));
         json[PACKED] = (to_text(&packer.bytes) + &note.unwrap_or_default()).into();
         json
