@@ -1,14 +1,14 @@
 //! Turns the edits of a client into writes.
 //!
-//! A write replaces exactly the versions of its key that its client has seen, and carries some of the client's past.
-//! A client that reads the value has then seen that past too.
+//! A write replaces exactly the versions of its key that its client has seen, and carries some of
+//! the client's past. A client that reads the value has then seen that past too.
 
 use std::sync::Arc;
 
-use super::session::Told;
+use super::session::WriterKnowledge;
 use super::store::{EditResult, StoreState};
 use super::value::Value;
-use super::write::{Edit, Edited, MAX_WRITERS, Version, Write, key_size};
+use super::write::{Edit, Edited, MAX_WRITERS, Write, key_size};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name::is_anchor_name;
 use crate::proto::base::sorted::SortedSet;
@@ -18,8 +18,8 @@ use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_EXTRA, Seen, Versio
 /// Maximum number of versions that a client's write may leave on a key. A read returns them all in
 /// one answer.
 const MAX_SIBLINGS: usize = 256;
-/// Maximum number of versions that one write replaces by name. Its past has room for these and for the entries that it
-/// passes on. Further versions are removed by deletes right before it.
+/// Maximum number of versions that one write replaces by name. Its past has room for these and for
+/// the entries that it passes on. Further versions are removed by deletes right before it.
 const MAX_REPLACED: usize = MAX_EXTRA - MAX_WRITERS;
 
 impl StoreState {
@@ -44,17 +44,24 @@ impl StoreState {
         key: &str,
         seen: Option<&Seen>,
     ) -> Option<(Arc<Write>, Seen)> {
-        self.has_seen_any(key, &self.told(seen, [key], []))
-            .then(|| self.write_one(now, Edit { key: key.into(), value: None }, seen))
+        let knowledge = self.writer_knowledge(seen, [key], []);
+        if !self.has_seen_any(key, &knowledge) {
+            return None;
+        }
+        Some(self.write_one(now, Edit { key: key.into(), value: None }, seen))
     }
 
+    /// Makes and applies one write, without a check of room. Returns it with the new metadata of
+    /// the client.
     fn write_one(&mut self, now: Time, edit: Edit, seen: Option<&Seen>) -> (Arc<Write>, Seen) {
-        let told = self.told(seen, [&*edit.key], []);
+        let knowledge = self.writer_knowledge(seen, [&*edit.key], []);
         self.follow_clock(now);
-        let write = Arc::new(self.draft(now, edit, &told, 0));
+        let write = Arc::new(self.draft(now, edit, &knowledge, 0));
         self.apply(&write);
-        let replaced = |dot: &Dot| write.replaces.contains(dot);
-        let seen = self.seen_after((seen, told), std::slice::from_ref(&write.dot), replaced, false);
+
+        let is_replaced = |dot: &Dot| write.replaces.contains(dot);
+        let seen =
+            self.seen_after(seen, knowledge, std::slice::from_ref(&write.dot), is_replaced, false);
         (write, seen)
     }
 
@@ -65,30 +72,33 @@ impl StoreState {
 
     /// Whether a client that has seen `seen` may write to a key. The number of siblings is limited.
     pub fn has_room_for_sibling(&self, key: &str, seen: Option<&Seen>) -> bool {
-        self.may_add_sibling(key, &self.told(seen, [key], []))
+        self.may_add_sibling(key, &self.writer_knowledge(seen, [key], []))
     }
 
-    pub(super) fn may_add_sibling(&self, key: &str, told: &Told) -> bool {
-        let unseen = self.get(key).len() - self.seen_versions(key, told).len();
+    /// Whether a write would leave few enough siblings on a key. It leaves the versions that its
+    /// writer has not seen.
+    pub(super) fn may_add_sibling(&self, key: &str, knowledge: &WriterKnowledge) -> bool {
+        let unseen = self.get(key).len() - self.seen_versions(key, knowledge).len();
         !Bound::Siblings.is_reached(unseen, MAX_SIBLINGS)
     }
 
     /// Whether a client has seen any version that a key has.
-    pub(super) fn has_seen_any(&self, key: &str, told: &Told) -> bool {
-        !self.seen_versions(key, told).is_empty()
+    pub(super) fn has_seen_any(&self, key: &str, knowledge: &WriterKnowledge) -> bool {
+        !self.seen_versions(key, knowledge).is_empty()
     }
 
     /// The versions of a key that a client has seen, the default one first.
-    fn seen_versions(&self, key: &str, told: &Told) -> Vec<Dot> {
+    fn seen_versions(&self, key: &str, knowledge: &WriterKnowledge) -> Vec<Dot> {
         let dots = self.get(key).iter().map(|version| &version.dot);
-        let Some(seen) = &told.seen else { return dots.cloned().collect() };
-        let runs = self.seals.view(&seen.clock);
-        let is_seen = |dot: &&Dot| {
-            runs.contains(dot)
+        let Some(seen) = &knowledge.seen else { return dots.cloned().collect() };
+
+        let clock = self.seals.view(&seen.clock);
+        let seen_dots = dots.filter(|dot| {
+            clock.contains(dot)
                 || seen.extra.binary_search(dot).is_ok()
-                || told.implied.contains(dot)
-        };
-        dots.filter(is_seen).cloned().collect()
+                || knowledge.implied.contains(dot)
+        });
+        seen_dots.cloned().collect()
     }
 
     /// Makes edits of different keys for one client: all of them, or none. `seen` is what the
@@ -105,100 +115,143 @@ impl StoreState {
         edits: Vec<Edit>,
         seen: Option<&Seen>,
     ) -> Option<EditResult> {
-        let told = self.told(seen, edits.iter().map(|edit| &*edit.key), []);
-        self.edit_as_told(most, now, edits, seen, told)
+        let knowledge = self.writer_knowledge(seen, edits.iter().map(|edit| &*edit.key), []);
+        self.edit_with_knowledge(most, now, edits, seen, knowledge)
     }
 
-    /// As [`edit_within`](Self::edit_within), for a client that has brought `seen`, and counts as having seen `told`.
-    pub(super) fn edit_as_told(
+    /// Makes the edits of one client, all or none, like [`edit_within`](Self::edit_within). `seen`
+    /// is the metadata that the client has sent, and `knowledge` is what it counts as having seen.
+    /// None if the store would then hold more than `most` bytes.
+    pub(super) fn edit_with_knowledge(
         &mut self,
         most: usize,
         now: Time,
         edits: Vec<Edit>,
         seen: Option<&Seen>,
-        told: Told,
+        knowledge: WriterKnowledge,
     ) -> Option<EditResult> {
         self.follow_clock(now);
-        let (mut drafts, mut edited) = (Vec::new(), Vec::new());
+
+        // All writes are drafted before the first one is applied, so that a full store can refuse
+        // them together.
+        let mut drafts = Vec::new();
+        let mut edited = Vec::new();
         for edit in edits {
-            let (is_new, is_delete) = (self.get(&edit.key).is_empty(), edit.value.is_none());
+            let is_new = self.get(&edit.key).is_empty();
+            let is_delete = edit.value.is_none();
             if is_new && is_delete {
                 edited.push(Edited::Absent);
                 continue;
             }
-            let dot = self.add_drafts(now, edit, &told, &mut drafts);
-            edited.push(match (is_delete, is_new) {
-                (true, _) => Edited::Deleted(dot),
-                (false, true) => Edited::Created(dot),
-                (false, false) => Edited::Replaced(dot),
+
+            let dot = self.add_drafts(now, edit, &knowledge, &mut drafts);
+            edited.push(if is_delete {
+                Edited::Deleted(dot)
+            } else if is_new {
+                Edited::Created(dot)
+            } else {
+                Edited::Replaced(dot)
             });
         }
         if !self.has_room_for_writes(&drafts, most) {
             return None;
         }
-        // Other replicas apply this one's writes in order, so one that they refuse would block all later ones.
+
+        // Other replicas apply this replica's writes in order, so a write that they refuse would
+        // block all later ones.
         debug_assert!(drafts.iter().all(Write::is_sane), "an own write is invalid: {drafts:?}");
         let writes: Vec<Arc<Write>> = drafts.into_iter().map(Arc::new).collect();
-        writes.iter().for_each(|write| self.apply(write));
+        for write in &writes {
+            self.apply(write);
+        }
+
+        // In the client's new metadata, its writes take the place of the versions that they have
+        // replaced.
         let dots: Vec<Dot> = writes.iter().map(|write| write.dot.clone()).collect();
         let replaced: SortedSet<&Dot> = writes.iter().flat_map(|write| &write.replaces).collect();
-        let is_replaced = |dot: &Dot| replaced.contains(&dot);
+        let saw_absence = edited.contains(&Edited::Absent);
         let seen =
-            self.seen_after((seen, told), &dots, is_replaced, edited.contains(&Edited::Absent));
+            self.seen_after(seen, knowledge, &dots, |dot| replaced.contains(&dot), saw_absence);
         Some(EditResult { writes, edited, seen })
     }
 
-    /// Adds the write of one edit to those of its request, and returns its dot. If it cannot name all versions that it
-    /// has to replace, deletes of the others come first. They leave the default version, so no replica shows the key
-    /// with another value in between.
-    fn add_drafts(&self, now: Time, edit: Edit, told: &Told, drafts: &mut Vec<Write>) -> Dot {
-        let mut write = self.draft(now, edit, told, drafts.len() as u64);
-        let mut others = self.seen_versions(&write.key, told);
+    /// Adds the write of one edit to the `drafts` of its request, and returns its dot. If that
+    /// write cannot name all versions that it has to replace, deletes of the others come first.
+    /// They leave the default version, so no replica shows the key with another value in between.
+    fn add_drafts(
+        &self,
+        now: Time,
+        edit: Edit,
+        knowledge: &WriterKnowledge,
+        drafts: &mut Vec<Write>,
+    ) -> Dot {
+        let mut write = self.draft(now, edit, knowledge, drafts.len() as u64);
+
+        let mut unnamed = self.seen_versions(&write.key, knowledge);
         let named: SortedSet<&Dot> = write.replaces.iter().collect();
-        others.retain(|dot| !named.contains(&dot));
-        for replaces in others.chunks(Bound::Replaced.of(MAX_REPLACED)) {
+        unnamed.retain(|dot| !named.contains(&dot));
+
+        // Each delete takes the dot and the Lamport time of the write, which moves on to the next
+        // ones.
+        for replaces in unnamed.chunks(Bound::Replaced.of(MAX_REPLACED)) {
+            // The delete depends on the whole past of the write, but has seen only the versions
+            // that it removes.
             let past = Seen {
                 extra: replaces.to_vec(),
                 floor: write.past.bound().without(&self.me),
                 ..Seen::default()
             };
-            let (dot, key, replaces) = (write.dot.clone(), write.key.clone(), replaces.to_vec());
             drafts.push(Write {
-                dot,
+                dot: write.dot.clone(),
                 past,
                 own: 0,
                 lamport: write.lamport,
                 at: now,
-                key,
-                replaces,
+                key: write.key.clone(),
+                replaces: replaces.to_vec(),
                 value: None,
             });
             write.dot.count += 1;
             write.lamport = write.lamport.saturating_add(1).min(MAX_COUNT);
         }
+
         let dot = write.dot.clone();
         drafts.push(write);
         dot
     }
 
-    /// Builds a write of this replica without applying it. `before` is the number of earlier writes of the
-    /// request that are not applied either.
-    fn draft(&self, now: Time, Edit { key, value }: Edit, told: &Told, before: u64) -> Write {
-        let mut replaces = self.seen_versions(&key, told);
-        let mut past = match self.whole_past(told) {
+    /// Builds a write of this replica without applying it. `before` is the number of earlier writes
+    /// of the request that are not applied either.
+    fn draft(
+        &self,
+        now: Time,
+        Edit { key, value }: Edit,
+        knowledge: &WriterKnowledge,
+        before: u64,
+    ) -> Write {
+        let mut replaces = self.seen_versions(&key, knowledge);
+        let mut past = match self.whole_past(knowledge) {
             Some(past) => past,
-            None => self.short_past(&key, &replaces, told, before),
+            None => self.short_past(&key, &replaces, knowledge, before),
         };
-        let view = self.seals.view(&past.clock);
-        replaces.retain(|dot| view.contains(dot) || past.extra.contains(dot));
-        let own = view.count(&self.me);
-        // Every replica applies this replica's writes in order anyway.
+
+        // Other replicas refuse a write that replaces a version outside its past, and a short past
+        // may lack some.
+        let clock = self.seals.view(&past.clock);
+        replaces.retain(|dot| clock.contains(dot) || past.extra.contains(dot));
+
+        // The past needs no entry for this replica, because every replica applies its writes in
+        // order anyway. `own` keeps the number of those that the client has seen.
+        let own = clock.count(&self.me);
         past.clock.remove_up_to(&self.me, MAX_COUNT);
         past.floor.remove_up_to(&self.me, MAX_COUNT);
-        // A sibling that is here already is older, whatever the clock of its writer has shown.
+
+        // A sibling that is here already is older, whatever the clock of its writer has shown. So
+        // the write gets a later Lamport time.
         let sibling = self.get(&key).iter().find(|version| !replaces.contains(&version.dot));
-        let lamport =
-            self.lamport.saturating_add(before).max(sibling.map_or(0, |sibling| sibling.lamport));
+        let sibling_lamport = sibling.map_or(0, |sibling| sibling.lamport);
+        let lamport = self.lamport.saturating_add(before).max(sibling_lamport);
+
         Write {
             dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 + before },
             past,
@@ -214,57 +267,90 @@ impl StoreState {
     }
 
     /// All that a client has seen, if the store is small and a write can list it.
-    fn whole_past(&self, told: &Told) -> Option<Seen> {
-        if self.is_large() || !told.is_explicit || told.is_restore {
+    fn whole_past(&self, knowledge: &WriterKnowledge) -> Option<Seen> {
+        if self.is_large() || !knowledge.is_explicit || knowledge.is_restore {
             return None;
         }
-        let Some(seen) = &told.seen else { return Some(Seen::of(self.context.clone())) };
-        let is_long = seen.clock.len().max(seen.floor.len()) > self.bounds.entries
-            || seen.extra.len() > MAX_EXTRA;
-        (!Bound::Writers.note(is_long)).then(|| seen.clone())
+        let Some(seen) = &knowledge.seen else { return Some(Seen::of(self.context.clone())) };
+
+        let has_many_writers = seen.clock.len().max(seen.floor.len()) > self.bounds.entries;
+        let has_many_singles = seen.extra.len() > MAX_EXTRA;
+        if Bound::Writers.note(has_many_writers || has_many_singles) {
+            return None;
+        }
+        Some(seen.clone())
     }
 
-    /// The past of a write that cannot list all that its client has seen. It names the versions that it replaces.
-    /// It depends on the client's past, and on each write that has removed a version of the key here.
-    fn short_past(&self, key: &str, replaces: &[Dot], told: &Told, before: u64) -> Seen {
-        let mut past = self.passed_on(told);
-        let runs = self.seals.view(&past.clock);
+    /// The past of a write that cannot list all that its client has seen. It names the versions
+    /// that the write `replaces`. It depends on the client's past, and on each write that has
+    /// removed a version of the key here. `before` is the number of earlier writes of the request.
+    fn short_past(
+        &self,
+        key: &str,
+        replaces: &[Dot],
+        knowledge: &WriterKnowledge,
+        before: u64,
+    ) -> Seen {
+        let mut past = self.passed_on(knowledge);
+
+        // The replaced versions are added as single writes, as far as there is room. Separate
+        // deletes remove the rest (`add_drafts`).
+        let clock = self.seals.view(&past.clock);
         let unnamed =
-            replaces.iter().filter(|dot| !runs.contains(dot) && !past.extra.contains(dot));
+            replaces.iter().filter(|dot| !clock.contains(dot) && !past.extra.contains(dot));
         let mut unnamed: Vec<Dot> = unnamed.cloned().collect();
         unnamed.truncate(Bound::Replaced.applied_to(unnamed.len(), MAX_REPLACED));
         past.extra.extend(unnamed);
-        let mut needed = None;
-        if self.heads.len() > self.bounds.entries
-            && let Some(seen) = &told.seen
-        {
-            let needed = needed.insert(seen.bound());
-            needed.merge(&self.deletes);
-            for version in self.get(key) {
-                needed.add(&version.dot);
-            }
-        }
-        past.floor = match needed.filter(|needed| needed.len() < self.heads.len()) {
-            Some(needed) => needed,
-            // The first write of the request has the heads.
-            None if before > 0 && told.seen.is_none() => VersionVector::new(),
+
+        // The floor has the dependencies. The heads stand for all writes of this replica's context,
+        // so they are always enough.
+        past.floor = match self.floor_shorter_than_heads(key, knowledge) {
+            Some(floor) => floor,
+            // The first write of the request has the heads, and this one is applied after it.
+            None if before > 0 && knowledge.seen.is_none() => VersionVector::new(),
             None => self.heads.clone(),
         };
         past.floor.retain(|replica, count| past.clock.get(replica) < count);
         past
     }
 
-    /// The part of a client's past that the readers of its value count as having seen: all of it if it has few
-    /// entries, and otherwise its anchors.
-    fn passed_on(&self, told: &Told) -> Seen {
-        let (clock, extra) = match &told.seen {
-            _ if told.is_restore => return Seen::default(),
+    /// The writes on which a write to `key` has to depend, if the heads are too many and these
+    /// writes take fewer entries.
+    fn floor_shorter_than_heads(
+        &self,
+        key: &str,
+        knowledge: &WriterKnowledge,
+    ) -> Option<VersionVector> {
+        if self.heads.len() <= self.bounds.entries {
+            return None;
+        }
+
+        // A version of the key was removed by a delete, or by a write in the past of a current
+        // version.
+        let mut floor = knowledge.seen.as_ref()?.bound();
+        floor.merge(&self.deletes);
+        for version in self.get(key) {
+            floor.add(&version.dot);
+        }
+
+        (floor.len() < self.heads.len()).then_some(floor)
+    }
+
+    /// The part of a client's past that the readers of its value count as having seen: all of it if
+    /// it has few entries, and otherwise its anchors.
+    fn passed_on(&self, knowledge: &WriterKnowledge) -> Seen {
+        if knowledge.is_restore {
+            return Seen::default();
+        }
+
+        let (clock, extra) = match &knowledge.seen {
             Some(seen) => (&seen.clock, &seen.extra[..]),
             None => (self.summary(), &[][..]),
         };
         if clock.len() + extra.len() <= self.bounds.entries {
             return Seen { clock: clock.clone(), extra: extra.to_vec(), ..Seen::default() };
         }
+
         let anchors =
             clock.iter().filter(|(name, _)| is_anchor_name(name)).take(self.bounds.entries);
         Seen::of(anchors.map(|(name, count)| (name.clone(), count)).collect())
@@ -275,19 +361,27 @@ impl StoreState {
     /// than those that they replace. Otherwise a client could not shrink a full store. Such a write
     /// may still add metadata, which is bounded by the names of the replicas that write.
     fn has_room_for_writes(&self, writes: &[Write], most: usize) -> bool {
-        let length = |value: &Value| value.text().len();
-        let (mut new_values, mut old_values) = (0, 0);
-        let (mut added, mut freed) = (0, 0);
+        // These count only the text of values.
+        let mut new_values = 0;
+        let mut old_values = 0;
+        // These count keys and metadata too, as the size of the store does.
+        let mut added = 0;
+        let mut freed = 0;
+
         for write in writes {
-            let here = self.get(&write.key);
-            let is_replaced = |version: &&Version| write.replaces.contains(&version.dot);
-            for version in here.iter().filter(is_replaced) {
-                old_values += length(&version.value);
+            let current = self.get(&write.key);
+            for version in current.iter().filter(|version| write.replaces.contains(&version.dot)) {
+                old_values += version.value.text().len();
                 freed += version.size();
             }
-            new_values += write.value.as_ref().map_or(0, length);
-            added += write.version_size() + if here.is_empty() { key_size(&write.key) } else { 0 };
+
+            new_values += write.value.as_ref().map_or(0, |value| value.text().len());
+            added += write.version_size();
+            if current.is_empty() {
+                added += key_size(&write.key);
+            }
         }
+
         new_values <= old_values || self.bytes() - freed + added <= most
     }
 }

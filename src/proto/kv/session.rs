@@ -1,8 +1,9 @@
 //! The metadata of a client after each request, within the bounds of `metadata`.
 //!
-//! The metadata has two jobs. Its floor names what a replica needs to serve the client, and is never lowered.
-//! The rest names the versions that the client's next write replaces. When that is too long, the writes that
-//! the client has used least recently are forgotten, so a later write leaves their versions as siblings.
+//! The metadata has two jobs. Its floor names what a replica needs to serve the client, and is
+//! never lowered. The rest names the versions that the client's next write replaces. When that is
+//! too long, the writes that the client has used least recently are forgotten, so a later write
+//! leaves their versions as siblings.
 
 use std::cmp::Reverse;
 
@@ -11,73 +12,101 @@ use super::store::{Entry, Listing, StoreState};
 use super::write::Version;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
-use crate::proto::base::replica_name::{Replica, is_anchor_name, is_seal_name};
+use crate::proto::base::replica_name::{is_anchor_name, is_seal_name};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
 
-/// Number of earlier writes that a client keeps if one answer shows more than its metadata can hold.
+/// Number of earlier writes that a client keeps if one answer shows more than its metadata can
+/// hold.
 const KEPT_BEFORE: usize = 100;
-/// The rank of a write that the present request has used. Earlier ones have their place in the metadata.
-const NOW: usize = usize::MAX - 1;
-/// Maximum number of replicas whose anchors long metadata keeps. Only a change of the oldest member adds one.
+/// The rank of a write that the present request has used. Earlier writes are ranked by their place
+/// in the metadata.
+const USED_NOW: usize = usize::MAX - 1;
+/// The rank of a seal or an anchor. Each stands for many writes, so it is forgotten last.
+const STANDS_FOR_MANY: usize = usize::MAX;
+/// Maximum number of replicas whose anchors long metadata keeps. Only a change of the oldest member
+/// adds one.
 const MAX_ANCHORS: usize = 4;
 
 /// Maximum bytes of a prefix that gets a note. A write has to try each such prefix of its key.
 const MAX_NOTED_PREFIX: usize = 64;
 
-/// What the writes of one request count as having seen.
+/// What the writes of one request count as having seen. That decides which versions they replace,
+/// and which past they carry.
+///
+/// It can be more than the client's metadata lists. An anchor or a note in the metadata stands for
+/// further versions, and so does a condition that names an ETag.
 #[derive(Debug)]
-pub(super) struct Told {
-    /// The client's metadata in normal form. None if it has sent none, and so has seen all that the replica has.
+pub(super) struct WriterKnowledge {
+    /// The client's metadata in normal form. None if it has sent none, and so has seen all that the
+    /// replica has.
     pub seen: Option<Seen>,
     /// Versions of the written keys that the client has seen through an anchor or a note.
     pub implied: SortedSet<Dot>,
-    /// Whether `seen` has neither, so that any replica understands all of it.
+    /// Whether `seen` has neither an anchor nor a note, so that any replica understands all of it.
     pub is_explicit: bool,
-    /// Whether the writes restore a backup. The values were in a store already, so any number of siblings is allowed.
-    /// They pass no past on, so they take no more room than they did there.
+    /// Whether the writes restore a backup. The values were in a store already, so any number of
+    /// siblings is allowed. They pass no past on, so they take no more room than they did there.
     pub is_restore: bool,
 }
 
+/// An entry of long metadata. If not all entries fit, those with the lowest rank are forgotten.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RankedWrite {
+    rank: usize,
+    dot: Dot,
+}
+
 impl StoreState {
-    /// What a client that has brought `seen` counts as having seen when it writes `keys`. It has also seen the current
-    /// versions of the `matched` keys, because its conditions name them.
-    pub(super) fn told<'a>(
+    /// What a client that has sent the metadata `sent` counts as having seen when it writes `keys`.
+    /// It has also seen the current versions of the `matched` keys, because its conditions name
+    /// them.
+    pub(super) fn writer_knowledge<'a>(
         &self,
-        seen: Option<&Seen>,
+        sent: Option<&Seen>,
         keys: impl IntoIterator<Item = &'a str>,
         matched: impl IntoIterator<Item = &'a str>,
-    ) -> Told {
-        let Some(brought) = seen else {
-            return Told {
+    ) -> WriterKnowledge {
+        // A client without metadata has seen all that this replica has.
+        let Some(sent) = sent else {
+            return WriterKnowledge {
                 seen: None,
                 implied: SortedSet::new(),
                 is_explicit: true,
                 is_restore: false,
             };
         };
+
         let mut matched = matched.into_iter().peekable();
         let seen = match matched.peek() {
-            Some(_) => self.seen_with_keys(matched, brought),
-            None => self.normal(brought.clone()),
+            Some(_) => self.seen_with_keys(matched, sent),
+            None => self.normal(sent.clone()),
         };
-        let runs = self.seals.view(&seen.clock);
-        let anchored = self.anchored_in(&runs);
-        let note = brought.extra.last().filter(|dot| is_note(dot));
+
+        // Anchors and notes stand for versions that the metadata does not list. The normal form has
+        // dropped the note.
+        let clock = self.seals.view(&seen.clock);
+        let anchored = self.anchored_in(&clock);
+        let note = sent.extra.last().filter(|dot| is_note(dot));
         let is_explicit = anchored.is_empty() && note.is_none();
+
         let mut implied = SortedSet::new();
         if !is_explicit {
             for key in keys {
                 let dots = self.get(key).iter().map(|version| &version.dot);
                 let unlisted = dots
-                    .filter(|dot| !runs.contains(dot) && seen.extra.binary_search(dot).is_err());
+                    .filter(|dot| !clock.contains(dot) && seen.extra.binary_search(dot).is_err());
                 implied.extend(unlisted.filter(|dot| self.is_named_by(&anchored, dot)).cloned());
-                if note.is_some_and(|note| is_noted(note, key, &brought.floor)) {
-                    implied.extend(self.versions_within(key, &brought.floor));
+
+                // A note about this key means that the client has seen all of its versions within
+                // the floor.
+                if note.is_some_and(|note| is_noted(note, key, &sent.floor)) {
+                    implied.extend(self.versions_within(key, &sent.floor));
                 }
             }
         }
-        Told { seen: Some(seen), implied, is_explicit, is_restore: false }
+
+        WriterKnowledge { seen: Some(seen), implied, is_explicit, is_restore: false }
     }
 
     /// The versions of a key that a version vector has, by itself or through its anchors.
@@ -88,38 +117,46 @@ impl StoreState {
         dots.filter(|dot| view.contains(dot) || self.is_named_by(&anchored, dot)).cloned().collect()
     }
 
-    /// The metadata of a client after it was shown all versions of a key. No replica may later show it a
-    /// version that was overwritten or deleted here. The current versions rule out the overwritten ones. To
-    /// rule out deleted ones, `seen.floor` requires all deletes from any replica that serves the client. That
-    /// makes per-key tombstones unnecessary.
+    /// The metadata of a client after it was shown all versions of a key. No replica may later show
+    /// it a version that was overwritten or deleted here. The current versions rule out the
+    /// overwritten ones. To rule out deleted ones, `seen.floor` requires all deletes from any
+    /// replica that serves the client. That makes per-key tombstones unnecessary.
     pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
         let (mut seen, mut shown) = self.with_versions(before, self.get(key).iter());
         seen.floor.merge(&self.deletes);
         let seen = self.bounded(seen, before, &shown);
+
+        // If the metadata cannot list all versions, a note stands for those within its floor. Only
+        // the others are listed.
         let Some(floor) = self.floor_for_note(&seen, &shown) else { return seen };
         let noted: SortedSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
         shown.retain(|dot| !noted.contains(dot));
         self.seen_with_note(key_note(key, &floor), floor, before, &shown)
     }
 
-    /// The floor of a note, if `seen` could not list all versions that were `shown` and replicas understand notes.
+    /// The floor of a note, if `seen` could not list all versions that were `shown` and replicas
+    /// understand notes.
     fn floor_for_note(&self, seen: &Seen, shown: &[Dot]) -> Option<VersionVector> {
-        let runs = self.seals.view(&seen.clock);
-        let is_whole = shown.iter().all(|dot| runs.contains(dot) || seen.extra.contains(dot));
-        if is_whole || self.form != Form::Anchored {
+        let clock = self.seals.view(&seen.clock);
+        let lists_all = shown.iter().all(|dot| clock.contains(dot) || seen.extra.contains(dot));
+        if lists_all || self.form != Form::Anchored {
             return None;
         }
+
+        // The floor has to stand for the whole context. If the summary is too long for that, its
+        // anchors and the heads do.
         let mut floor = self.summary().clone();
         if !self.bounds.fits_floor(&floor) {
             floor.retain(|replica, _| is_anchor_name(replica));
             floor.merge(&self.heads);
         }
+
         // The heads of a view may be later writes, which its client was not shown.
         self.covers(&floor).then_some(floor)
     }
 
-    /// Metadata whose note says that the client has seen all versions of some keys within `floor`. It also lists as many
-    /// of `shown` as fit.
+    /// Metadata whose note says that the client has seen all versions of some keys within `floor`.
+    /// It also lists as many of `shown` as fit.
     fn seen_with_note(
         &self,
         note: Dot,
@@ -130,6 +167,7 @@ impl StoreState {
         let mut seen = before.cloned().unwrap_or_default();
         seen.extra.extend_from_slice(shown);
         seen = self.normal(seen);
+
         self.keep_current(&mut seen);
         seen.floor = floor;
         self.forget_oldest(&mut seen, before, shown);
@@ -137,8 +175,8 @@ impl StoreState {
         seen
     }
 
-    /// The metadata of a client after it was shown all versions of several keys. The result has no bound,
-    /// so it serves only for the writes of the same request.
+    /// The metadata of a client after it was shown all versions of several keys. The result has no
+    /// bound, so it serves only for the writes of the same request.
     pub fn seen_with_keys<'a>(&self, keys: impl Iterator<Item = &'a str>, before: &Seen) -> Seen {
         let (mut seen, _) = self.with_versions(Some(before), keys.flat_map(|key| self.get(key)));
         seen.floor.merge(&self.deletes);
@@ -152,7 +190,8 @@ impl StoreState {
         self.seen_with_listed(None, entries.iter().flat_map(|(_, versions)| versions), before)
     }
 
-    /// The same for the result of a listing.
+    /// Like [`Self::seen_with_list`], for the result of a listing. If that has all keys with a
+    /// prefix, the metadata may get a note about them.
     pub(super) fn seen_with_listing(
         &self,
         listing: &Listing,
@@ -163,16 +202,21 @@ impl StoreState {
         self.seen_with_listed(listing.whole_prefix(entries.len()), versions, before)
     }
 
-    /// The metadata of a client after it was shown a list with these versions. They may be all of a `prefix`.
+    /// The metadata of a client after it was shown a list with these versions. `prefix` is given if
+    /// they are all versions of the keys with that prefix.
     pub(super) fn seen_with_listed<'a>(
         &self,
         prefix: Option<&str>,
         versions: impl Iterator<Item = &'a Version>,
         before: Option<&Seen>,
     ) -> Seen {
+        // A list also shows which keys are absent, and any write may have caused that. So the floor
+        // stands for the whole context.
         let (mut seen, shown) = self.with_versions(before, versions);
         seen.floor = self.cover().clone();
         let seen = self.bounded(seen, before, &shown);
+
+        // If the metadata cannot list all versions of the prefix, a note stands for them.
         let Some(prefix) = prefix.filter(|prefix| prefix.len() <= MAX_NOTED_PREFIX) else {
             return seen;
         };
@@ -182,52 +226,65 @@ impl StoreState {
 
     /// The metadata of a client after it was shown all values.
     pub(super) fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
-        let last = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
-        let shown: Vec<Dot> = self.summary().iter().map(last).collect();
+        let shown: Vec<Dot> = last_dots(self.summary()).collect();
         self.bounded(Seen::of(self.summary().clone()), before, &shown)
     }
 
-    /// The metadata of a client after its writes, which are applied. `told` is what the writes count as
-    /// having seen. `saw_absence` is set if it has found a key gone.
+    /// The metadata of a client after its `writes`, which are applied. `before` is the metadata
+    /// that it has sent, and `knowledge` what the writes count as having seen. `saw_absence` is set
+    /// if the client has found a key gone.
     pub(super) fn seen_after(
         &self,
-        (before, told): (Option<&Seen>, Told),
+        before: Option<&Seen>,
+        knowledge: WriterKnowledge,
         writes: &[Dot],
-        replaced: impl Fn(&Dot) -> bool,
+        is_replaced: impl Fn(&Dot) -> bool,
         saw_absence: bool,
     ) -> Seen {
-        let mut seen = match told.seen {
+        // The writes of a client without metadata have seen the whole store.
+        let mut seen = match knowledge.seen {
             Some(seen) => seen,
             None if writes.is_empty() => Seen::default(),
             None => Seen::of(self.summary().clone()),
         };
-        // The new writes depend on the versions that they have replaced.
-        seen.extra.retain(|single| !replaced(single));
+
+        // The new writes depend on the versions that they have replaced, so those need no entry any
+        // more.
+        seen.extra.retain(|single| !is_replaced(single));
         seen.extra.extend_from_slice(writes);
+
+        // No replica that lacks the delete of the missing key may serve this client. Any of the
+        // deletes may be that one.
         if saw_absence {
             seen.floor.merge(&self.deletes);
         }
+
         self.bounded(seen, before, writes)
     }
 
-    /// Adds versions to a client's metadata, and also returns their dots. The client has then seen the
-    /// past that they pass on.
+    /// Adds versions to a client's metadata, and also returns their dots. The client has then seen
+    /// the past that they pass on.
     fn with_versions<'a>(
         &self,
         before: Option<&Seen>,
         versions: impl Iterator<Item = &'a Version>,
     ) -> (Seen, Vec<Dot>) {
-        let (mut seen, mut shown) = (before.cloned().unwrap_or_default(), Vec::new());
+        let mut seen = before.cloned().unwrap_or_default();
+        let mut shown = Vec::new();
         let mut distinct = MAX_SHOWN;
         for version in versions {
             shown.push(version.dot.clone());
-            // Release 0.1.1 lists any number of writers.
+
+            // A version of release 0.1.1 may list any number of writers. Such a long past is not
+            // passed on to the client.
             if Bound::Writers.note(version.past.clock.len() > self.bounds.entries) {
                 seen.extra.push(version.dot.clone());
             } else {
                 version.add_to_seen(&mut seen);
             }
-            // Many versions may have the same single writes in their past.
+
+            // Many versions may have the same single writes in their past. So duplicates are
+            // removed whenever the list has doubled.
             if seen.extra.len() > 2 * distinct {
                 seen.normalize();
                 distinct = distinct.max(seen.extra.len());
@@ -236,7 +293,8 @@ impl StoreState {
         (seen, shown)
     }
 
-    /// Adds the packed list of a client's metadata to the rest, which this replica has to be as far as.
+    /// Adds the packed list of a client's metadata to the rest of it, `seen`. This replica must
+    /// have all writes of `seen`, so that it knows the names in the list.
     #[doc(hidden)]
     pub fn unpack(&self, packed: &Packed, seen: &mut Seen) {
         let others = self.anchor_makers().chain(self.context.iter().map(|(name, _)| name));
@@ -250,16 +308,23 @@ impl StoreState {
         seen
     }
 
-    /// Brings metadata within its bounds. `used` are the writes that the request has shown or made. If the
-    /// floor is still too long then, the caller replaces it (`barrier_for`).
+    /// Brings a client's new metadata within its bounds. `before` is the metadata that the client
+    /// has sent, and `used` are the writes that the request has shown or made. If the floor is
+    /// still too long then, the caller replaces it (`barrier_for`).
     fn bounded(&self, seen: Seen, before: Option<&Seen>, used: &[Dot]) -> Seen {
+        // Short metadata stays as it is, unless it has more single writes than the past of a write
+        // may list.
         let mut seen = self.normal(seen);
-        let is_crowded = seen.extra.len() > MAX_EXTRA.min(self.bounds.writes);
-        if self.bounds.is_short(&seen) && !is_crowded {
+        let has_many_singles = seen.extra.len() > MAX_EXTRA.min(self.bounds.writes);
+        if self.bounds.is_short(&seen) && !has_many_singles {
             return seen;
         }
+
+        // The floor has to stand for all that the client has seen. If that takes too many entries,
+        // it stands for this replica's whole context instead. Entries about versions that are gone
+        // can then be dropped, which may be enough.
         let mut floor = seen.bound();
-        if is_crowded || !self.bounds.fits_floor(&floor) {
+        if has_many_singles || !self.bounds.fits_floor(&floor) {
             floor = self.cover().clone();
             self.keep_current(&mut seen);
             seen.floor = floor.clone();
@@ -268,23 +333,35 @@ impl StoreState {
                 return seen;
             }
         }
+
+        // Long metadata forgets the writes that do not fit. The floor still requires them of the
+        // next replica, unless a test has planted that flaw.
         if self.bounds.flaw != StoreFlaw::LowersFloor {
             seen.floor = floor;
         }
         self.forget_oldest(&mut seen, before, used);
+
+        // Some member cannot read a packed list.
         if self.form == Form::Plain {
             seen.extra.push(plain_note());
         }
         seen
     }
 
-    /// Reduces metadata to what it says about current versions. Only a replica that has all of this one's
-    /// writes may serve the client then, because others may still hold the rest.
+    /// Reduces metadata to what it says about current versions. Only a replica that has all of this
+    /// one's writes may serve the client then, because others may still hold the rest.
     fn keep_current(&self, seen: &mut Seen) {
-        let has_live = |after, before: &Dot| self.table.is_any_live_between(after, before);
-        let is_wrong = self.bounds.flaw == StoreFlaw::ClaimsUnseen;
-        seen.absorb(|clock, single| is_wrong || !has_live(clock.get(&single.replica), single));
+        // A single write moves into the version vector if no current version lies between the two.
+        // So the client never counts as having seen a current version that it was not shown, unless
+        // a test has planted that flaw.
+        let is_flawed = self.bounds.flaw == StoreFlaw::ClaimsUnseen;
+        seen.absorb(|clock, single| {
+            is_flawed || !self.table.is_any_live_between(clock.get(&single.replica), single)
+        });
         seen.extra.retain(|single| self.table.is_live(single));
+
+        // Seals and the latest anchors stay, because they may stand for current versions of other
+        // replicas.
         let anchors = self.anchor_makers().filter(|maker| seen.clock.get(maker) > 0);
         let anchors: Vec<&str> = anchors.take(MAX_ANCHORS).map(|maker| &**maker).collect();
         seen.clock.retain(|replica, count| {
@@ -294,48 +371,79 @@ impl StoreState {
         });
     }
 
-    /// Puts the writes of long metadata in the order of their last use, and drops those that do not fit.
+    /// Puts the writes of long metadata in the order of their last use, and drops those that do not
+    /// fit. `before` is the metadata that the client has sent, and `used` are the writes that the
+    /// request has shown or made.
     fn forget_oldest(&self, seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) {
-        let run = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
-        let earlier = before
-            .iter()
-            .flat_map(|before| before.clock.iter().map(run).chain(before.extra.iter().cloned()))
-            .filter(|dot| !is_note(dot));
-        // A write that the client has only seen through another one has the rank 0.
-        let mut ranks: SortedMap<Dot, usize> = SortedMap::new();
-        for (dot, rank) in earlier.zip(1..).chain(used.iter().map(|dot| (dot.clone(), NOW))) {
-            let count = seen.clock.get(&dot.replica).max(dot.count);
-            ranks.insert(Dot { count, ..dot }, rank);
-        }
-        // A seal or an anchor stands for many writes.
-        let rank = |dot: &Dot| {
-            if is_seal_name(&dot.replica) || is_anchor_name(&dot.replica) {
-                usize::MAX
-            } else {
-                ranks.get(dot).copied().unwrap_or(0)
-            }
-        };
-        let all = seen.clock.iter().map(run).chain(std::mem::take(&mut seen.extra));
-        let mut all: Vec<(usize, Dot)> = all.map(|dot| (rank(&dot), dot)).collect();
-        sort_by_key(&mut all, |entry| Reverse(entry.clone()));
+        // The entries that matter most come first. A test may plant the opposite order.
+        let mut entries = take_ranked(seen, before, used);
+        sort_by_key(&mut entries, |entry| Reverse(entry.clone()));
         if self.bounds.flaw == StoreFlaw::ForgetsNewest {
-            all.reverse();
+            entries.reverse();
         }
-        let room = |all: &[(usize, Dot)]| self.bounds.room(seen, all.iter().map(|(_, dot)| dot));
-        let [seals, newest] = [usize::MAX, NOW]
-            .map(|least| all.iter().take_while(|(rank, _)| *rank >= least).count());
-        if room(&all) < newest {
-            let earlier =
-                all[newest..].iter().take(KEPT_BEFORE).take_while(|(rank, _)| *rank > 0).count();
-            all[seals..newest + earlier].rotate_right(earlier);
+
+        // If the writes of this request alone overflow the metadata, they would push out all that
+        // the client has seen before. So some earlier writes move ahead of them, behind the seals
+        // and anchors.
+        let first_used = entries.iter().take_while(|entry| entry.rank == STANDS_FOR_MANY).count();
+        let first_earlier = entries.iter().take_while(|entry| entry.rank >= USED_NOW).count();
+        if self.room_for(seen, &entries) < first_earlier {
+            let earlier = entries[first_earlier..].iter().take(KEPT_BEFORE);
+            let moved = earlier.take_while(|entry| entry.rank > 0).count();
+            entries[first_used..first_earlier + moved].rotate_right(moved);
         }
-        let kept = room(&all);
-        Bound::MetadataWrites.note(kept < all.len());
-        all.truncate(kept);
-        seen.extra = all.into_iter().rev().map(|(_, dot)| dot).collect();
-        let runs = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
-        seen.clock = runs.map(|dot| (dot.replica.clone(), dot.count)).collect();
+
+        let kept = self.room_for(seen, &entries);
+        Bound::MetadataWrites.note(kept < entries.len());
+        entries.truncate(kept);
+
+        // `extra` lists all kept entries, the newest last. Those that came from the version vector
+        // stay in it too.
+        seen.extra = entries.into_iter().rev().map(|entry| entry.dot).collect();
+        let of_clock = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
+        seen.clock = of_clock.map(|dot| (dot.replica.clone(), dot.count)).collect();
     }
+
+    /// Number of the first of these entries that long metadata has room for, beside the floor of
+    /// `seen`.
+    fn room_for(&self, seen: &Seen, entries: &[RankedWrite]) -> usize {
+        self.bounds.room(seen, entries.iter().map(|entry| &entry.dot))
+    }
+}
+
+/// The last write of each replica in a version vector.
+fn last_dots(clock: &VersionVector) -> impl Iterator<Item = Dot> {
+    clock.iter().map(|(replica, count)| Dot { replica: replica.clone(), count })
+}
+
+/// Takes the single writes out of `seen`, and returns them and the entries of its version vector,
+/// ranked by their last use. `before` is the metadata that the client has sent, and `used` are the
+/// writes that the request has shown or made.
+fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<RankedWrite> {
+    // The earlier metadata lists its writes in the order of their last use, so their places are
+    // their ranks.
+    let earlier = before
+        .iter()
+        .flat_map(|before| last_dots(&before.clock).chain(before.extra.iter().cloned()))
+        .filter(|dot| !is_note(dot));
+    let used = used.iter().map(|dot| (dot.clone(), USED_NOW));
+
+    // A write within the version vector gives its rank to the entry that includes it.
+    let mut ranks: SortedMap<Dot, usize> = SortedMap::new();
+    for (dot, rank) in earlier.zip(1..).chain(used) {
+        let count = seen.clock.get(&dot.replica).max(dot.count);
+        ranks.insert(Dot { count, ..dot }, rank);
+    }
+
+    // A write that the client has only seen through another one has the rank 0.
+    let dots = last_dots(&seen.clock).chain(std::mem::take(&mut seen.extra));
+    let entries = dots.map(|dot| {
+        let stands_for_many = is_seal_name(&dot.replica) || is_anchor_name(&dot.replica);
+        let rank =
+            if stands_for_many { STANDS_FOR_MANY } else { ranks.get(&dot).copied().unwrap_or(0) };
+        RankedWrite { rank, dot }
+    });
+    entries.collect()
 }
 
 /// Whether a note is about this key, or about one of its prefixes.

@@ -13,7 +13,7 @@ use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{
     Done, KeyChange, Reply, Request, StoreError, check_write, seen_in,
 };
-use crate::proto::kv::session::Told;
+use crate::proto::kv::session::WriterKnowledge;
 use crate::proto::kv::store::{EditResult, Listing};
 use crate::proto::kv::write::{Edit, Edited, exported};
 use crate::proto::machine::event::Severity;
@@ -28,7 +28,8 @@ impl Replication {
         self.config.max_key
     }
 
-    /// Serves a client, once this replica has everything that the client has seen.
+    /// Serves a client's request, once this replica has everything that the client has seen. The
+    /// answer leaves when the disk has all changes so far.
     pub(super) fn serve(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -42,24 +43,24 @@ impl Replication {
                 || seen.is_none_or(|seen| self.store.is_as_far_as(seen)),
             "a client is served by a replica that lacks its past"
         );
+
+        // The request may first have to delete expired values.
         self.now = turn.now;
         self.expire_before(turn, &request);
+
         let reply = match request {
-            Request::Get(key) => match self.versions_and_seen(&key, seen) {
-                (versions, seen) if versions.is_empty() => Err(StoreError::NotFound(seen)),
-                (versions, seen) => Ok(Done { versions, seen, ..Done::default() }),
-            },
+            Request::Get(key) => self.read(&key, seen),
             Request::List(listing) => Ok(self.list(&listing, seen)),
             Request::Edit(edit, condition) => self.edit(turn, edit, &condition, seen),
             Request::All(edits) => self.edit_all(turn, edits, seen, &[]),
             Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
-            Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock),
+            Request::Relayed(key, value, clock) => self.relay(turn, key, value, &clock),
         };
         self.answer(turn, token, reply);
     }
 
-    /// Writes values of a backup, all or none. With `adds` they become siblings, and may have the same key. Otherwise
-    /// each replaces the values of its key.
+    /// Writes values of a backup, all or none. With `adds` they become siblings, and may have the
+    /// same key. Otherwise each replaces the values of its key.
     pub(crate) fn restore(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -68,27 +69,45 @@ impl Replication {
         adds: bool,
     ) {
         self.now = turn.now;
-        let max_key = self.config.max_key;
-        let checked = values.iter().try_for_each(|(key, value)| check_write(key, value, max_key));
-        let reply = checked.and_then(|()| self.check_can_write_now()).and_then(|()| {
-            let seen = adds.then(Seen::default);
-            let told = Told { is_restore: true, ..self.store.told(seen.as_ref(), [], []) };
-            let edits = values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
-            self.write(turn, edits.collect(), seen.as_ref(), told)
-        });
+        let reply = self.write_restored(turn, values, adds);
         self.answer(turn, token, reply);
     }
 
-    /// Gives up the lost writes of all names (`write_off`).
+    /// Checks and makes the writes of [`Self::restore`].
+    fn write_restored(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        values: Vec<(Arc<str>, Value)>,
+        adds: bool,
+    ) -> Reply {
+        for (key, value) in &values {
+            check_write(key, value, self.config.max_key)?;
+        }
+        self.check_can_write_now()?;
+
+        // A writer with empty metadata has seen nothing, and replaces nothing. A writer without
+        // metadata has seen everything.
+        let seen = adds.then(Seen::default);
+        let knowledge = WriterKnowledge {
+            is_restore: true,
+            ..self.store.writer_knowledge(seen.as_ref(), [], [])
+        };
+        let edits = values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
+        self.write(turn, edits.collect(), seen.as_ref(), knowledge)
+    }
+
+    /// Gives up the lost writes of all locks (`write_off`).
     pub(crate) fn write_off(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
-        let reply = self.check_can_write_now().and_then(|()| {
-            let write =
-                self.store.make_write_off(turn.wall()).ok_or(StoreError::TooManyReplicas)?;
-            self.push_keyless(turn, write);
-            turn.note(Severity::Warn, "lost writes of all locks given up", Vec::new());
-            Ok(Done::default())
-        });
+        let reply = self.push_write_off(turn);
         self.answer(turn, token, reply);
+    }
+
+    fn push_write_off(&mut self, turn: &mut PeerTurn<'_>) -> Reply {
+        self.check_can_write_now()?;
+        let write = self.store.make_write_off(turn.wall()).ok_or(StoreError::TooManyReplicas)?;
+        self.push_keyless(turn, write);
+        turn.note(Severity::Warn, "lost writes of all locks given up", Vec::new());
+        Ok(Done::default())
     }
 
     /// Fails if a write that does not wait in `blocked` cannot be made.
@@ -104,17 +123,28 @@ impl Replication {
         }
     }
 
+    /// Answers a client once all changes so far are on disk.
     fn answer(&mut self, turn: &mut PeerTurn<'_>, token: u64, mut reply: Reply) {
-        if seen_in(&mut reply).is_some_and(|seen| !self.fit(turn, seen)) {
+        // The new metadata has to fit a header. That may take a barrier, which a peer that stops no
+        // longer makes.
+        if let Some(seen) = seen_in(&mut reply)
+            && !self.fit(turn, seen)
+        {
             reply = Err(StoreError::Stopped.instead_of(&reply));
         }
-        if !self.durability.is_durable(self.durability.last_batch()) {
+
+        // A lock may be released while the answer waits, and the release has to name the writes in
+        // that answer.
+        let waits_for_disk = !self.durability.is_durable(self.durability.last_batch());
+        if waits_for_disk {
             self.durability.shown.add_waiting_answer(&reply, self.store.name());
         }
+
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 
-    /// Makes a client's new metadata fit a header. Returns false if that needs a barrier, and this peer stops.
+    /// Makes a client's new metadata fit a header. Returns false if that needs a barrier, and this
+    /// peer stops.
     fn fit(&mut self, turn: &mut PeerTurn<'_>, seen: &mut Seen) -> bool {
         if self.is_stopping {
             return self.store.bounds.fits(seen);
@@ -130,10 +160,23 @@ impl Replication {
         (exported(self.store.get(key), self.now), self.store.seen_with(key, seen))
     }
 
+    /// Reads a key. An answer that the key is missing has new metadata too, because the client has
+    /// then seen its absence.
+    fn read(&self, key: &str, seen: Option<&Seen>) -> Reply {
+        let (versions, seen) = self.versions_and_seen(key, seen);
+        if versions.is_empty() {
+            return Err(StoreError::NotFound(seen));
+        }
+        Ok(Done { versions, seen, ..Done::default() })
+    }
+
+    /// Lists keys. Each value that expires has the time that it has left.
     fn list(&self, listing: &Listing, seen: Option<&Seen>) -> Done {
         let mut entries = self.store.list(listing);
-        let versions = entries.iter_mut().flat_map(|(_, versions)| versions);
-        versions.for_each(|version| version.value.export(self.now));
+        for version in entries.iter_mut().flat_map(|(_, versions)| versions) {
+            version.value.export(self.now);
+        }
+
         let seen = self.store.seen_with_listing(listing, &entries, seen);
         Done { entries, seen, ..Done::default() }
     }
@@ -143,14 +186,19 @@ impl Replication {
         &self,
         Edit { key, value }: &Edit,
         seen: Option<&Seen>,
-        told: &Told,
+        knowledge: &WriterKnowledge,
     ) -> Result<(), StoreError> {
         let is_delete = value.is_none();
-        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, told) {
+
+        // A delete removes only the versions that its client has seen. If it would remove none, the
+        // client is shown them instead.
+        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, knowledge)
+        {
             let (versions, seen) = self.versions_and_seen(key, seen);
             return Err(StoreError::Unseen { versions, seen });
         }
-        if !is_delete && !self.store.may_add_sibling(key, told) {
+
+        if !is_delete && !self.store.may_add_sibling(key, knowledge) {
             return Err(StoreError::TooManySiblings);
         }
         Ok(())
@@ -168,15 +216,19 @@ impl Replication {
             let (versions, seen) = self.versions_and_seen(&edit.key, seen);
             return Err(StoreError::Changed { versions, seen });
         }
-        let told =
-            self.store.told(seen, [&*edit.key], condition.names_versions().then_some(&*edit.key));
-        self.check(&edit, seen, &told)?;
-        match self.write(turn, vec![edit], seen, told)? {
-            Done { edited, seen, .. } if edited == [Edited::Absent] => {
-                Err(StoreError::NotFound(seen))
-            }
-            done => Ok(done),
+
+        // A client whose condition names the ETag of the key has seen its versions, whatever its
+        // metadata lists.
+        let matched = condition.names_versions().then_some(&*edit.key);
+        let knowledge = self.store.writer_knowledge(seen, [&*edit.key], matched);
+        self.check(&edit, seen, &knowledge)?;
+
+        // Outside a batch, the delete of a missing key is an error.
+        let done = self.write(turn, vec![edit], seen, knowledge)?;
+        if done.edited == [Edited::Absent] {
+            return Err(StoreError::NotFound(done.seen));
         }
+        Ok(done)
     }
 
     /// Makes all the writes if all conditions hold, otherwise none.
@@ -192,57 +244,69 @@ impl Replication {
                 return Err(StoreError::Changed { versions, seen }.of(key));
             }
         }
-        let shown = edits.iter().filter(|(_, condition)| condition.names_versions());
-        let shown: Vec<Arc<str>> = shown.map(|(edit, _)| edit.key.clone()).collect();
-        self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &shown)
+
+        // A client whose condition names the ETag of a key has seen its versions, whatever its
+        // metadata lists.
+        let matched = edits.iter().filter(|(_, condition)| condition.names_versions());
+        let matched: Vec<Arc<str>> = matched.map(|(edit, _)| edit.key.clone()).collect();
+        self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &matched)
     }
 
-    /// Makes several writes, or none.
+    /// Makes several writes, or none. The client counts as having seen the current versions of the
+    /// `matched` keys.
     fn edit_all(
         &mut self,
         turn: &mut PeerTurn<'_>,
         edits: Vec<Edit>,
         seen: Option<&Seen>,
-        shown: &[Arc<str>],
+        matched: &[Arc<str>],
     ) -> Reply {
         let keys = edits.iter().map(|edit| &*edit.key);
-        let told = self.store.told(seen, keys, shown.iter().map(|key| &**key));
+        let knowledge = self.store.writer_knowledge(seen, keys, matched.iter().map(|key| &**key));
         for edit in &edits {
-            self.check(edit, seen, &told).map_err(|error| error.of(&edit.key))?;
+            self.check(edit, seen, &knowledge).map_err(|error| error.of(&edit.key))?;
         }
-        self.write(turn, edits, seen, told)
+        self.write(turn, edits, seen, knowledge)
     }
 
-    /// Makes writes that have been checked, if there is room for all of them.
+    /// Makes writes that have been checked, if the version vector, the disk and the store have room
+    /// for all of them. They are pushed to the neighbours once they are on disk.
     fn write(
         &mut self,
         turn: &mut PeerTurn<'_>,
         mut edits: Vec<Edit>,
         seen: Option<&Seen>,
-        told: Told,
+        knowledge: WriterKnowledge,
     ) -> Reply {
         if !self.store.has_room_to_write() {
             return Err(StoreError::TooManyReplicas);
         }
         let values = edits.iter_mut().filter_map(|edit| Some((&*edit.key, edit.value.as_mut()?)));
         self.admit(turn, values)?;
-        let own = edits.iter().map(|edit| (edit.key.clone(), usize::from(edit.value.is_some())));
-        let own: Vec<(Arc<str>, usize)> = own.collect();
+
+        // A key has one version of this client after a write, and none after a delete.
+        let own_versions =
+            edits.iter().map(|edit| (edit.key.clone(), usize::from(edit.value.is_some())));
+        let own_versions: Vec<(Arc<str>, usize)> = own_versions.collect();
+
         let most = self.config.max_bytes;
         let Some(EditResult { writes, edited, seen }) =
-            self.store.edit_as_told(most, turn.wall(), edits, seen, told)
+            self.store.edit_with_knowledge(most, turn.wall(), edits, seen, knowledge)
         else {
             turn.over_limit(Limit::StoreBytes, None);
             return Err(StoreError::Full);
         };
         self.push_own(turn, writes);
-        let beside = own.into_iter().filter(|(key, own)| self.store.get(key).len() > *own);
+
+        // Any further version is a sibling that the client has not seen. The answer names such
+        // keys.
+        let beside = own_versions.into_iter().filter(|(key, own)| self.store.get(key).len() > *own);
         let beside = beside.map(|(key, _)| key).collect();
         Ok(Done { edited, beside, seen, ..Done::default() })
     }
 
-    /// Begins the times to live of values that are about to be written, and checks that the disk has
-    /// room for them. A delete needs none, so clients can always make room.
+    /// Begins the times to live of values that are about to be written, and checks that the disk
+    /// has room for them. A delete needs none, so clients can always make room.
     fn admit<'a>(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -251,8 +315,11 @@ impl Replication {
         let mut bytes = 0;
         for (key, value) in values {
             value.begin_ttl(turn.now);
+            // The disk gets the key and the value twice: in the write, and in the versions of the
+            // key.
             bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
         }
+
         if bytes > 0 && !self.durability.admit_for_client(bytes) {
             turn.over_limit(Limit::Unwritten, None);
             return Err(StoreError::DiskFull);
@@ -266,13 +333,16 @@ impl Replication {
     fn relay(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        (key, mut value): (Arc<str>, Option<Value>),
+        key: Arc<str>,
+        mut value: Option<Value>,
         clock: &VersionVector,
     ) -> Reply {
         if !self.store.has_room_for(clock) {
             return Err(StoreError::TooManyReplicas);
         }
         self.admit(turn, value.iter_mut().map(|value| (&*key, value)))?;
+
+        // A write that was seen before changes nothing, and is confirmed again.
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
             self.push_own(turn, vec![write]);
         }
@@ -296,7 +366,8 @@ impl Replication {
 pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
-    /// Reports each change from now on. Those of keys with this prefix count as shown, until `unwatch`.
+    /// Reports each change from now on. Those of keys with this prefix count as shown, until
+    /// `unwatch`.
     pub(crate) fn watch(&mut self, prefix: Option<Arc<str>>) {
         self.is_followed = true;
         if let Some(prefix) = prefix {
