@@ -19,29 +19,37 @@ use crate::proto::message::{Envelope, StoreSync};
 /// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
 const MAX_UNWRITTEN: usize = 64 << 20;
-/// Bytes of room below which a disk counts as full before it has refused a write. A short value takes half of them.
+/// Bytes of room below which a disk counts as full before it has refused a write. A short value
+/// takes half of them.
 const LEAST_ROOM: u64 = 1 << 10;
-/// Bytes of room with which a disk does not count as full, whatever it has refused. The longest value fits.
+/// Bytes of room with which a disk does not count as full, whatever it has refused. The longest
+/// value fits.
 const AMPLE_ROOM: u64 = 3 << 20;
 
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
 pub(super) enum DeferredAction {
-    /// Follows the batch with these writes, so it always waits. The replica performs it.
+    /// Push own writes to the neighbours. It follows the batch with these writes, so it always
+    /// waits. The replica performs it.
     PushWrites(Vec<Arc<Write>>),
     /// Send a message that shows the state of this replica, and carries no writes.
     Show(Conn, Envelope),
+    /// Send a message of the store over these links.
     Send(Vec<Conn>, StoreSync),
+    /// Signal that the writes of an accepted offer have been sent.
     EndOffer(Conn),
     Close(Conn),
+    /// Answer the client's request with this token.
     Answer(u64, Reply),
+    /// Answer the operator's command with this token.
     Operated(u64, OperatorReply),
     /// Report changes to the program that follows the store, with the number of omitted changes.
     NotifyFollower(Vec<KeyChange>, u64),
 }
 
 impl DeferredAction {
-    /// Adds the first write to push of each name that `firsts` lacks.
+    /// If this action pushes writes, adds the first one of each replica name that `firsts` has no
+    /// entry for.
     fn add_first_writes(&self, firsts: &mut VersionVector) {
         let Self::PushWrites(writes) = self else { return };
         for write in writes {
@@ -51,7 +59,8 @@ impl DeferredAction {
         }
     }
 
-    /// Gives up the action because of a stalled disk. Returns false if it has to be kept.
+    /// Gives up the action because of a stalled disk. A caller that waits for it gets an error.
+    /// Returns false if the action has to be kept.
     fn refuse(&self, turn: &mut PeerTurn<'_>, sent: &mut Payloads) -> bool {
         match self {
             Self::Answer(token, reply) => {
@@ -63,9 +72,11 @@ impl DeferredAction {
                     OperatorReply::Asked(Err(StoreError::DiskStalled.to_string())),
                 );
             }
-            // Each round of anti-entropy would add another one.
+            // These are dropped. Otherwise each round of anti-entropy would add another one to the
+            // queue.
             Self::Send(_, StoreSync::Context { .. } | StoreSync::Writes(_)) => {}
-            // Until then the neighbour declines other sources.
+            // The end is sent at once, because the neighbour declines other sources until it
+            // arrives.
             Self::EndOffer(conn) => sent.send_end(turn, *conn),
             _ => return false,
         }
@@ -73,14 +84,25 @@ impl DeferredAction {
     }
 }
 
+#[derive(Debug)]
+struct Deferred {
+    /// The batch that has to be on disk first.
+    batch: u64,
+    action: DeferredAction,
+}
+
 /// The batches that are not on disk yet, and the actions that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct DurableQueue {
+    /// Number of the last batch that was given to the disk.
     batches_used: u64,
+    /// Number of the last batch that is on disk.
     durable: u64,
-    /// Bytes of each batch that is not durable yet, and their sum.
-    unwritten: (VecDeque<usize>, usize),
-    deferred: VecDeque<(u64, DeferredAction)>,
+    /// Bytes of each batch that is not durable yet.
+    unwritten_batches: VecDeque<usize>,
+    /// The sum of `unwritten_batches`.
+    unwritten_bytes: usize,
+    deferred: VecDeque<Deferred>,
     /// For each name, the first own write in `deferred`.
     first_unpushed: VersionVector,
     /// None if the host does not report it.
@@ -98,8 +120,8 @@ impl DurableQueue {
     /// Submits changes to the disk as one batch.
     pub fn persist(&mut self, turn: &mut PeerTurn<'_>, changes: Vec<StoreChange>) {
         let bytes = changes.iter().map(StoreChange::size).sum();
-        self.unwritten.0.push_back(bytes);
-        self.unwritten.1 += bytes;
+        self.unwritten_batches.push_back(bytes);
+        self.unwritten_bytes += bytes;
         self.batches_used += 1;
         turn.persist(self.batches_used, changes);
     }
@@ -109,17 +131,20 @@ impl DurableQueue {
     pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64) -> Option<Vec<Arc<Write>>> {
         while self.durable < batch.min(self.batches_used) {
             self.durable += 1;
-            self.unwritten.1 -= self.unwritten.0.pop_front().unwrap_or(0);
+            self.unwritten_bytes -= self.unwritten_batches.pop_front().unwrap_or(0);
         }
-        debug_assert_eq!(self.unwritten.0.len() as u64, self.batches_used - self.durable);
-        while self.deferred.front().is_some_and(|(batch, _)| *batch <= self.durable) {
-            let (_, action) = self.deferred.pop_front()?;
+        debug_assert_eq!(self.unwritten_batches.len() as u64, self.batches_used - self.durable);
+
+        while self.deferred.front().is_some_and(|first| first.batch <= self.durable) {
+            let Deferred { action, .. } = self.deferred.pop_front()?;
             if let Some(writes) = self.perform(turn, action) {
                 return Some(writes);
             }
         }
+
+        // The pushes that still wait have the own writes that are not on disk yet.
         self.first_unpushed = VersionVector::new();
-        for (_, action) in &self.deferred {
+        for Deferred { action, .. } in &self.deferred {
             action.add_first_writes(&mut self.first_unpushed);
         }
         None
@@ -136,17 +161,19 @@ impl DurableQueue {
     /// Notes whether the disk has stopped answering. Meanwhile no caller waits for it.
     pub fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.is_stalled = is_stalled;
-        self.deferred.retain(|(_, action)| !(is_stalled && action.refuse(turn, &mut self.sent)));
+        if is_stalled {
+            self.deferred.retain(|deferred| !deferred.action.refuse(turn, &mut self.sent));
+        }
     }
 
     /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
     /// dropped.
     pub fn is_far_behind(&self) -> bool {
-        self.unwritten.1 > MAX_UNWRITTEN
+        self.unwritten_bytes > MAX_UNWRITTEN
     }
 
     pub fn unwritten_bytes(&self) -> usize {
-        self.unwritten.1
+        self.unwritten_bytes
     }
 
     /// Number of the last batch that was given to the disk.
@@ -160,7 +187,7 @@ impl DurableQueue {
 
     /// Whether writes for this link wait for the disk.
     pub fn has_writes_for(&self, link: Conn) -> bool {
-        self.deferred.iter().any(|(_, action)| {
+        self.deferred.iter().any(|Deferred { action, .. }| {
             matches!(action, DeferredAction::Send(conns, StoreSync::Writes(_)) if *conns == [link])
         })
     }
@@ -169,7 +196,7 @@ impl DurableQueue {
     pub fn has_messages_for(&self, link: Conn) -> bool {
         self.deferred
             .iter()
-            .any(|(_, action)| matches!(action, DeferredAction::Send(conns, _) if *conns == [link]))
+.any(|Deferred { action, .. }| matches!(action, DeferredAction::Send(conns, _) if *conns == [link]))
     }
 
     pub fn room(&self) -> Option<DiskRoom> {
@@ -183,17 +210,19 @@ impl DurableQueue {
         }
     }
 
-    /// Whether the disk has room for changes of this many bytes that a client requests. Remembers a refusal.
+    /// Whether the disk has room for changes of this many bytes that a client requests. Remembers a
+    /// refusal.
     pub fn admit_for_client(&mut self, bytes: usize) -> bool {
         let fits =
-            self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_clients);
+            self.room.is_none_or(|room| (self.unwritten_bytes + bytes) as u64 <= room.for_clients);
         if !fits {
             self.refused = (bytes as u64).min(AMPLE_ROOM);
         }
         fits
     }
 
-    /// Whether the disk has room for hardly any value of a client, or still has none for the last refused one.
+    /// Whether the disk has room for hardly any value of a client, or still has none for the last
+    /// refused one.
     pub fn is_full(&self) -> bool {
         self.room.is_some_and(|room| room.for_clients < self.refused.max(LEAST_ROOM))
     }
@@ -203,19 +232,25 @@ impl DurableQueue {
         bytes as u64 <= self.room_for_replicas()
     }
 
+    /// Bytes that the disk can still take for the writes of other replicas, beyond the batches on
+    /// their way to it.
     pub fn room_for_replicas(&self) -> u64 {
         let room = self.room.unwrap_or(DiskRoom::UNLIMITED).for_replicas;
-        room.saturating_sub(self.unwritten.1 as u64)
+        room.saturating_sub(self.unwritten_bytes as u64)
     }
 
     /// Runs an action once all batches given to the disk so far are durable.
-    pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction) {
+    pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, action: DeferredAction) {
         if self.durable == self.batches_used {
-            self.perform(turn, later);
-        } else if !(self.is_stalled && later.refuse(turn, &mut self.sent)) {
-            later.add_first_writes(&mut self.first_unpushed);
-            self.deferred.push_back((self.batches_used, later));
+            self.perform(turn, action);
+            return;
         }
+        if self.is_stalled && action.refuse(turn, &mut self.sent) {
+            return;
+        }
+
+        action.add_first_writes(&mut self.first_unpushed);
+        self.deferred.push_back(Deferred { batch: self.batches_used, action });
     }
 
     /// Sends a message over a link once all batches given to the disk so far are durable.
@@ -229,7 +264,8 @@ impl DurableQueue {
         self.sent.send(turn, conns, message, bytes);
     }
 
-    /// Returns the writes to push, if that is the action.
+    /// Runs an action whose changes are on disk. Only the replica can push writes, so for that
+    /// action the writes are returned.
     fn perform(
         &mut self,
         turn: &mut PeerTurn<'_>,

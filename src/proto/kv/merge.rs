@@ -8,6 +8,7 @@
 //! are applied to the copy at the end. Then the copy takes its place. So a snapshot becomes visible
 //! as a whole, and an invalid one changes nothing.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(super) struct Merge {
     /// The contexts of this replica and of the sender at the beginning.
     ours: VersionVector,
     theirs: VersionVector,
+    /// The dots of the versions that this replica had seen and the sender still holds, by replica.
     standing: SortedMap<Replica, Runs>,
     /// The keys of the snapshot that are not merged yet.
     news: VecDeque<SharedEntry>,
@@ -51,8 +53,19 @@ pub(super) struct Merge {
     later: VecDeque<Arc<Write>>,
 }
 
+/// One key with its versions on both sides of a merge.
+struct MergedKey<'a> {
+    key: Cow<'a, Arc<str>>,
+    /// The versions of this replica.
+    held: &'a [Version],
+    /// The versions that the snapshot carries.
+    news: Arc<[Version]>,
+}
+
 impl Merge {
-    /// Begins to merge a snapshot. Takes its keys, which are in `news`, only if it succeeds.
+    /// Begins to merge a snapshot into a copy of the store. The seals and the context are merged at
+    /// once, and the keys by [`Self::step`]. Takes the keys of the snapshot, which are in `news`,
+    /// only if it succeeds.
     ///
     /// # Errors
     ///
@@ -63,27 +76,42 @@ impl Merge {
         news: &mut VecDeque<SharedEntry>,
     ) -> Result<Self, WriteError> {
         let mut merged = store.fork();
+
+        // Each new seal must follow those that it depends on, and the sender's context may name no
+        // further seal.
         let seals = snapshot.seals.iter().filter(|seal| !store.has(&seal.dot));
         let seals: Vec<Arc<Write>> = seals.cloned().collect();
-        if !seals.iter().all(|seal| merged.seals.insert(seal))
-            || !merged.seals.has_all_of(&snapshot.context)
-        {
+        for seal in &seals {
+            if !merged.seals.insert(seal) {
+                return Err(WriteError::Metadata);
+            }
+        }
+        if !merged.seals.has_all_of(&snapshot.context) {
             return Err(WriteError::Metadata);
         }
+
         merged.context.merge(&snapshot.context);
         merged.seals.compact(&mut merged.context);
         if !merged.context.is_sane() {
             return Err(WriteError::Replica);
         }
+
+        // The sender's context has to include each of its seals, and the writes that those end.
         let theirs = merged.seals.view(&snapshot.context);
-        let named = || seals.iter().flat_map(|seal| seal.replaces.iter().chain([&seal.dot]));
-        if !named().all(|dot| theirs.contains(dot)) {
+        let includes_seals = seals.iter().all(|seal| {
+            theirs.contains(&seal.dot) && seal.replaces.iter().all(|last| theirs.contains(last))
+        });
+        if !includes_seals {
             return Err(WriteError::Metadata);
         }
+
+        // A snapshot has no single writes. So any of its writes may be a delete, and the log cannot
+        // pass them on.
         merged.raise_deletes();
-        merged
-            .raise_lamport(seals.iter().map(|seal| seal.lamport).fold(snapshot.lamport, u64::max));
+        let lamport = seals.iter().map(|seal| seal.lamport).fold(snapshot.lamport, u64::max);
+        merged.raise_lamport(lamport);
         merged.clear_log();
+
         Ok(Self {
             merged,
             held: store.table.clone(),
@@ -116,6 +144,9 @@ impl Merge {
     /// If the snapshot is inconsistent, or the version vector has no room for a later write.
     pub fn step(&mut self, changed: &mut Vec<Arc<str>>) -> Result<bool, WriteError> {
         let mut work = self.merge_keys(changed)?;
+
+        // Once all keys are merged, the result catches up with the writes that the store has
+        // applied meanwhile.
         while !Bound::Step.is_reached(work, MAX_STEP) {
             let Some(write) = self.later.pop_front() else { return Ok(true) };
             if !self.merged.has(&write.dot) {
@@ -124,60 +155,72 @@ impl Merge {
                 }
                 self.merged.apply(&write);
             }
-            // This holds for a write that the snapshot has, too: it may have a later one.
-            changed.extend(write.has_key().then(|| write.key.clone()));
+
+            // The key counts as changed even if the snapshot has this write, because the snapshot
+            // may have a later one too.
+            if write.has_key() {
+                changed.push(write.key.clone());
+            }
             work += CHANGE + write.size() / BYTES_PER_VISIT;
         }
         Ok(false)
     }
 
-    /// Merges the next keys of both sides. Returns the work done, which is less than a step's only
-    /// if no key is left.
+    /// Merges the next keys of both sides, and adds those whose versions have changed to `changed`.
+    /// Returns the work done, which is less than a step's only if no key is left.
     fn merge_keys(&mut self, changed: &mut Vec<Arc<str>>) -> Result<usize, WriteError> {
         let StoreState { seals, table, .. } = &mut self.merged;
-        let (ours, theirs) = (seals.view(&self.ours), seals.view(&self.theirs));
+        let ours = seals.view(&self.ours);
+        let theirs = seals.view(&self.theirs);
+
         let mut work = 0;
-        while !Bound::Step.is_reached(work, MAX_STEP) {
-            let order = match (self.held.versions().at(self.cursor), self.news.front()) {
-                (None, None) => break,
-                (Some((held, _)), Some((new, _))) => held.cmp(new),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-            };
-            let held = order.is_le().then(|| self.held.versions().advance(&mut self.cursor));
-            let (new_key, news) = order.is_ge().then(|| self.news.pop_front()).flatten().unzip();
-            let (key, held) = match (held.flatten(), &new_key) {
-                (Some((key, held)), _) => (key, &held[..]),
-                (None, Some(key)) => (key, &[][..]),
-                (None, None) => break,
-            };
-            let mut news: Arc<[Version]> = news.unwrap_or_default();
+        while !Bound::Step.is_reached(work, MAX_STEP)
+            && let Some(MergedKey { key, held, mut news }) =
+                next_key(&self.held, &mut self.cursor, &mut self.news)
+        {
+            let key: &Arc<str> = &key;
+            work += 1;
+
+            // The keys of a valid snapshot ascend, and its context includes each of its versions
+            // with their past.
             let is_in_order = self.news.front().is_none_or(|(next, _)| key < next);
-            let is_whole =
-                |version: &Version| theirs.contains(&version.dot) && theirs.includes(&version.past);
-            if !is_in_order || !news.iter().all(is_whole) {
+            let is_within_context = news
+                .iter()
+                .all(|version| theirs.contains(&version.dot) && theirs.includes(&version.past));
+            if !is_in_order || !is_within_context {
                 return Err(WriteError::Metadata);
             }
-            let survives = |Version { dot, .. }: &&Version| {
+
+            // A version of this replica is removed if the sender has seen it, and no longer holds
+            // it.
+            let survives = |Version { dot, .. }: &Version| {
                 !theirs.contains(dot)
                     || is_standing(&self.standing, dot)
                     || news.iter().any(|version| version.dot == *dot)
             };
-            work += 1;
-            let loses = !held.iter().all(|version| survives(&version));
-            if !loses && news.iter().all(|version| ours.contains(&version.dot)) {
+            let loses = !held.iter().all(survives);
+            let gains = news.iter().any(|version| !ours.contains(&version.dot));
+            if !loses && !gains {
                 work += CHANGE * news.len();
                 continue;
             }
-            self.may_lose = self.may_lose.checked_sub(loses.into()).ok_or(WriteError::Metadata)?;
-            // A new key keeps its memory, so that an empty replica does not need room for two stores.
+
+            // A snapshot may remove versions from no more keys than it names new writes. Otherwise
+            // a forged one could wipe the store.
+            if loses {
+                self.may_lose = self.may_lose.checked_sub(1).ok_or(WriteError::Metadata)?;
+            }
+
+            // A new key with one version keeps the memory in which it has arrived, so that an empty
+            // replica does not need room for two stores.
             if !held.is_empty() || news.len() > 1 {
                 let unseen = news.iter().filter(|version| !ours.contains(&version.dot));
-                let mut all: Vec<Version> =
-                    unseen.chain(held.iter().filter(survives)).cloned().collect();
+                let surviving = held.iter().filter(|version| survives(version));
+                let mut all: Vec<Version> = unseen.chain(surviving).cloned().collect();
                 sort_versions(&mut all);
                 news = all.into();
             }
+
             work += CHANGE + size_of(key, &news) / BYTES_PER_VISIT;
             Arc::make_mut(table).set(key, news);
             changed.push(key.clone());
@@ -193,6 +236,7 @@ impl Merge {
         self.seals
     }
 
+    /// Gives the merge up, and leaves its data to be freed in steps.
     pub fn abandon(self, garbage: &mut Garbage) {
         garbage.add_table(self.merged.table);
         garbage.add_table(self.held);
@@ -211,20 +255,58 @@ impl StoreState {
         if self.covers(&snapshot.context) {
             return Ok(Merged::default());
         }
+
+        // The same steps as those of a running replica, without pauses.
         let keys: SortedMap<_, _> = std::mem::take(&mut snapshot.versions).into_iter().collect();
         let mut news = keys.into_iter().map(|(key, versions)| (key, versions.into())).collect();
-        let (mut merge, mut changed) = (Merge::begin(self, snapshot, &mut news)?, Vec::new());
+        let mut merge = Merge::begin(self, snapshot, &mut news)?;
+        let mut changed = Vec::new();
         while !merge.step(&mut changed)? {}
         let mut seals = merge.finish(self, &mut Garbage::default());
+
+        // The snapshot may have brought the causal past of writes that were waiting.
         for write in self.apply_all_ready() {
-            match write.is_seal() {
-                true => seals.push(write),
-                false => changed.extend(write.has_key().then(|| write.key.clone())),
+            if write.is_seal() {
+                seals.push(write);
+            } else if write.has_key() {
+                changed.push(write.key.clone());
             }
         }
+
         changed.sort();
         changed.dedup();
         Ok(Merged { changed, seals })
+    }
+}
+
+/// Takes the lowest key that is left in this replica's `table` from `cursor` on, or among the
+/// `entries` of the snapshot. Both are in the order of their keys. None if both are used up.
+fn next_key<'a>(
+    table: &'a Table,
+    cursor: &mut Cursor,
+    entries: &mut VecDeque<SharedEntry>,
+) -> Option<MergedKey<'a>> {
+    let order = match (table.versions().at(*cursor), entries.front()) {
+        (None, None) => return None,
+        (Some((held, _)), Some((new, _))) => held.cmp(new),
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+    };
+
+    match order {
+        Ordering::Less => {
+            let (key, held) = table.versions().advance(cursor)?;
+            Some(MergedKey { key: Cow::Borrowed(key), held, news: Arc::default() })
+        }
+        Ordering::Equal => {
+            let (key, held) = table.versions().advance(cursor)?;
+            let (_, news) = entries.pop_front()?;
+            Some(MergedKey { key: Cow::Borrowed(key), held, news })
+        }
+        Ordering::Greater => {
+            let (key, news) = entries.pop_front()?;
+            Some(MergedKey { key: Cow::Owned(key), held: &[], news })
+        }
     }
 }
 
@@ -237,10 +319,12 @@ fn unseen(store: &StoreState, snapshot: &Snapshot) -> u64 {
     unseen.fold(0, u64::saturating_add)
 }
 
+/// Whether the sender of a snapshot has listed this dot among the versions that it still holds.
 fn is_standing(standing: &SortedMap<Replica, Runs>, dot: &Dot) -> bool {
-    standing.get(&dot.replica).is_some_and(|of| {
-        let after = of.partition_point(|(first, _)| *first <= dot.count);
-        let before = after.checked_sub(1).and_then(|index| of.get(index));
-        before.is_some_and(|(first, many)| dot.count - first < *many)
-    })
+    let Some(runs) = standing.get(&dot.replica) else { return false };
+
+    // Only the last run that begins at or before the dot can contain it.
+    let after = runs.partition_point(|(first, _)| *first <= dot.count);
+    let run = after.checked_sub(1).and_then(|index| runs.get(index));
+    run.is_some_and(|(first, length)| dot.count - first < *length)
 }

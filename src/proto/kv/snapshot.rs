@@ -58,20 +58,23 @@ impl Snapshot {
     /// Whether the snapshot is well-formed and within limits. Check every received snapshot.
     pub fn is_sane(&self) -> bool {
         let Self { context, lamport, seals, standing, versions } = self;
-        let is_sane = |version: &Version| {
+        context.is_sane()
+            && *lamport <= MAX_COUNT
+            && seals.iter().all(|seal| seal.is_seal() && seal.is_sane())
+            && standing.iter().all(|(_, counts)| runs::is_sane(counts))
+            && versions.iter().all(|(key, versions)| is_sane_entry(key, versions))
+    }
+}
+
+/// Whether a key of a snapshot and its versions are well-formed and within limits.
+fn is_sane_entry(key: &str, versions: &[Version]) -> bool {
+    key.chars().count() <= MAX_KEY
+        && versions.iter().all(|version| {
             version.dot.is_sane()
                 && version.past.is_sane()
                 && version.lamport <= MAX_COUNT
                 && version.value.check().is_ok()
-        };
-        context.is_sane()
-            && *lamport <= MAX_COUNT
-            && seals.iter().all(|seal| seal.is_seal() && seal.is_sane())
-            && standing.iter().all(|(_, of)| runs::is_sane(of))
-            && versions
-                .iter()
-                .all(|(key, of)| key.chars().count() <= MAX_KEY && of.iter().all(is_sane))
-    }
+        })
 }
 
 impl StoreState {
@@ -82,13 +85,16 @@ impl StoreState {
         Snapshot { seals, ..self.snapshot_without_seals(seen) }
     }
 
-    /// The present state without the seals, which may be many.
+    /// Like [`Self::snapshot`], but without the seals, which may be many.
     pub fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
+        // A version that the receiver has seen is only named by its dot, which shows that it is
+        // still current.
         let mut standing: SortedMap<&Replica, Vec<u64>> = SortedMap::new();
         let mut versions = Vec::new();
         let theirs = self.seals.view(seen);
-        for (key, of) in self.iter() {
-            let (known, news): (Vec<_>, Vec<_>) = of.iter().partition(|v| theirs.contains(&v.dot));
+        for (key, current) in self.iter() {
+            let (known, news): (Vec<_>, Vec<_>) =
+                current.iter().partition(|version| theirs.contains(&version.dot));
             for Version { dot, .. } in known {
                 standing.entry(&dot.replica).or_default().push(dot.count);
             }
@@ -96,6 +102,8 @@ impl StoreState {
                 versions.push((key.clone(), news.into_iter().cloned().collect()));
             }
         }
+
+        // The dots of each replica are sent as runs of consecutive numbers.
         let gathered = standing.into_iter().map(|(replica, mut counts)| {
             counts.sort_unstable();
             (replica.clone(), runs::gather(counts))
@@ -117,29 +125,33 @@ pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots served at the same time. Transfers to neighbours that lag may double it. Each one
-/// keeps a point-in-time copy of the store in memory.
+/// Maximum number of snapshots served at the same time. Transfers to neighbours that lag may double
+/// it. Each one keeps a point-in-time copy of the store in memory.
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;
-/// Number of parts that a snapshot may have whatever their size. Without a limit, tiny or empty parts could keep a
-/// replica fetching forever.
+/// Number of parts that a snapshot may have whatever their size. Without a limit, tiny or empty
+/// parts could keep a replica fetching forever.
 const FREE_PARTS: u64 = 16;
-/// Number of further parts for each `FRAME` bytes received. An honest sender needs fewer, because any two
-/// consecutive parts exceed `FRAME` bytes.
+/// Number of further parts for each `FRAME` bytes received. An honest sender needs fewer, because
+/// any two consecutive parts exceed `FRAME` bytes.
 const PARTS_PER_FRAME: u64 = 4;
 /// Time from the start of a snapshot transfer after which `MIN_PACE` applies.
 const MIN_PACE_AFTER: Duration = Duration::from_secs(30);
-/// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of another
-/// neighbour, so a deliberately slow peer cannot block the others.
+/// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of
+/// another neighbour, so a deliberately slow peer cannot block the others.
 const MIN_PACE: u64 = 64 << 10;
-/// Bytes up to which a slow snapshot gives way to one over a fast link. That link brings them again in a moment.
+/// Bytes up to which a slow snapshot gives way to one over a fast link. That link brings them again
+/// in a moment.
 const FIRST_BYTES: u64 = 4 * FRAME as u64;
 
+/// The snapshot that this replica is fetching.
 #[derive(Debug)]
 struct SnapshotFetch {
     from: Conn,
+    /// This replica's number for the snapshot, which each of its parts carries.
     round: u64,
+    /// Number of parts received.
     parts: u64,
     /// The parts so far. Their keys are in `entries`, in the form in which the store keeps them.
     snapshot: Snapshot,
@@ -147,6 +159,7 @@ struct SnapshotFetch {
     began: Time,
     /// The context of this replica when the transfer began.
     seen: VersionVector,
+    /// Bytes and number of versions in the parts so far.
     bytes: u64,
     versions: u64,
     /// Number of writes beyond `seen` that the sender claims to have seen.
@@ -154,11 +167,19 @@ struct SnapshotFetch {
     /// Number of slow fetches in a row that gave way. Each halves the pace that the next one needs,
     /// because the slow link may be this replica's own.
     restarts: u32,
-    /// Another link that has been fast since the transfer began. A ping would not show that: an idle thin link answers
-    /// promptly too.
+    /// Another link that has been fast since the transfer began. A ping would not show that: an
+    /// idle thin link answers promptly too.
     fast_link: Option<Conn>,
 }
 
+/// A part that is being made. That takes several steps if the receiver lacks few of many keys.
+#[derive(Debug, Default)]
+struct PartDraft {
+    content: Snapshot,
+    bytes: usize,
+}
+
+/// A snapshot that this replica is sending to a neighbour.
 #[derive(Debug)]
 struct SnapshotServe {
     round: u64,
@@ -168,16 +189,18 @@ struct SnapshotServe {
     lamport: u64,
     /// Number of writes that the receiver has seen of each replica with current versions.
     known: SortedMap<Replica, u64>,
+    /// Number of parts made.
     parts: u64,
     /// Seals that are still to be sent, by number.
     seals: VecDeque<u32>,
     /// The replicas whose live dots are still to be sent, each with the position of its next one.
     standing: VecDeque<(Replica, Cursor)>,
-    /// Position of the next key, and index of its next version.
-    next: (Cursor, usize),
-    /// The part that was requested, as far as it is made, and its bytes. Making it takes several
-    /// steps if the receiver lacks few of many keys.
-    requested: Option<(Snapshot, usize)>,
+    /// Position of the next key.
+    next_key: Cursor,
+    /// Index of the next version of that key.
+    next_version: usize,
+    /// The part that was requested, as far as it is made.
+    requested: Option<PartDraft>,
     began: Time,
     /// Time of the last request for a part.
     asked: Time,
@@ -189,31 +212,32 @@ pub(super) struct SnapshotTransfers {
     fetching: Option<SnapshotFetch>,
     /// Maximum bytes of one snapshot.
     pub limit: u64,
+    /// Number of fetches begun, which is the round of the latest one.
     rounds: u64,
     serving: SortedMap<Conn, SnapshotServe>,
     /// Time at which the last snapshot was begun over each link.
     begun: SortedMap<Conn, Time>,
-    /// The round of the last snapshot that was sent whole over each link. Requests for its parts may follow.
+    /// The round of the last snapshot that was sent whole over each link. Requests for its parts
+    /// may follow.
     finished: SortedMap<Conn, u64>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
-    /// The links to neighbours that lag. Their transfers may take long, and keep no other neighbour waiting.
+    /// The links to neighbours that lag. Their transfers may take long, and keep no other neighbour
+    /// waiting.
     pub lagging: Vec<Conn>,
 }
 
 impl Default for SnapshotTransfers {
     fn default() -> Self {
-        let (serving, begun, finished) = Default::default();
-        let garbage = Garbage::default();
         Self {
-            lagging: Vec::new(),
             fetching: None,
             limit: MAX_FETCHED,
             rounds: 0,
-            serving,
-            begun,
-            finished,
-            garbage,
+            serving: SortedMap::new(),
+            begun: SortedMap::new(),
+            finished: SortedMap::new(),
+            garbage: Garbage::default(),
+            lagging: Vec::new(),
         }
     }
 }
@@ -221,14 +245,15 @@ impl Default for SnapshotTransfers {
 impl SnapshotTransfers {
     /// Ends the transfers over a link. Returns true if a snapshot was being fetched over it.
     pub fn link_down(&mut self, conn: Conn) -> bool {
-        self.end_serving(|of, _| of == conn);
+        self.end_serving(|link, _| link == conn);
         self.begun.remove(&conn);
         self.finished.remove(&conn);
-        let fetched = self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn);
-        if fetched {
+
+        let was_fetching = self.is_fetching_from(conn);
+        if was_fetching {
             self.give_up();
         }
-        fetched
+        was_fetching
     }
 
     /// Gives up the snapshot being fetched.
@@ -263,6 +288,8 @@ impl SnapshotTransfers {
         }
     }
 
+    /// Stops serving the snapshots for which `ends` holds. Their copies of the store are freed in
+    /// steps.
     fn end_serving(&mut self, ends: impl Fn(Conn, &SnapshotServe) -> bool) {
         let ended = self.serving.iter().filter(|(conn, serving)| ends(**conn, serving));
         for conn in ended.map(|(conn, _)| *conn).collect::<Vec<_>>() {
@@ -280,9 +307,15 @@ impl SnapshotTransfers {
     /// Continues the requested parts, and frees some garbage. Returns the parts that are complete.
     pub fn step(&mut self, store: &StoreState, now: Time) -> Vec<(Conn, StoreSync)> {
         self.garbage.step();
+
         let conns: Vec<Conn> = self.serving.keys().copied().collect();
-        let part = |conn| Some((conn, self.continue_part(store, now, conn)?));
-        conns.into_iter().filter_map(part).collect()
+        let mut complete = Vec::new();
+        for conn in conns {
+            if let Some(part) = self.continue_part(store, now, conn) {
+                complete.push((conn, part));
+            }
+        }
+        complete
     }
 
     /// Does one step on the requested part. Returns the part if it is complete.
@@ -293,17 +326,29 @@ impl SnapshotTransfers {
         conn: Conn,
     ) -> Option<StoreSync> {
         let part = self.serving.get_mut(&conn)?.continue_part(store, now)?;
-        if let Some(serving) = self.serving.get(&conn).filter(|serving| serving.is_over()) {
+
+        // The last part ends the transfer. Its round is remembered, because requests for its parts
+        // may still follow.
+        if let Some(serving) = self.serving.get(&conn)
+            && serving.is_over()
+        {
             self.finished.insert(conn, serving.round);
-            self.end_serving(|of, _| of == conn);
+            self.end_serving(|link, _| link == conn);
         }
         Some(part)
     }
 
-    /// Begins the next part without a request over each link that `has_room`. Returns whether there is one.
+    /// Begins the next part without a request over each link that `has_room`. Returns whether there
+    /// is such a link.
     pub fn request_ahead(&mut self, has_room: impl Fn(Conn) -> bool) -> bool {
-        let links = self.serving.iter_mut().filter(|(conn, _)| has_room(**conn));
-        links.map(|(_, serving)| serving.requested.get_or_insert_default()).count() > 0
+        let mut has_work = false;
+        for (conn, serving) in self.serving.iter_mut() {
+            if has_room(*conn) {
+                serving.requested.get_or_insert_default();
+                has_work = true;
+            }
+        }
+        has_work
     }
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
@@ -311,14 +356,20 @@ impl SnapshotTransfers {
     fn allow_snapshot(&mut self, now: Time, conn: Conn) -> bool {
         self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
+
+        // Slow transfers give way once all places are taken.
         if self.serving.len() >= MAX_SERVED {
             self.end_serving(|_, serving| serving.is_slow(now));
         }
-        let lags = |conn: &Conn| self.lagging.contains(conn);
-        let ahead = self.serving.keys().filter(|other| lags(&conn) || !lags(other));
-        let has_room = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED
-            || self.serving.contains_key(&conn);
-        has_room && !self.begun.contains_key(&conn)
+
+        // Transfers to neighbours that lag count only against other neighbours that lag, up to
+        // twice the limit in all.
+        let lags = self.lagging.contains(&conn);
+        let ahead = self.serving.keys().filter(|other| lags || !self.lagging.contains(other));
+        let has_place = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
+        let replaces_own = self.serving.contains_key(&conn);
+        let has_just_begun = self.begun.contains_key(&conn);
+        (has_place || replaces_own) && !has_just_begun
     }
 }
 
@@ -340,7 +391,8 @@ pub(super) enum PartOutcome {
 
 impl SnapshotTransfers {
     /// Begins to fetch a snapshot that another replica has offered. Returns the request, with this
-    /// replica's context `seen`. None if another snapshot is being fetched.
+    /// replica's context `seen`. None if another snapshot is being fetched that does not give way
+    /// to this one.
     pub fn begin_fetch(
         &mut self,
         now: Time,
@@ -350,15 +402,18 @@ impl SnapshotTransfers {
         if self.is_fetching_from(conn) || self.is_fetching_well(now, conn) {
             return None;
         }
+
+        // A fetch that is still under way is slow, and gives way.
         let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
         self.give_up();
+
         self.rounds += 1;
-        let (round, snapshot) = (self.rounds, Snapshot::default());
+        let round = self.rounds;
         self.fetching = Some(SnapshotFetch {
             from: conn,
             round,
             parts: 0,
-            snapshot,
+            snapshot: Snapshot::default(),
             entries: VecDeque::new(),
             began: now,
             seen: seen.clone(),
@@ -371,8 +426,8 @@ impl SnapshotTransfers {
         Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
     }
 
-    /// Takes the request for the first part of a snapshot beyond `seen`, or without `seen` for the next
-    /// part. Returns false if this snapshot is not being served, or if there are too many.
+    /// Takes the request for the first part of a snapshot beyond `seen`, or without `seen` for the
+    /// next part. Returns false if this snapshot is not being served, or if there are too many.
     pub fn request_part(
         &mut self,
         store: &StoreState,
@@ -381,35 +436,43 @@ impl SnapshotTransfers {
         round: u64,
         seen: Option<VersionVector>,
     ) -> bool {
+        // A new snapshot replaces the one that is being served over this link.
         if let Some(seen) = seen {
             if !self.allow_snapshot(now, conn) {
                 return false;
             }
-            self.end_serving(|of, _| of == conn);
+            self.end_serving(|link, _| link == conn);
             self.serving.insert(conn, SnapshotServe::new(store, now, round, &seen));
             self.begun.insert(conn, now);
         }
+
+        // Parts may be sent ahead of their requests. So a request for a snapshot that has been sent
+        // whole is not declined.
         let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
         let Some(serving) = serving else { return self.finished.get(&conn) == Some(&round) };
+
         serving.asked = now;
         serving.requested.get_or_insert_default();
         true
     }
 
-    /// Ends a transfer whose receiver has got the writes in another way, and asks for no further part.
+    /// Ends a transfer whose receiver has got the writes in another way, as its context `theirs`
+    /// shows, and has requested no further part.
     pub fn end_needless(&mut self, store: &StoreState, conn: Conn, theirs: &VersionVector) {
-        self.end_serving(|of, serving| {
-            of == conn && serving.requested.is_none() && store.is_as_far(theirs, &serving.context)
+        self.end_serving(|link, serving| {
+            link == conn && serving.requested.is_none() && store.is_as_far(theirs, &serving.context)
         });
     }
 
     /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.
     pub fn is_fetching(&self, conn: Conn, round: u64) -> bool {
         let fetching = self.fetching.as_ref();
-        fetching.is_some_and(|fetching| (fetching.from, fetching.round) == (conn, round))
+        fetching.is_some_and(|fetching| fetching.from == conn && fetching.round == round)
     }
 
-    /// Receives a part: its number, its content, and whether more follow.
+    /// Receives a part of the snapshot being fetched: its number, its content, and whether more
+    /// follow. The parts are only collected here. The caller merges the whole snapshot after the
+    /// last one.
     pub fn receive_part(
         &mut self,
         store: &StoreState,
@@ -418,6 +481,7 @@ impl SnapshotTransfers {
         more: bool,
     ) -> PartOutcome {
         let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ignored };
+
         // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
         // writes arrived meanwhile, or the sender lacked a seal needed to compare contexts.
         if store.covers(&part.context) || number != fetching.parts {
@@ -427,49 +491,28 @@ impl SnapshotTransfers {
         if let Some(reason) = fetching.check_part(&part, self.limit) {
             return PartOutcome::Invalid(reason);
         }
-        if number == 0 {
-            fetching.snapshot.context = part.context;
-            store.context().intern_all(&mut fetching.snapshot.context);
-        }
-        fetching.snapshot.lamport = part.lamport;
-        fetching.snapshot.seals.extend(part.seals);
-        for (replica, runs) in part.standing {
-            // The runs of one replica may arrive in several parts, in order.
-            match fetching.snapshot.standing.last_mut() {
-                Some((last, before)) if *last == replica => before.extend(runs),
-                _ => fetching.snapshot.standing.push((replica, runs)),
-            }
-        }
-        for (key, mut versions) in part.versions {
-            versions.iter_mut().for_each(|version| version.intern(&fetching.snapshot.context));
-            // The versions of one key may arrive in several parts.
-            if fetching.entries.back().is_some_and(|(last, _)| *last == key) {
-                let earlier = fetching.entries.pop_back();
-                versions.splice(..0, earlier.iter().flat_map(|(_, of)| of.iter().cloned()));
-            }
-            fetching.entries.push_back((key, versions.into()));
-        }
+
+        fetching.add_part(store, number, part);
         if more {
             return PartOutcome::More(StoreSync::SnapshotAsk { round: fetching.round, seen: None });
         }
-        let whole = self.fetching.take();
-        whole.map_or(PartOutcome::Ignored, |whole| {
-            PartOutcome::Complete(whole.snapshot, whole.entries)
-        })
+
+        let Some(whole) = self.fetching.take() else { return PartOutcome::Ignored };
+        PartOutcome::Complete(whole.snapshot, whole.entries)
     }
 }
 
 impl SnapshotFetch {
     /// Whether the sender is so slow that this replica may fetch from another neighbour instead.
     fn is_slow(&self, now: Time) -> bool {
-        is_slow(
-            now.since(self.began),
-            self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts)),
-        )
+        // Each restart halves the required pace, because the slow link may be this replica's own.
+        let credited = self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts));
+        is_slow(now.since(self.began), credited)
     }
 
-    /// Whether the first parts arrive slowly, and the link `conn` is fast. Only the first of several fetches in a row gives
-    /// way like that, because a rate limiter may let each idle link seem fast.
+    /// Whether the first parts arrive slowly, and the link `conn` is fast. Only the first of
+    /// several fetches in a row gives way like that, because a rate limiter may let each idle link
+    /// seem fast.
     fn is_outrun(&self, now: Time, conn: Conn) -> bool {
         self.fast_link == Some(conn)
             && self.restarts == 0
@@ -479,24 +522,68 @@ impl SnapshotFetch {
 
     /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.
     fn check_part(&mut self, part: &Snapshot, limit: u64) -> Option<&'static str> {
+        // All parts carry the same context. It shows how many writes the sender has beyond those of
+        // this replica.
         if self.parts == 0 {
             let unseen = |(name, count): (&Replica, u64)| count.saturating_sub(self.seen.get(name));
             self.writes = part.context.iter().map(unseen).fold(0, u64::saturating_add);
         } else if part.context != self.snapshot.context {
             return Some("its parts belong to different snapshots");
         }
+
+        // The writes of incarnations that a seal ends have no entry in that context, and count too.
         let ended = part.seals.iter().flat_map(|seal| &seal.replaces).map(|last| last.count);
         self.writes = ended.fold(self.writes, u64::saturating_add);
-        let versions = part.versions.iter().map(|(_, of)| of.len() as u64);
+
+        let versions = part.versions.iter().map(|(_, versions)| versions.len() as u64);
         self.versions = versions.fold(self.versions, u64::saturating_add);
         self.bytes = self.bytes.saturating_add(size(part));
         self.parts += 1;
+
+        // Each version needs a write of its own. Without these limits, a sender could keep this
+        // replica fetching for ever.
         if self.versions > self.writes {
             Some("it has more versions than it names writes")
         } else if self.parts > FREE_PARTS + PARTS_PER_FRAME * (self.bytes / FRAME as u64) {
             Some("it has too many small parts")
+        } else if self.bytes > limit {
+            Some("it is larger than any store may be")
         } else {
-            (self.bytes > limit).then_some("it is larger than any store may be")
+            None
+        }
+    }
+
+    /// Adds the content of a valid part to that of the earlier ones.
+    fn add_part(&mut self, store: &StoreState, number: u64, part: Snapshot) {
+        // Names are interned, because a copy in each version would take more memory than the
+        // values.
+        if number == 0 {
+            self.snapshot.context = part.context;
+            store.context().intern_all(&mut self.snapshot.context);
+        }
+        self.snapshot.lamport = part.lamport;
+        self.snapshot.seals.extend(part.seals);
+
+        // The runs of one replica may arrive in several parts, in order.
+        for (replica, runs) in part.standing {
+            match self.snapshot.standing.last_mut() {
+                Some((last, before)) if *last == replica => before.extend(runs),
+                _ => self.snapshot.standing.push((replica, runs)),
+            }
+        }
+
+        for (key, mut versions) in part.versions {
+            for version in &mut versions {
+                version.intern(&self.snapshot.context);
+            }
+
+            // The versions of one key may arrive in several parts.
+            if self.entries.back().is_some_and(|(last, _)| *last == key)
+                && let Some((_, earlier)) = self.entries.pop_back()
+            {
+                versions.splice(..0, earlier.iter().cloned());
+            }
+            self.entries.push_back((key, versions.into()));
         }
     }
 }
@@ -506,10 +593,11 @@ fn size(part: &Snapshot) -> u64 {
     let seals = part.seals.iter().map(|seal| seal.replaces.len() * ENDED_BYTES);
     let standing = part.standing.iter();
     let standing = standing.map(|(replica, runs)| RUN_BYTES * (runs.len() + replica.len()));
-    let versions = |(key, of): &(Arc<str>, Vec<Version>)| {
-        of.iter().map(|version| key.len() + version.size()).sum()
-    };
-    let all = seals.chain(standing).chain(part.versions.iter().map(versions));
+    let entries = part
+        .versions
+        .iter()
+        .map(|(key, versions)| versions.iter().map(|version| key.len() + version.size()).sum());
+    let all = seals.chain(standing).chain(entries);
     all.fold(0, |sum: u64, size: usize| sum.saturating_add(size as u64))
 }
 
@@ -519,6 +607,7 @@ fn is_slow(since: Duration, bytes: u64) -> bool {
 }
 
 impl SnapshotServe {
+    /// Begins a snapshot of the present state, for a receiver with the context `seen`.
     fn new(store: &StoreState, now: Time, round: u64, seen: &VersionVector) -> Self {
         let theirs = store.seals().view(seen);
         let writers = || store.table.live().keys().cloned();
@@ -531,13 +620,15 @@ impl SnapshotServe {
             parts: 0,
             seals: store.seals().unseen_by(seen).into(),
             standing: writers().map(|writer| (writer, Cursor::default())).collect(),
-            next: (Cursor::default(), 0),
+            next_key: Cursor::default(),
+            next_version: 0,
             requested: None,
             began: now,
             asked: now,
         }
     }
 
+    /// Whether the receiver has seen this write.
     fn is_known(&self, replica: &str, count: u64) -> bool {
         self.known.get(replica).is_some_and(|known| count <= *known)
     }
@@ -550,95 +641,127 @@ impl SnapshotServe {
 
     /// Whether all parts have been made.
     fn is_over(&self) -> bool {
-        self.table.versions().at(self.next.0).is_none()
+        self.table.versions().at(self.next_key).is_none()
             && self.standing.is_empty()
             && self.seals.is_empty()
     }
 
-    /// Does one step on the requested part. Returns the part if it is complete.
+    /// Does one step on the requested part. Returns the part if it is complete: full, or the last
+    /// one.
     fn continue_part(&mut self, store: &StoreState, now: Time) -> Option<StoreSync> {
-        let (mut part, mut size) = self.requested.take()?;
+        let mut draft = self.requested.take()?;
+        let is_full = self.fill(&mut draft, store, now);
+        if !is_full && !self.is_over() {
+            self.requested = Some(draft);
+            return None;
+        }
+
+        let number = self.parts;
+        self.parts += 1;
+        let Snapshot { seals, standing, versions, .. } = draft.content;
+        Some(StoreSync::SnapshotPart {
+            round: self.round,
+            part: number,
+            context: self.context.clone(),
+            lamport: self.lamport,
+            seals,
+            standing,
+            entries: versions,
+            more: !self.is_over(),
+        })
+    }
+
+    /// Adds as much to a part as one step allows. Returns whether the part is full.
+    ///
+    /// A snapshot has first its seals, then the dots of the current versions that the receiver has
+    /// seen, and then the other versions.
+    fn fill(&mut self, draft: &mut PartDraft, store: &StoreState, now: Time) -> bool {
         let mut seals = Vec::new();
-        while size < FRAME
+        while draft.bytes < FRAME
             && let Some(seal) = self.seals.pop_front()
         {
-            size += store.seals().size(seal);
+            draft.bytes += store.seals().size(seal);
             seals.push(seal);
         }
-        part.seals.extend(store.seals().writes(&seals));
-        let mut is_full = size >= FRAME;
+        draft.content.seals.extend(store.seals().writes(&seals));
+
+        // Each round visits one dot or one version. It may add nothing, so the rounds are bounded
+        // as well as the bytes.
+        let mut is_full = draft.bytes >= FRAME;
         for _ in 0..Bound::Step.of(MAX_STEP) {
             if is_full || self.is_over() {
                 break;
             }
             if self.standing.is_empty() {
-                is_full = !self.add_version(&mut part, &mut size, now);
+                is_full = !self.add_version(draft, now);
             } else {
-                self.add_standing(&mut part, &mut size);
+                self.add_standing(draft);
             }
-            is_full |= size >= FRAME;
+            is_full |= draft.bytes >= FRAME;
         }
-        if !is_full && !self.is_over() {
-            self.requested = Some((part, size));
-            return None;
-        }
-        let Snapshot { seals, standing, versions: entries, .. } = part;
-        let (round, part, more) = (self.round, self.parts, !self.is_over());
-        self.parts += 1;
-        let (context, lamport) = (self.context.clone(), self.lamport);
-        Some(StoreSync::SnapshotPart {
-            round,
-            part,
-            context,
-            lamport,
-            seals,
-            standing,
-            entries,
-            more,
-        })
+        is_full
     }
 
-    /// Adds the next live dot that the receiver has seen, or goes on to the next replica.
-    fn add_standing(&mut self, part: &mut Snapshot, size: &mut usize) {
+    /// Adds the dot of the next current version that the receiver has seen, or goes on to the next
+    /// replica.
+    fn add_standing(&mut self, draft: &mut PartDraft) {
+        // The dots of a replica ascend, so the first one that the receiver has not seen ends that
+        // replica's turn.
         let Some((replica, mut cursor)) = self.standing.pop_front() else { return };
         let next = self.table.live().get(&replica).and_then(|live| live.advance(&mut cursor));
-        let Some((&count, ())) = next.filter(|(count, ())| self.is_known(&replica, **count)) else {
+        let Some((&count, ())) = next else { return };
+        if !self.is_known(&replica, count) {
             return;
-        };
-        match part.standing.last_mut() {
+        }
+
+        // The dot extends the last run of consecutive numbers, begins a new run, or begins the runs
+        // of its replica.
+        match draft.content.standing.last_mut() {
             Some((last, runs)) if *last == replica => match runs.last_mut() {
-                Some((first, many)) if *first + *many == count => *many += 1,
+                Some((first, length)) if *first + *length == count => *length += 1,
                 _ => {
-                    *size += RUN_BYTES;
+                    draft.bytes += RUN_BYTES;
                     runs.push((count, 1));
                 }
             },
             _ => {
-                *size += RUN_BYTES * (1 + replica.len());
-                part.standing.push((replica.clone(), vec![(count, 1)]));
+                draft.bytes += RUN_BYTES * (1 + replica.len());
+                draft.content.standing.push((replica.clone(), vec![(count, 1)]));
             }
         }
+
         self.standing.push_front((replica, cursor));
     }
 
-    /// Adds the next version, unless the receiver has seen it. Returns false if it does not fit. The
-    /// versions of one key may be more than a frame holds.
-    fn add_version(&mut self, part: &mut Snapshot, size: &mut usize, now: Time) -> bool {
-        let (mut cursor, index) = self.next;
-        let Some((key, versions)) = self.table.versions().advance(&mut cursor) else { return true };
-        let is_new = |version: &&Version| !self.is_known(&version.dot.replica, version.dot.count);
-        if let Some(version) = versions.get(index).filter(is_new) {
-            let bytes = key.len() + version.size();
+    /// Adds the next version, unless the receiver has seen it. Returns false if it does not fit.
+    /// The versions of one key may be more than a frame holds, so they are added one at a time.
+    fn add_version(&mut self, draft: &mut PartDraft, now: Time) -> bool {
+        let mut following_key = self.next_key;
+        let Some((key, versions)) = self.table.versions().advance(&mut following_key) else {
+            return true;
+        };
+
+        if let Some(version) = versions.get(self.next_version)
+            && !self.is_known(&version.dot.replica, version.dot.count)
+        {
             // A frame holds one value of any length, or many small ones.
-            if *size > 0 && *size + bytes > FRAME {
+            let bytes = key.len() + version.size();
+            if draft.bytes > 0 && draft.bytes + bytes > FRAME {
                 return false;
             }
-            *size += bytes;
+            draft.bytes += bytes;
+
+            // The receiver has another clock, so a deadline becomes the time that is left.
             let mut version = version.clone();
             version.value.export(now);
-            push(&mut part.versions, key.clone(), [version]);
+            push(&mut draft.content.versions, key.clone(), [version]);
         }
-        self.next = if index + 1 < versions.len() { (self.next.0, index + 1) } else { (cursor, 0) };
+
+        self.next_version += 1;
+        if self.next_version >= versions.len() {
+            self.next_key = following_key;
+            self.next_version = 0;
+        }
         true
     }
 }
