@@ -27,6 +27,15 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// later ones slower to apply, so thousands would stall a replica for minutes.
 const MAX_SEALS_PER_MINUTE: u32 = 64;
 
+/// A repair that the rate limit has delayed.
+#[derive(Debug)]
+pub(super) struct DeferredRepair {
+    /// The neighbour's context.
+    pub theirs: VersionVector,
+    /// This replica's context at that time.
+    pub ours: VersionVector,
+}
+
 /// The times of the last exchanges with one neighbour.
 #[derive(Debug, Default)]
 struct NeighbourState {
@@ -34,11 +43,9 @@ struct NeighbourState {
     last_asked: Option<Time>,
     /// Earliest time for the next repair of the neighbour, which sends it missing writes.
     next_repair: Option<Time>,
-    /// A repair delayed by the rate limit: the neighbour's context, and this replica's at that
-    /// time.
-    deferred_repair: Option<(VersionVector, VersionVector)>,
+    deferred_repair: Option<DeferredRepair>,
     /// When the neighbour was last sent the final counts of sealed incarnations.
-    last_told_of_ended: Option<Time>,
+    ended_counts_sent: Option<Time>,
     /// Time at which the neighbour was last sent this replica's context. Cleared when the neighbour
     /// offers a snapshot.
     context_sent: Option<Time>,
@@ -88,13 +95,13 @@ impl NeighbourLimits {
     /// Whether a neighbour that offers a snapshot was sent the context recently. Each context
     /// allows one offer.
     pub fn accepts_offer(&mut self, now: Time, conn: Conn) -> bool {
-        let told = self.0.get_mut(&conn).and_then(|talk| talk.context_sent.take());
-        told.is_some_and(|at| now.since(at) < OFFER_TIMEOUT)
+        let sent = self.0.get_mut(&conn).and_then(|neighbour| neighbour.context_sent.take());
+        sent.is_some_and(|at| now.since(at) < OFFER_TIMEOUT)
     }
 
     /// Whether a neighbour's context was requested within `MIN_ASK_INTERVAL`.
     pub fn was_just_asked(&self, now: Time, conn: Conn) -> bool {
-        let asked = self.0.get(&conn).and_then(|talk| talk.last_asked);
+        let asked = self.0.get(&conn).and_then(|neighbour| neighbour.last_asked);
         asked.is_some_and(|at| now.since(at) < MIN_ASK_INTERVAL)
     }
 
@@ -107,9 +114,10 @@ impl NeighbourLimits {
         theirs: &VersionVector,
         ours: &VersionVector,
     ) -> Option<Time> {
-        let talk = self.of(conn);
-        let next = talk.next_repair.filter(|at| now < *at)?;
-        talk.deferred_repair = Some((theirs.clone(), ours.clone()));
+        let neighbour = self.of(conn);
+        let next = neighbour.next_repair.filter(|at| now < *at)?;
+        neighbour.deferred_repair =
+            Some(DeferredRepair { theirs: theirs.clone(), ours: ours.clone() });
         Some(next)
     }
 
@@ -119,20 +127,19 @@ impl NeighbourLimits {
         self.of(conn).next_repair = Some(now + MIN_ASK_INTERVAL + pause);
     }
 
-    /// Returns what was remembered for a deferred repair: the context of the neighbour, and that of
-    /// this replica.
-    pub fn take_deferred_repair(&mut self, conn: Conn) -> Option<(VersionVector, VersionVector)> {
+    /// Removes and returns the deferred repair of a neighbour.
+    pub fn take_deferred_repair(&mut self, conn: Conn) -> Option<DeferredRepair> {
         self.0.get_mut(&conn)?.deferred_repair.take()
     }
 
     /// Whether the rate limit allows sending the counts of sealed incarnations. If so, records the
     /// send.
     pub fn allows_ended_context(&mut self, now: Time, conn: Conn) -> bool {
-        let talk = self.of(conn);
-        let is_told = talk.last_told_of_ended.is_some_and(|at| now.since(at) < MIN_ENDED_INTERVAL);
-        if !is_told {
-            talk.last_told_of_ended = Some(now);
+        let neighbour = self.of(conn);
+        if neighbour.ended_counts_sent.is_some_and(|at| now.since(at) < MIN_ENDED_INTERVAL) {
+            return false;
         }
-        !is_told
+        neighbour.ended_counts_sent = Some(now);
+        true
     }
 }

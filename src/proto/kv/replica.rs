@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::{FRAME, ReplicaMessage};
 use super::metadata::Form;
-use super::neighbour_limits::{Limits, NeighbourLimits};
+use super::neighbour_limits::{DeferredRepair, Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::snapshot::{FETCH_TIMEOUT, Snapshot, SnapshotTransfers};
 use super::store::{ReceiveResult, StoreState, WriteError};
@@ -90,6 +90,8 @@ enum ReplicaTimer {
     Room,
 }
 
+/// A client's request that waits until this replica has the writes that it needs, or has begun to
+/// serve.
 #[derive(Debug)]
 struct BlockedRequest {
     request: Request,
@@ -98,16 +100,17 @@ struct BlockedRequest {
 
 /// This peer's replica of the store: it serves clients, and exchanges writes with the neighbours.
 ///
-/// `StoreState` has the data and the rules for merging it. This type decides *when* a request is served,
-/// and what goes to the disk and to each link. There is no leader, so any replica accepts writes. A write
-/// is identified by a *dot*: the name of its replica and a counter, such as `A:5`. A replica's *context*
-/// is the version vector of all writes that it has applied.
+/// `StoreState` has the data and the rules for merging it. This type decides *when* a request is
+/// served, and what goes to the disk and to each link. There is no leader, so any replica accepts
+/// writes. A write is identified by a *dot*: the name of its replica and a counter, such as `A:5`.
+/// A replica's *context* is the version vector of all writes that it has applied.
 ///
 /// # Driving it
 ///
-/// `PeerMachine` calls `start` once. It then calls `on_request` for each request of a client, `on_message`
-/// for each message of a neighbour, `persisted` when the disk has confirmed a batch, and `tick` at the time
-/// of `wake_at`. None of these blocks. Answers, messages and disk writes become effects of the `PeerTurn`.
+/// `PeerMachine` calls `start` once. It then calls `on_request` for each request of a client,
+/// `on_message` for each message of a neighbour, `persisted` when the disk has confirmed a batch,
+/// and `tick` at the time of `wake_at`. None of these blocks. Answers, messages and disk writes
+/// become effects of the `PeerTurn`.
 ///
 /// # Example
 ///
@@ -121,27 +124,32 @@ struct BlockedRequest {
 /// B  persisted                   answers the client
 /// ```
 ///
-/// The example ends the same way if the push is lost. A neighbour that has `A:5` finds it missing from
-/// B's context, and sends it. A replica that is too far behind for single writes gets a snapshot. If the
-/// write does not arrive within `causal_wait`, the read fails with `StoreError::Behind`, so the client
-/// never gets the older value. A write that arrives before its dependencies waits for them too.
+/// The example ends the same way if the push is lost. A neighbour that has `A:5` finds it missing
+/// from B's context, and sends it. A replica that is too far behind for single writes gets a
+/// snapshot. If the write does not arrive within `causal_wait`, the read fails with
+/// `StoreError::Behind`, so the client never gets the older value. A write that arrives before its
+/// dependencies waits for them too.
 ///
 /// # Why a dot is never used twice
 ///
-/// Two different writes with one dot would make replicas differ for ever, since their contexts would
-/// still be equal. So neither an own write nor the answer to a read leaves this replica before the data is
-/// on its disk (`DurableQueue`). A crash then loses no write that this replica has shown to anyone.
+/// Two different writes with one dot would make replicas differ for ever, since their contexts
+/// would still be equal. So neither an own write nor the answer to a read leaves this replica
+/// before the data is on its disk (`DurableQueue`). A crash then loses no write that this replica
+/// has shown to anyone.
 ///
-/// The disk itself may have been restored from an old backup, and the counter with it. So a replica takes
-/// a new name at each start. It also does so when other replicas have more of its writes than it has itself.
+/// The disk itself may have been restored from an old backup, and the counter with it. So a replica
+/// takes a new name at each start. It also does so when other replicas have more of its writes than
+/// it has itself.
 ///
-/// A conditional write is checked and applied in one turn, so no other write at this replica can come in
-/// between. A concurrent write at another replica can, and the two values then become siblings.
+/// A conditional write is checked and applied in one turn, so no other write at this replica can
+/// come in between. A concurrent write at another replica can, and the two values then become
+/// siblings.
 #[derive(Debug)]
 pub struct Replication {
     store: StoreState,
     config: StoreConfig,
     durability: DurableQueue,
+    /// The requests that wait, by their token.
     blocked: SortedMap<u64, BlockedRequest>,
     neighbours: NeighbourLimits,
     /// Incarnations that had ended at the last check, with their last writes.
@@ -153,6 +161,7 @@ pub struct Replication {
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
     sources: sources::Sources,
+    /// Set while the disk has no room for the writes of other replicas.
     shortage: Option<shortage::Shortage>,
     /// The bytes of the neighbour's store, as last reported before the fetch of a snapshot began.
     offered_size: u64,
@@ -160,6 +169,7 @@ pub struct Replication {
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
     runs: continuity::Runs,
+    /// A number that changes whenever the store gets writes.
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
@@ -181,6 +191,8 @@ pub struct Replication {
 /// The result of receiving the writes of one message.
 struct ReceivedWrites {
     applied: Vec<Arc<Write>>,
+    /// Bytes that the disk has to take for them.
+    disk_bytes: usize,
     /// Whether a write waits for others that have not arrived.
     has_gap: bool,
     /// Whether all writes were valid.
@@ -239,7 +251,8 @@ impl Replication {
         self.is_on_hold
     }
 
-    /// Time at which a snapshot last made progress: a part arrived, or was merged. Parts that may have no room do not count.
+    /// Time at which a snapshot last made progress: a part arrived, or was merged. Parts that
+    /// arrive while the disk lacks room do not count.
     pub(crate) fn last_part(&self) -> Time {
         self.shortage.as_ref().map_or(self.last_part, |shortage| shortage.since.min(self.last_part))
     }
@@ -252,14 +265,16 @@ impl Replication {
     /// The context without the own writes that wait for the disk. No neighbour can get those yet.
     pub(crate) fn confirmed_context(&self) -> VersionVector {
         let mut context = self.store.context().clone();
-        let before =
-            |(name, first): (&Replica, u64)| Dot { replica: name.clone(), count: first - 1 };
-        context.set_all(self.first_unconfirmed().iter().map(before).collect());
+        let first_unconfirmed = self.first_unconfirmed().iter();
+        let last_confirmed =
+            first_unconfirmed.map(|(name, first)| Dot { replica: name.clone(), count: first - 1 });
+        context.set_all(last_confirmed.collect());
         context
     }
 
-    /// The writes that a neighbour can get. An own write that waits for the disk may still be confirmed. That ends once
-    /// the disk has stalled, because its client has got an error then.
+    /// The writes that a neighbour can get. An own write that waits for the disk counts, because it
+    /// may still be confirmed. It no longer counts once the disk has stalled, because its client
+    /// has got an error then.
     pub(crate) fn deliverable(&self) -> VersionVector {
         if self.is_disk_stalled() { self.confirmed_context() } else { self.store.context().clone() }
     }
@@ -286,6 +301,8 @@ impl Replication {
         self.durability.is_stalled()
     }
 
+    /// Notes whether the disk has stopped answering. Callers that wait for a stalled disk get an
+    /// error.
     pub(crate) fn set_disk_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
         self.durability.set_stalled(turn, is_stalled);
         if is_stalled {
@@ -301,12 +318,17 @@ impl Replication {
 
     /// Serves requests from now on.
     pub(crate) fn release_requests(&mut self, turn: &mut PeerTurn<'_>) {
-        if std::mem::take(&mut self.is_on_hold) {
-            self.expiries.resume(turn.now);
-            self.schedule_expiry();
-            self.schedule_anchor(turn.now);
-            self.serve_blocked(turn);
+        if !self.is_on_hold {
+            return;
         }
+        self.is_on_hold = false;
+
+        // A replica on hold makes no writes of its own, so deletes and anchors may be due.
+        self.expiries.resume(turn.now);
+        self.schedule_expiry();
+        self.schedule_anchor(turn.now);
+
+        self.serve_blocked(turn);
     }
 
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
@@ -314,13 +336,17 @@ impl Replication {
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
         self.runs = continuity::Runs::new(self.store.name(), &fresh_name);
         self.rename(turn, fresh_name);
-        // The clients of the last run may have read them.
+
+        // The clients of the last run may have read any of the recovered writes.
         self.mark_all_shown();
+
         self.schedule_compaction(turn);
         self.date_recovered(turn);
         self.schedule_expiry();
     }
 
+    /// Continues under another name. The last writes under the earlier names stay in this peer's
+    /// own past.
     fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {
         if name != *self.store.name() {
             self.earlier_runs = self.last_own_runs(&name);
@@ -328,30 +354,34 @@ impl Replication {
         self.update_name(turn, |replica| replica.store.rename(name));
     }
 
-    /// The last writes under the latest names with the address of the present name, or of the `next` one.
+    /// The last writes of this peer's latest runs. Those runs have the present name, or a name with
+    /// its address or with that of the `next` name.
     fn last_own_runs(&self, next: &str) -> VersionVector {
-        let address_of = |name: &str| replica_name::run_of(name).map(|(address, _)| address);
-        let own = [address_of(self.store.name()), address_of(next)];
-        let is_own = |name: &Replica| {
-            name == self.store.name()
-                || !replica_name::is_anchor_name(name)
-                    && address_of(name).is_some_and(|at| own.contains(&Some(at)))
-        };
-        let mut runs: Vec<_> =
-            self.store.context().iter().filter(|(name, _)| is_own(name)).collect();
+        let present = self.store.name();
+        let own_addresses = [address_of(present), address_of(next)];
+
+        // The name under which a run makes anchors has its address too, but no client writes under
+        // it.
+        let mut runs = Vec::new();
+        for (name, count) in self.store.context().iter() {
+            let is_at_own_address = !replica_name::is_anchor_name(name)
+                && address_of(name).is_some_and(|address| own_addresses.contains(&Some(address)));
+            if name == present || is_at_own_address {
+                runs.push((name, count));
+            }
+        }
+
+        // `own_past` adds one entry, for the run under the next name.
         sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
-        runs.into_iter()
-            .rev()
-            .take(MAX_OWN_PAST - 1)
-            .map(|(name, count)| (name.clone(), count))
-            .collect()
+        let latest = runs.into_iter().rev().take(MAX_OWN_PAST - 1);
+        latest.map(|(name, count)| (name.clone(), count)).collect()
     }
 
     /// Dots that stand for all writes of this peer that it has confirmed.
     pub(crate) fn own_past(&self) -> VersionVector {
         let mut past = self.earlier_runs.clone();
-        if let Some(last) =
-            self.durability.shown.confirmed().filter(|dot| dot.replica == *self.store.name())
+        if let Some(last) = self.durability.shown.confirmed()
+            && last.replica == *self.store.name()
         {
             past.add(last);
         }
@@ -368,8 +398,9 @@ impl Replication {
         self.durability.shown.accepted()
     }
 
-    /// The first own write that waits for the disk, for each of this replica's names. Anchors and seals have names of their
-    /// own, and as heads of the store they may stand for the writes of a release.
+    /// The first own write that waits for the disk, for each of this replica's names. Anchors and
+    /// seals have names of their own, and as heads of the store they may stand for the writes of a
+    /// release.
     pub(crate) fn first_unconfirmed(&self) -> &VersionVector {
         self.durability.first_unpushed()
     }
@@ -389,14 +420,16 @@ impl Replication {
         self.update_name(turn, |replica| replica.is_name_kept = !replica.store.name().is_empty());
     }
 
-    /// Records that all batches up to this one are on disk.
+    /// Records that all batches up to this one are on disk. Sends the answers and messages that
+    /// have waited for them, and pushes the own writes in them.
     pub(crate) fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &OpenPaths) {
         while let Some(writes) = self.durability.persisted(turn, batch) {
             self.push(turn, None, writes, paths);
         }
     }
 
-    /// Handles a request from a client that has seen `seen`.
+    /// Handles a request from a client that has seen `seen`. The request is served at once if this
+    /// replica has all those writes, and otherwise waits for them. Its answer carries the `token`.
     pub(crate) fn on_request(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -409,42 +442,70 @@ impl Replication {
             let refused = DeferredAction::Answer(token, Err(error));
             return self.durability.when_durable(turn, refused);
         }
-        match seen {
-            _ if self.is_disk_stalled() => turn.stored(token, Err(StoreError::DiskStalled)),
-            seen if !self.is_ready_for(&request, seen.as_ref()) => {
-                if self.config.causal_wait.is_zero() || self.blocked.len() >= MAX_BLOCKED {
-                    self.counters.behind += 1;
-                    if self.blocked.len() >= MAX_BLOCKED {
-                        turn.over_limit(Limit::Waiting, None);
-                    }
-                    self.durability.when_durable(
-                        turn,
-                        DeferredAction::Answer(token, Err(self.not_ready_error())),
-                    );
-                    return;
-                }
-                self.blocked.insert(token, BlockedRequest { request, seen });
-                self.timers
-                    .set(ReplicaTimer::RequestTimeout(token), turn.now + self.config.causal_wait);
-                for conn in paths.all.clone() {
-                    self.request_context(turn, conn);
-                }
-            }
-            seen => {
-                let is_relayed = matches!(request, Request::Relayed(..));
-                self.serve(turn, token, request, seen.as_ref());
-                if is_relayed {
-                    self.serve_blocked(turn);
-                }
-            }
+        if self.is_disk_stalled() {
+            return turn.stored(token, Err(StoreError::DiskStalled));
         }
+        if !self.is_ready_for(&request, seen.as_ref()) {
+            return self.block(turn, token, BlockedRequest { request, seen }, paths);
+        }
+
+        // A relayed write is a write of another replica, for which blocked requests may be waiting.
+        let is_relayed = matches!(request, Request::Relayed(..));
+        self.serve(turn, token, request, seen.as_ref());
+        if is_relayed {
+            self.serve_blocked(turn);
+        }
+    }
+
+    /// Makes a request wait for up to `causal_wait`. Refuses it if waiting is turned off, or too
+    /// many requests wait.
+    fn block(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        token: u64,
+        request: BlockedRequest,
+        paths: &OpenPaths,
+    ) {
+        let is_full = self.blocked.len() >= MAX_BLOCKED;
+        if is_full {
+            turn.over_limit(Limit::Waiting, None);
+        }
+        if is_full || self.config.causal_wait.is_zero() {
+            return self.refuse_not_ready(turn, token);
+        }
+
+        self.blocked.insert(token, request);
+        self.timers.set(ReplicaTimer::RequestTimeout(token), turn.now + self.config.causal_wait);
+
+        // A neighbour that has the missing writes finds them missing from this replica's context,
+        // and sends them.
+        for &conn in &paths.all {
+            self.request_context(turn, conn);
+        }
+    }
+
+    /// Refuses a request that has waited for `causal_wait`, unless it was served meanwhile.
+    fn time_out_request(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
+        if self.blocked.remove(&token).is_some() {
+            turn.timed_out("writes that a client needs");
+            self.refuse_not_ready(turn, token);
+        }
+    }
+
+    /// Answers a request that this replica cannot serve yet, and that does not wait any longer.
+    fn refuse_not_ready(&mut self, turn: &mut PeerTurn<'_>, token: u64) {
+        self.counters.behind += 1;
+        let refusal = DeferredAction::Answer(token, Err(self.not_ready_error()));
+        self.durability.when_durable(turn, refusal);
     }
 
     /// Whether this replica has a request's causal dependencies: everything that the client has
     /// seen. For a relayed write, they are its version vector minus the write itself.
     fn is_ready_for(&self, request: &Request, seen: Option<&Seen>) -> bool {
+        if self.is_on_hold {
+            return false;
+        }
         match request {
-            _ if self.is_on_hold => false,
             Request::Relayed(_, _, clock) => {
                 let past = self.store.relayed_past(clock);
                 past.is_some_and(|past| self.store.is_as_far_as(&Seen::of(past)))
@@ -462,7 +523,8 @@ impl Replication {
         if self.is_ready_for(request, seen) { Ok(()) } else { Err(self.not_ready_error()) }
     }
 
-    /// Whether requests fail neither with [`StoreError::Joining`] nor with [`StoreError::DiskStalled`].
+    /// Whether requests fail neither with [`StoreError::Joining`] nor with
+    /// [`StoreError::DiskStalled`].
     pub(crate) fn serves(&self) -> bool {
         !self.is_on_hold && !self.is_disk_stalled()
     }
@@ -472,22 +534,22 @@ impl Replication {
         if self.is_on_hold { StoreError::Joining } else { StoreError::Behind }
     }
 
-    /// Refuses all writes that still wait, and declines the offers of other replicas from now on. Their
-    /// links are better used for replicas that stay.
+    /// Refuses all writes that still wait, and declines the offers of other replicas from now on.
+    /// Their links are better used for replicas that stay.
     pub(crate) fn begin_stop(&mut self, turn: &mut PeerTurn<'_>) {
         self.is_stopping = true;
-        let timers = &mut self.timers;
-        self.blocked.retain(|token, waiting| {
-            let writes = waiting.request.writes();
-            if writes {
-                timers.cancel(&ReplicaTimer::RequestTimeout(*token));
+        self.blocked.retain(|token, blocked| {
+            let is_write = blocked.request.writes();
+            if is_write {
+                self.timers.cancel(&ReplicaTimer::RequestTimeout(*token));
                 turn.stored(*token, Err(StoreError::Stopped));
             }
-            !writes
+            !is_write
         });
     }
 
-    /// Persists writes that were just applied. Returns the keys that they change.
+    /// Persists writes that were just applied, as one batch, and schedules the work that follows
+    /// from them. Returns the keys that they change.
     fn persist_applied(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -495,11 +557,14 @@ impl Replication {
     ) -> SortedSet<Arc<str>> {
         self.revision += 1;
         self.announce_soon(turn.now, applied);
+
+        // The disk gets each write, and the versions that each changed key has now.
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
         let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
         self.durability.persist(turn, changes);
+
         self.note_for_merge(applied);
         self.schedule_expiry_of(applied);
         self.schedule_anchor(turn.now);
@@ -521,18 +586,19 @@ impl Replication {
         self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
     }
 
+    /// The changes that store the present versions of these keys.
     pub(super) fn versions_of(
         &self,
         keys: impl IntoIterator<Item = Arc<str>>,
     ) -> impl Iterator<Item = StoreChange> {
-        let versions = |key: Arc<str>| {
-            let of = self.store.get(&key).to_vec();
-            StoreChange::Versions(key, of)
-        };
-        keys.into_iter().map(versions)
+        keys.into_iter().map(|key| {
+            let versions = self.store.get(&key).to_vec();
+            StoreChange::Versions(key, versions)
+        })
     }
 
-    /// Requests the context of a neighbour, unless that was done just now.
+    /// Sends a neighbour this replica's context and requests the neighbour's, unless that was done
+    /// just now.
     fn request_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if self.neighbours.was_just_asked(turn.now, conn) {
             return;
@@ -542,21 +608,27 @@ impl Replication {
     }
 
     /// Sends this replica's context to a neighbour, once all writes in that context are on disk.
+    /// With `answer`, a neighbour that lacks writes has to reply with its own context.
     fn send_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, answer: bool) {
+        // A peer that holds no replica has no name.
         if self.store.name().is_empty() {
-            return; // this peer holds no replica
+            return;
         }
+
+        // The context lacks the writes in the backlog, so the neighbour would send them again. It
+        // is sent later instead.
         if !self.backlog.is_empty() {
-            // The neighbour would send the writes in the backlog again.
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
+
         self.neighbours.record_context_sent(turn.now, conn);
         let context = self.store.context_with_own();
         let message = StoreSync::Context { context, answer };
         self.durability.send_when_durable(turn, conn, message);
     }
 
-    /// Answers a peer that inspects this one, and closes the connection.
+    /// Answers a peer that inspects this one, and closes the connection. `holding` is the requested
+    /// data. A long list is split into frames.
     pub(crate) fn send_holding(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, holding: Holding) {
         let messages: Vec<Inspection> = match holding {
             Holding::Versions(versions) => with_more(frames(versions, FRAME, Version::size))
@@ -571,14 +643,16 @@ impl Replication {
                 vec![Inspection::Arrival { received, now: now.micros() }]
             }
         };
+
+        // The answer may show writes that a crash could still undo, so it waits for the disk.
         for message in messages {
             self.send_when_durable(turn, conn, message.into());
         }
         self.durability.when_durable(turn, DeferredAction::Close(conn));
     }
 
-    /// Tells a peer which writes this replica has, and closes the connection. The answer does not wait for the disk: a
-    /// silent member would make each grant after a lost holder incomplete.
+    /// Reports to a peer which writes this replica has, and closes the connection. The answer does
+    /// not wait for the disk: a silent member would make each grant after a lost holder incomplete.
     fn report_writes(&self, turn: &mut PeerTurn<'_>, conn: Conn, context: VersionVector) {
         let writes = if self.is_disk_stalled() { self.confirmed_context() } else { context };
         turn.send(conn, Inspection::Writes(writes));
@@ -611,18 +685,26 @@ impl Replication {
         self.send_context(turn, conn, false);
     }
 
+    /// Forgets the neighbour of a link that has ended. If this replica was fetching writes or a
+    /// snapshot from it, the other neighbours are invited to offer theirs.
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.feeds.link_down(conn);
-        if self.sources.link_down(conn) {
+        let was_source = self.sources.link_down(conn);
+        if was_source {
             self.invite_offers(self.now);
         }
+
         self.neighbours.link_down(conn);
         self.backlog.link_down(conn);
         self.announcements.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
-        if self.transfers.link_down(conn) {
+
+        let was_fetching_snapshot = self.transfers.link_down(conn);
+        if was_fetching_snapshot {
             self.end_fetch(self.now);
         }
+
+        // Ended transfers leave data that has to be freed in steps.
         self.schedule_step(self.now);
     }
 
@@ -631,7 +713,8 @@ impl Replication {
         &mut self.durability.sent
     }
 
-    /// Handles a message about the store. Returns a breach if it is invalid.
+    /// Handles a message of a neighbour's replica, now or after the backlog. Returns a breach if it
+    /// is invalid.
     pub(crate) fn on_message(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -648,6 +731,8 @@ impl Replication {
         result
     }
 
+    /// Passes a message of a neighbour's replica to its handler. Returns a breach if the message is
+    /// invalid.
     fn dispatch(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -664,6 +749,7 @@ impl Replication {
                 return Ok(());
             }
         };
+
         match message {
             StoreSync::Write(write) => self.on_writes(turn, conn, vec![write], paths),
             StoreSync::Writes(writes) => self.on_writes(turn, conn, writes, paths),
@@ -689,15 +775,19 @@ impl Replication {
                 entries,
                 more,
             } => {
-                let snapshot = Snapshot { context, lamport, seals, standing, versions: entries };
+                // The part may belong to a fetch that was given up.
                 if !self.transfers.is_fetching(conn, round) {
                     return Ok(());
                 }
+                let snapshot = Snapshot { context, lamport, seals, standing, versions: entries };
                 self.on_snapshot_part(turn, conn, part, snapshot, more, paths)
             }
         }
     }
 
+    /// Handles writes from a neighbour: applies those whose causal past is here, persists them and
+    /// forwards them. Returns a breach if one is invalid. `conn` is `NO_LINK` for writes that have
+    /// waited here for their past.
     fn on_writes(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -707,108 +797,164 @@ impl Replication {
     ) -> Result<(), Breach> {
         self.note_deletes(turn.now, &writes);
         self.sources.count_received(conn, &writes);
+
+        // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.
         if self.durability.is_far_behind() {
             turn.over_limit(Limit::Unwritten, None);
             return Ok(());
         }
-        let ReceivedWrites { applied, has_gap: gap, is_valid: sane } =
+
+        // The writes before an invalid one were applied, and have to be persisted all the same.
+        let ReceivedWrites { applied, has_gap, is_valid, .. } =
             self.receive_all(turn, conn, writes);
         if !applied.is_empty() {
             self.forward(turn, conn, applied, paths);
             self.serve_blocked(turn);
         }
-        if gap && sane && conn != backlog::NO_LINK {
+        if !is_valid {
+            return Err(Breach);
+        }
+
+        // A write waits for its causal past. This replica's context shows the sender which writes
+        // are missing.
+        if has_gap && conn != backlog::NO_LINK {
             self.request_context(turn, conn);
         }
-        if sane { Ok(()) } else { Err(Breach) }
+        Ok(())
     }
 
-    /// Processes writes from another replica, up to the first invalid one. Those beyond the
-    /// allowance of this turn go to the backlog.
+    /// Gives writes from another replica to the store, up to the first one that is invalid or has
+    /// no room on the disk. Those beyond the allowance of this turn go to the backlog. The caller
+    /// persists the applied ones.
     fn receive_all(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         writes: Vec<Arc<Write>>,
     ) -> ReceivedWrites {
-        let mut received = ReceivedWrites { applied: Vec::new(), has_gap: false, is_valid: true };
-        let (mut added, mut writes, mut ready) = (0, writes.into_iter(), Vec::new());
-        while self.backlog.allowance(turn.now) > 0 {
-            let Some(mut write) = writes.next() else { break };
+        let mut received =
+            ReceivedWrites { applied: Vec::new(), disk_bytes: 0, has_gap: false, is_valid: true };
+        let mut writes = writes.into_iter();
+        // Writes that have waited for their causal past, and have left the buffer without being
+        // applied.
+        let mut released = Vec::new();
+
+        while self.backlog.allowance(turn.now) > 0
+            && let Some(mut write) = writes.next()
+        {
+            // A new value needs room on the disk. Without room, anti-entropy resends this write and
+            // the later ones when there is some.
             if write.value.is_some() && !self.store.has(&write.dot) {
-                // The disk gets the write and the version that it creates.
-                added += 2 * write.size();
-                if !self.durability.has_room_for_replica(added) {
-                    // Anti-entropy resends it, and the later writes, when there is room again.
-                    let wanted =
-                        [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
-                    let wasted = write.size() + writes.map(|write| write.size()).sum::<usize>();
-                    self.note_shortage(turn, wanted, 2 * wasted as u64, wasted as u64);
+                received.disk_bytes += disk_bytes_of(&write);
+                if !self.durability.has_room_for_replica(received.disk_bytes) {
+                    self.note_no_room(turn, &write, writes.as_slice());
                     return received;
                 }
+
+                // The value gets a deadline by this replica's clock. A write that has waited here
+                // has one already.
                 if conn != backlog::NO_LINK {
                     expiry::import(&mut write, turn.now);
                 }
             }
-            if write.is_seal()
-                && !self.store.has(&write.dot)
-                && !self.neighbours.allows_seal(turn.now, conn)
-            {
-                // Drop the seal. Anti-entropy resends it later.
-                turn.over_limit(Limit::Seals, None);
-                continue;
-            }
-            let (dot, key) = (write.dot.clone(), write.key.clone());
-            if write.is_sane() {
-                self.rename_if_ended(turn, &write);
-            }
-            // The write may release others that have waited for it. Unless all of those fit, they go to the backlog, which
-            // checks the room for each one.
-            let all_fit = ready.is_empty()
-                && self.durability.has_room_for_replica(added + 2 * self.store.waiting_bytes());
-            let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
-            match self.store.receive_some(write, most, &mut ready) {
-                Ok(ReceiveResult::Applied(writes)) => {
-                    self.backlog.count(turn.now, writes.len());
-                    added += writes.iter().skip(1).map(|write| 2 * write.size()).sum::<usize>();
-                    received.applied.extend(writes);
-                }
-                Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
-                Ok(ReceiveResult::Held) => {
-                    self.backlog.count(turn.now, 1);
-                    received.has_gap = true;
-                }
-                Ok(ReceiveResult::Dropped) => {
-                    self.backlog.count(turn.now, 1);
-                    turn.over_limit(Limit::Held, None);
-                    received.has_gap = true;
-                }
-                // The local version vector is full, but an honest sender's may not be. So this is
-                // not a protocol violation, and later writes in the message may still fit.
-                Err(WriteError::Replica) => {
-                    self.counters.refused += 1;
-                    turn.over_limit(Limit::Replicas, None);
-                }
-                Err(error) => {
-                    self.counters.refused += 1;
-                    let Dot { replica, count } = dot;
-                    let keys = vec![
-                        ("replica", replica.to_string()),
-                        ("number", count.to_string()),
-                        ("key", key.chars().take(MAX_KEY_SHOWN).collect()),
-                        ("reason", error.to_string()),
-                    ];
-                    turn.note(Severity::Warn, "write refused", keys);
-                    // Stop at this write, but do not return yet: the earlier writes were applied,
-                    // and have to be persisted.
-                    received.is_valid = false;
-                    return received;
-                }
+
+            self.receive_one(turn, conn, write, &mut received, &mut released);
+            if !received.is_valid {
+                return received;
             }
         }
+
         self.backlog.put_back(conn, writes.collect());
-        self.backlog.put_back(backlog::NO_LINK, ready);
+        self.backlog.put_back(backlog::NO_LINK, released);
         received
+    }
+
+    /// Gives one write from another replica to the store, and adds the result to `received`. Writes
+    /// that have waited for this one are applied with it, as far as the turn and the disk allow.
+    /// The others are added to `released`.
+    fn receive_one(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        write: Arc<Write>,
+        received: &mut ReceivedWrites,
+        released: &mut Vec<Arc<Write>>,
+    ) {
+        // A seal beyond the neighbour's rate limit is dropped. Anti-entropy resends it later.
+        let is_new_seal = write.is_seal() && !self.store.has(&write.dot);
+        if is_new_seal && !self.neighbours.allows_seal(turn.now, conn) {
+            turn.over_limit(Limit::Seals, None);
+            return;
+        }
+
+        // The write may show that other replicas have more writes of this one than it has
+        // itself.
+        if write.is_sane() {
+            self.rename_if_ended(turn, &write);
+        }
+
+        // The write may release others that have waited for it. Unless all of those fit on the
+        // disk, they go to the backlog, which checks the room for each one.
+        let bytes_with_waiting = received.disk_bytes + 2 * self.store.waiting_bytes();
+        let all_fit =
+            released.is_empty() && self.durability.has_room_for_replica(bytes_with_waiting);
+        let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
+
+        let dot = write.dot.clone();
+        let key = write.key.clone();
+        match self.store.receive_some(write, most, released) {
+            Ok(result) => self.count_received(turn, result, received),
+            // The local version vector is full, but an honest sender's may not be. So this is
+            // not a protocol violation, and later writes in the message may still fit.
+            Err(WriteError::Replica) => {
+                self.counters.refused += 1;
+                turn.over_limit(Limit::Replicas, None);
+            }
+            Err(error) => {
+                self.counters.refused += 1;
+                log_refused_write(turn, &dot, &key, &error);
+                received.is_valid = false;
+            }
+        }
+    }
+
+    /// Notes that the disk has no room for `write`, which is dropped with the `later` writes of its
+    /// message.
+    fn note_no_room(&mut self, turn: &mut PeerTurn<'_>, write: &Write, later: &[Arc<Write>]) {
+        let wanted = [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
+        let wasted = write.size() + later.iter().map(|write| write.size()).sum::<usize>();
+        self.note_shortage(turn, wanted, 2 * wasted as u64, wasted as u64);
+    }
+
+    /// Adds the store's result for one valid write to `received`, and counts it against the
+    /// allowance of this turn.
+    fn count_received(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        result: ReceiveResult,
+        received: &mut ReceivedWrites,
+    ) {
+        match result {
+            ReceiveResult::Applied(writes) => {
+                self.backlog.count(turn.now, writes.len());
+                // The first one is the received write, whose room the caller has checked. The
+                // others have waited for it.
+                let released = writes.iter().skip(1);
+                received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
+                received.applied.extend(writes);
+            }
+            ReceiveResult::Known => self.counters.duplicates += 1,
+            ReceiveResult::Held => {
+                self.backlog.count(turn.now, 1);
+                received.has_gap = true;
+            }
+            // The write waits too, and has evicted an older one from the full buffer.
+            ReceiveResult::Dropped => {
+                self.backlog.count(turn.now, 1);
+                turn.over_limit(Limit::Held, None);
+                received.has_gap = true;
+            }
+        }
     }
 
     /// Persists writes that arrived over a link and were applied, and forwards them.
@@ -821,29 +967,34 @@ impl Replication {
     ) {
         self.counters.received += applied.len() as u64;
         let keys = self.persist_applied(turn, &applied);
-        self.notify_follower(turn, (keys, 0));
+        self.notify_follower(turn, keys, 0);
         self.sources.mark_applied(turn.now, conn);
+
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.
         self.push(turn, Some(conn), expiry::exported(applied, turn.now), paths);
     }
 
+    /// Serves the blocked requests whose writes have arrived. It is called whenever this replica
+    /// gets writes of others, or begins to serve.
     pub(super) fn serve_blocked(&mut self, turn: &mut PeerTurn<'_>) {
         // Serve relayed writes first, in causal order, because other blocked requests may depend on
-        // them.
-        let order = |waiting: &BlockedRequest| match &waiting.request {
-            Request::Relayed(_, _, clock) => clock.total(),
-            _ => u64::MAX,
-        };
-        let mut tokens: Vec<(u64, u64)> =
-            self.blocked.iter().map(|(token, waiting)| (order(waiting), *token)).collect();
-        sort(&mut tokens);
-        for (_, token) in tokens {
-            let is_ready =
-                self.blocked.get(&token).is_some_and(|BlockedRequest { request, seen }| {
-                    self.is_ready_for(request, seen.as_ref())
-                });
+        // them. The sum of a version vector grows with causality.
+        let mut in_order: Vec<(u64, u64)> = Vec::with_capacity(self.blocked.len());
+        for (token, blocked) in self.blocked.iter() {
+            let place = match &blocked.request {
+                Request::Relayed(_, _, clock) => clock.total(),
+                _ => u64::MAX,
+            };
+            in_order.push((place, *token));
+        }
+        sort(&mut in_order);
+
+        for (_, token) in in_order {
+            let blocked = self.blocked.get(&token);
+            let is_ready = blocked
+                .is_some_and(|blocked| self.is_ready_for(&blocked.request, blocked.seen.as_ref()));
             if is_ready && let Some(BlockedRequest { request, seen }) = self.blocked.remove(&token)
             {
                 self.timers.cancel(&ReplicaTimer::RequestTimeout(token));
@@ -852,7 +1003,28 @@ impl Replication {
         }
     }
 
-    /// Runs all timers that are due.
+    /// Sends a neighbour the repair that the rate limit has delayed.
+    fn repair_deferred(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, paths: &OpenPaths) {
+        // Skip writes that arrived after the repair was deferred. They were already forwarded.
+        if let Some(DeferredRepair { theirs, ours }) = self.neighbours.take_deferred_repair(conn)
+            && !self.store.is_as_far(&theirs, &ours)
+        {
+            self.repair_now(turn, conn, &theirs, Some(&ours), paths);
+        }
+    }
+
+    /// Sends the context to all neighbours, so that they offer the writes that it lacks. Neighbours
+    /// whose offer may be on its way are left out.
+    fn announce_to_all(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
+        for &conn in &paths.all {
+            if !self.sources.awaits_offer(turn.now, conn) {
+                self.send_context(turn, conn, false);
+            }
+        }
+    }
+
+    /// Runs all timers that are due. `is_member` tests whether an address belongs to a member,
+    /// which shows the incarnations that have ended.
     pub(crate) fn tick(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -861,29 +1033,12 @@ impl Replication {
     ) {
         while let Some((_, timer)) = self.timers.due(turn.now) {
             match timer {
-                ReplicaTimer::RequestTimeout(token) => {
-                    if self.blocked.remove(&token).is_some() {
-                        turn.timed_out("writes that a client needs");
-                        self.counters.behind += 1;
-                        self.durability.when_durable(
-                            turn,
-                            DeferredAction::Answer(token, Err(self.not_ready_error())),
-                        );
-                    }
-                }
+                ReplicaTimer::RequestTimeout(token) => self.time_out_request(turn, token),
                 ReplicaTimer::FetchTimeout => {
                     turn.timed_out("snapshot");
                     self.end_fetch(turn.now);
                 }
-                ReplicaTimer::Repair(conn) => {
-                    // Skip writes that arrived after the repair was deferred. They were already
-                    // forwarded.
-                    if let Some((theirs, had)) = self.neighbours.take_deferred_repair(conn)
-                        && !self.store.is_as_far(&theirs, &had)
-                    {
-                        self.repair_now(turn, conn, &theirs, Some(&had), paths);
-                    }
-                }
+                ReplicaTimer::Repair(conn) => self.repair_deferred(turn, conn, paths),
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
@@ -893,16 +1048,34 @@ impl Replication {
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
                 ReplicaTimer::Announce | ReplicaTimer::SourceOutrun => {
-                    for conn in paths.all.clone() {
-                        if !self.sources.awaits_offer(turn.now, conn) {
-                            self.send_context(turn, conn, false);
-                        }
-                    }
+                    self.announce_to_all(turn, paths)
                 }
             }
         }
+
+        // Any of these may have begun a long job, or left one unfinished.
         self.schedule_step(turn.now);
     }
+}
+
+/// The address in the name of a replica.
+fn address_of(name: &str) -> Option<SocketAddr> {
+    replica_name::run_of(name).map(|(address, _)| address)
+}
+
+/// Bytes that the disk gets for a write: the write itself, and the version that it creates.
+fn disk_bytes_of(write: &Write) -> usize {
+    2 * write.size()
+}
+
+fn log_refused_write(turn: &mut PeerTurn<'_>, dot: &Dot, key: &str, error: &WriteError) {
+    let keys = vec![
+        ("replica", dot.replica.to_string()),
+        ("number", dot.count.to_string()),
+        ("key", key.chars().take(MAX_KEY_SHOWN).collect()),
+        ("reason", error.to_string()),
+    ];
+    turn.note(Severity::Warn, "write refused", keys);
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::{
     DeferredAction, Limit, PeerTurn, Replication, Seen, Value, Version, VersionVector, Write,
 };
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{
     Done, KeyChange, Reply, Request, StoreError, check_write, seen_in,
@@ -356,7 +357,7 @@ impl Replication {
             self.counters.written += writes.len() as u64;
             let keys = self.persist_applied(turn, &writes);
             self.durability.when_durable(turn, DeferredAction::PushWrites(writes));
-            self.notify_follower(turn, (keys, 0));
+            self.notify_follower(turn, keys, 0);
         }
     }
 }
@@ -379,26 +380,31 @@ impl Replication {
         self.durability.shown.unwatch(prefix);
     }
 
-    /// Reports that these keys have just changed, once the change is on disk. `earlier` is the
-    /// number of changed keys that are not named.
+    /// Reports to the program that follows the store that these keys have just changed, once the
+    /// change is on disk. `earlier` is the number of changed keys that are not named.
     pub(super) fn notify_follower(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        (keys, earlier): (impl IntoIterator<Item = Arc<str>, IntoIter: ExactSizeIterator>, u64),
+        keys: SortedSet<Arc<str>>,
+        earlier: u64,
     ) {
-        let keys = keys.into_iter();
-        if !self.is_followed || keys.len() == 0 {
+        if !self.is_followed || keys.is_empty() {
             return;
         }
+
+        // A snapshot may change every key, so only the last ones are reported. The others are
+        // counted.
         let missed = keys.len().saturating_sub(MAX_CHANGES);
-        let change = |key: Arc<str>| {
+        let mut changes = Vec::with_capacity(keys.len() - missed);
+        for key in keys.into_iter().skip(missed) {
+            // Each change has the metadata of a client that has read just this key.
             let versions = exported(self.store.get(&key), turn.now);
             let mut seen = self.store.seen_with(&key, None);
             self.fit(turn, &mut seen);
-            KeyChange { versions, seen, key }
-        };
-        let changes = keys.skip(missed).map(change).collect();
-        self.durability
-            .when_durable(turn, DeferredAction::NotifyFollower(changes, earlier + missed as u64));
+            changes.push(KeyChange { versions, seen, key });
+        }
+
+        let report = DeferredAction::NotifyFollower(changes, earlier + missed as u64);
+        self.durability.when_durable(turn, report);
     }
 }

@@ -1,8 +1,8 @@
 //! Jobs whose work grows with the store: merging a snapshot, serving one, listing all keys for
 //! another peer, and freeing their memory.
 //!
-//! Each does a bounded step in a turn, and a timer continues it. So the machine answers its clients,
-//! its neighbours and the seeds in between.
+//! Each does a bounded step in a turn, and a timer continues it. So the machine answers its
+//! clients, its neighbours and the seeds in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,8 +26,18 @@ const MAX_KEY_LISTS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     merging: Option<Merging>,
-    /// The peers that are sent all keys, each with the position of the next one.
-    key_lists: VecDeque<(Conn, Arc<Table>, Cursor)>,
+    /// The peers that are sent all keys. They take turns.
+    key_lists: VecDeque<KeyList>,
+}
+
+/// The list of all keys for a peer that inspects this one.
+#[derive(Debug)]
+struct KeyList {
+    conn: Conn,
+    /// The keys at the time of the request.
+    table: Arc<Table>,
+    /// The position of the next key.
+    cursor: Cursor,
 }
 
 impl Jobs {
@@ -36,11 +46,14 @@ impl Jobs {
     }
 }
 
+/// A snapshot that is being merged. Its changes go to the disk in *pieces*, one for each step,
+/// which take effect together with the last batch.
 #[derive(Debug)]
 struct Merging {
     merge: Merge,
-    /// The context of the snapshot, and the bytes of its versions.
+    /// The context of the snapshot.
     context: VersionVector,
+    /// The bytes of its versions.
     bytes: usize,
     /// The room on the disk before the first piece.
     room: u64,
@@ -48,9 +61,28 @@ struct Merging {
     piece: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
     changes: Vec<StoreChange>,
-    /// The last changed keys for the follower, and the number of earlier ones.
+    /// The last changed keys, for the program that follows the store.
     changed: VecDeque<Arc<str>>,
+    /// Number of earlier changed keys.
     missed: u64,
+}
+
+impl Merging {
+    /// The changes that store the versions which these keys have in the result so far.
+    fn changes_of(&self, keys: &[Arc<str>]) -> Vec<StoreChange> {
+        keys.iter()
+            .map(|key| StoreChange::Versions(key.clone(), self.merge.get(key).into()))
+            .collect()
+    }
+
+    /// Remembers changed keys for the program that follows the store. All but the last
+    /// `MAX_CHANGES` are only counted.
+    fn note_changed(&mut self, keys: Vec<Arc<str>>) {
+        self.changed.extend(keys);
+        let excess = self.changed.len().saturating_sub(MAX_CHANGES);
+        self.changed.drain(..excess);
+        self.missed += excess as u64;
+    }
 }
 
 impl Replication {
@@ -79,14 +111,23 @@ impl Replication {
             turn.over_limit(Limit::Inquirers, None);
             return turn.close(conn);
         }
-        self.jobs.key_lists.push_front((conn, self.store.table.clone(), Cursor::default()));
+
+        // The new list goes first, so that its first frame is made in this turn.
+        let list = KeyList { conn, table: self.store.table.clone(), cursor: Cursor::default() };
+        self.jobs.key_lists.push_front(list);
         self.continue_key_list(turn);
         self.schedule_step(turn.now);
     }
 
+    /// Sends one frame of keys to the peer whose turn it is. After the last frame its connection is
+    /// closed.
     fn continue_key_list(&mut self, turn: &mut PeerTurn<'_>) {
-        let Some((conn, table, mut cursor)) = self.jobs.key_lists.pop_front() else { return };
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let Some(KeyList { conn, table, mut cursor }) = self.jobs.key_lists.pop_front() else {
+            return;
+        };
+
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while bytes < FRAME
             && keys.len() < MAX_STEP
             && let Some((key, _)) = table.versions().advance(&mut cursor)
@@ -94,10 +135,12 @@ impl Replication {
             bytes += key.len();
             keys.push(key.clone());
         }
+
         let more = table.versions().at(cursor).is_some();
         self.send_when_durable(turn, conn, Inspection::Keys { keys, more }.into());
+
         if more {
-            self.jobs.key_lists.push_back((conn, table, cursor));
+            self.jobs.key_lists.push_back(KeyList { conn, table, cursor });
         } else {
             self.transfers.garbage.add_table(table);
             self.durability.when_durable(turn, DeferredAction::Close(conn));
@@ -122,23 +165,40 @@ impl Replication {
     ) -> Result<(), Breach> {
         let context = snapshot.context.clone();
         let bytes = entries.iter().map(|(key, versions)| size_of(key, versions)).sum();
+
+        // A merge that begins takes the entries. Otherwise they are left, and are freed in steps.
         let merge = Merge::begin(&self.store, snapshot, &mut entries);
         self.transfers.garbage.add_entries(entries);
         let merge = match merge {
             Ok(merge) => merge,
             Err(error) => return refuse(turn, context.len(), &error),
         };
-        let (changes, changed) = (Vec::new(), VecDeque::new());
-        let room = self.durability.room_for_replicas();
-        self.jobs.merging =
-            Some(Merging { merge, context, bytes, room, piece: None, changes, changed, missed: 0 });
+
+        self.jobs.merging = Some(Merging {
+            merge,
+            context,
+            bytes,
+            room: self.durability.room_for_replicas(),
+            piece: None,
+            changes: Vec::new(),
+            changed: VecDeque::new(),
+            missed: 0,
+        });
         self.continue_merge(turn, paths)
     }
 
+    /// Does one step of the merge of a snapshot, if one is under way, and gives its changes to the
+    /// disk. After the last step the result replaces the store. Returns a breach if the snapshot is
+    /// invalid.
     fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) -> Result<(), Breach> {
-        let is_due = |merging: &mut Merging| self.durability.is_durable(merging.piece.unwrap_or(0));
-        let Some(mut merging) = self.jobs.merging.take_if(is_due) else { return Ok(()) };
+        // The next step waits until the last piece is on disk.
+        let due = self
+            .jobs
+            .merging
+            .take_if(|merging| self.durability.is_durable(merging.piece.unwrap_or(0)));
+        let Some(mut merging) = due else { return Ok(()) };
         self.last_part = turn.now;
+
         let mut keys = Vec::new();
         let is_complete = match merging.merge.step(&mut keys) {
             Ok(is_complete) => is_complete,
@@ -148,62 +208,87 @@ impl Replication {
                 return refused;
             }
         };
-        let change =
-            |key: &Arc<str>| StoreChange::Versions(key.clone(), merging.merge.get(key).into());
-        let changes: Vec<StoreChange> = keys.iter().map(change).collect();
-        let is_kept = |change: &&StoreChange| matches!(change, StoreChange::Versions(_, of) if !of.is_empty());
-        let added: usize = changes.iter().filter(is_kept).map(StoreChange::size).sum();
+
+        // Without room on the disk, the whole merge is given up, and tried again once there is
+        // room. Deleted keys need none.
+        let changes = merging.changes_of(&keys);
+        let added: usize =
+            changes.iter().filter(|change| stores_versions(change)).map(StoreChange::size).sum();
         if added > 0 && !self.durability.has_room_for_replica(added) {
-            let (wanted, bytes) = (merging.context.clone(), merging.bytes as u64);
-            self.note_failed_snapshot(turn, wanted, bytes, merging.room);
+            let wanted = merging.context.clone();
+            self.note_failed_snapshot(turn, wanted, merging.bytes as u64, merging.room);
             self.abandon_merge(turn, merging);
             return Ok(());
         }
-        merging.changed.extend(keys);
-        let missed = merging.changed.len().saturating_sub(MAX_CHANGES);
-        merging.missed += merging.changed.drain(..missed).count() as u64;
-        if is_complete || changes.is_empty() || self.durability.room().is_none() {
+        merging.note_changed(keys);
+
+        // The changes go to the disk as a piece, because one batch with all changes would make
+        // every later request wait for it. Those of the last step join the final batch. So do all
+        // changes if the host reports no room, since its disk takes no pieces.
+        let takes_pieces = self.durability.room().is_some();
+        if is_complete || changes.is_empty() || !takes_pieces {
             merging.changes.extend(changes);
         } else {
-            // One batch with all changes would make every later request wait for it.
             let piece = [StoreChange::piece_mark()].into_iter().chain(changes).collect();
             self.durability.persist(turn, piece);
             merging.piece = Some(self.durability.last_batch());
         }
-        match is_complete {
-            true => self.finish_merge(turn, merging, paths),
-            false => self.jobs.merging = Some(merging),
+
+        if is_complete {
+            self.finish_merge(turn, merging, paths);
+        } else {
+            self.jobs.merging = Some(merging);
         }
         Ok(())
     }
 
+    /// Gives up a merge. The store stays as it was.
     fn abandon_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging) {
+        // A batch with nothing but the mark makes the disk discard the pieces so far.
         if merging.piece.is_some() {
             self.durability.persist(turn, vec![StoreChange::piece_mark()]);
         }
         merging.merge.abandon(&mut self.transfers.garbage);
     }
 
+    /// Puts the result of a complete merge in place of the store, persists it, and continues all
+    /// that has waited for its writes.
     fn finish_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging, paths: &OpenPaths) {
         let Merging { merge, changes: versions, changed, missed, .. } = merging;
         let seals = merge.finish(&mut self.store, &mut self.transfers.garbage);
         self.counters.snapshots += 1;
+
+        // The batch ends with the new context, with which the earlier pieces take effect on the
+        // disk.
         let mut changes: Vec<StoreChange> = seals.into_iter().map(StoreChange::Write).collect();
         changes.extend(versions);
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
         self.durability.persist(turn, changes);
+
         let changed: SortedSet<Arc<str>> = changed.into_iter().collect();
         self.revision += 1;
-        self.notify_follower(turn, (changed, missed));
+        self.notify_follower(turn, changed, missed);
+
+        // The snapshot may have brought values that expire, and further entries of the context.
         self.schedule_expiry();
         self.schedule_compaction(turn);
         self.schedule_anchor(turn.now);
+
+        // Buffered writes and blocked requests may have waited for the writes of the snapshot.
         self.retry_waiting(turn, paths);
         self.serve_blocked(turn);
+
         // Neighbours further down the tree may lack these writes as well. The sender may have made
         // further ones meanwhile.
-        paths.all.iter().for_each(|conn| self.begin_sync(turn, *conn));
+        for &conn in &paths.all {
+            self.begin_sync(turn, conn);
+        }
     }
+}
+
+/// Whether a change gives a key at least one version, and so needs room on the disk.
+fn stores_versions(change: &StoreChange) -> bool {
+    matches!(change, StoreChange::Versions(_, versions) if !versions.is_empty())
 }
 
 /// Logs why a snapshot is not merged. Returns a breach if its sender is at fault.
