@@ -12,8 +12,8 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::message::signal::Exchange;
 
-/// Maximum number of received writes that one turn applies or buffers. In a large store each takes some
-/// microseconds.
+/// Maximum number of received writes that one turn applies or buffers. In a large store each takes
+/// some microseconds.
 const MAX_APPLIED: usize = 500;
 /// Maximum bytes of received messages that wait. Further ones are dropped, and anti-entropy brings
 /// their writes again.
@@ -25,13 +25,23 @@ const MESSAGE_BYTES: usize = 256;
 /// The link of writes that have waited for their causal past. They have their deadlines already.
 pub(super) const NO_LINK: Conn = Conn::MAX;
 
+/// A message that waits for a later turn.
+#[derive(Debug)]
+struct Waiting {
+    conn: Conn,
+    message: ReplicaMessage,
+    bytes: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Each with its link and its bytes.
-    messages: VecDeque<(Conn, ReplicaMessage, usize)>,
+    messages: VecDeque<Waiting>,
+    /// Bytes of all waiting messages.
     bytes: usize,
-    /// The time of the last turn that has applied writes, and their number.
-    applied: (Time, usize),
+    /// The time of the last turn that has applied writes.
+    last_turn: Time,
+    /// Number of writes that that turn has applied or buffered.
+    applied: usize,
     /// Links on which a waiting message was invalid. Their next message closes them.
     breached: SortedSet<Conn>,
 }
@@ -43,7 +53,7 @@ fn size_of(message: &ReplicaMessage) -> Option<usize> {
         ReplicaMessage::Sync(writes @ (StoreSync::Write(_) | StoreSync::Writes(_))) => {
             writes.payload_bytes()
         }
-        // An answer to it would request the writes that wait before it.
+        // These wait too. An earlier answer to them would request the writes that wait before them.
         ReplicaMessage::Sync(StoreSync::Context { context, .. })
         | ReplicaMessage::Exchange(Exchange::Offer(context)) => context.size(),
         ReplicaMessage::Exchange(Exchange::End) => 0,
@@ -64,12 +74,13 @@ impl Backlog {
     }
 
     fn applied_at(&self, now: Time) -> usize {
-        if self.applied.0 == now { self.applied.1 } else { 0 }
+        if self.last_turn == now { self.applied } else { 0 }
     }
 
     /// Counts writes that were applied or buffered.
     pub fn count(&mut self, now: Time, writes: usize) {
-        self.applied = (now, self.applied_at(now) + writes);
+        self.applied = self.applied_at(now) + writes;
+        self.last_turn = now;
     }
 
     /// Makes these writes the next ones to be handled.
@@ -78,18 +89,21 @@ impl Backlog {
             let message = StoreSync::Writes(writes).into();
             let bytes = size_of(&message).unwrap_or(0);
             self.bytes += bytes;
-            self.messages.push_front((conn, message, bytes));
+            self.messages.push_front(Waiting { conn, message, bytes });
         }
     }
 
-    /// The writes of a link that has ended stay, because they may be the last ones of a leaving peer.
+    /// The writes of a link that has ended stay, because they may be the last ones of a leaving
+    /// peer.
     pub fn link_down(&mut self, conn: Conn) {
         self.breached.remove(&conn);
     }
 }
 
 impl Replication {
-    /// Puts a message at the end of the backlog if there is one. Otherwise returns it.
+    /// Puts a received message at the end of the backlog, so that it does not overtake waiting
+    /// writes. Returns the message if it can be handled at once: the backlog is empty, or the
+    /// message is of a kind that never waits.
     pub(super) fn defer(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -97,45 +111,57 @@ impl Replication {
         message: ReplicaMessage,
     ) -> Result<Option<ReplicaMessage>, Breach> {
         let backlog = &mut self.backlog;
+
+        // An earlier message of this link was found invalid in a later turn, which could not close
+        // the link.
         if backlog.breached.remove(&conn) {
             return Err(Breach);
         }
-        let bytes = (!backlog.is_empty()).then(|| size_of(&message)).flatten();
-        let Some(bytes) = bytes else { return Ok(Some(message)) };
+
+        if backlog.is_empty() {
+            return Ok(Some(message));
+        }
+        let Some(bytes) = size_of(&message) else { return Ok(Some(message)) };
+
+        // A full backlog drops the message. Anti-entropy brings its writes again.
         if backlog.bytes + bytes > MAX_BACKLOG {
             turn.over_limit(Limit::Unwritten, None);
         } else {
             backlog.bytes += bytes;
-            backlog.messages.push_back((conn, message, bytes));
+            backlog.messages.push_back(Waiting { conn, message, bytes });
         }
         Ok(None)
     }
 
-    /// Receives the writes again that wait for their causal past, which a snapshot may have brought.
+    /// Receives the writes again that wait for their causal past, which a snapshot may have
+    /// brought.
     pub(super) fn retry_waiting(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let waiting = self.store.take_waiting();
-        // They were checked when they arrived.
+        // They were checked when they arrived, so the result is of no use.
         let _ = self.on_writes(turn, NO_LINK, waiting, paths);
     }
 
-    /// Handles the first messages of the backlog.
+    /// Handles the first messages of the backlog, as many as one turn allows.
     pub(super) fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let mut handled = 0;
         while handled < MAX_HANDLED
             && self.backlog.allowance(turn.now) > 0
-            && let Some((conn, message, bytes)) = self.backlog.messages.pop_front()
+            && let Some(Waiting { conn, message, bytes }) = self.backlog.messages.pop_front()
         {
             self.backlog.bytes -= bytes;
             handled += bytes;
+
+            // Of a link that has ended, only the writes still count. They may be the last ones of a
+            // leaving peer.
             let is_up = paths.all.contains(&conn);
-            if !is_up
-                && !matches!(
-                    message,
-                    ReplicaMessage::Sync(StoreSync::Write(_) | StoreSync::Writes(_))
-                )
-            {
+            let has_writes =
+                matches!(message, ReplicaMessage::Sync(StoreSync::Write(_) | StoreSync::Writes(_)));
+            if !is_up && !has_writes {
                 continue;
             }
+
+            // Handling the message may create the rate limits of an ended link anew, so they are
+            // removed again. A link with an invalid message is closed at its next message.
             let result = self.dispatch(turn, conn, message, paths);
             if !is_up {
                 self.neighbours.link_down(conn);

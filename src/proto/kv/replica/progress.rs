@@ -1,7 +1,7 @@
 //! Announces applied writes to the neighbours, so that they can request one whose push was lost.
 //!
-//! An announcement has only the entries that have changed, so its cost does not depend on the number of writers.
-//! A neighbour before protocol version 12 gets the whole context instead.
+//! An announcement has only the entries that have changed, so its cost does not depend on the
+//! number of writers. A neighbour before protocol version 12 gets the whole context instead.
 
 use std::sync::Arc;
 
@@ -12,13 +12,21 @@ use super::{
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::progress::Progress;
 
+/// The writes that one neighbour has announced, and that were missing here.
+#[derive(Debug, Default)]
+struct Missing {
+    /// Those that are requested at the next check, unless they have arrived by then.
+    due: VersionVector,
+    /// Those that were announced after them, and wait for the check after the next.
+    later: VersionVector,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
     /// The entries that have changed since the last announcement.
     raised: VersionVector,
-    /// The neighbours that understand `Progress`, each with the writes that it has announced and that are
-    /// missing here: those that are requested at the next check, and the later ones.
-    missing: SortedMap<Conn, (VersionVector, VersionVector)>,
+    /// It has an entry for each neighbour that understands `Progress`.
+    missing: SortedMap<Conn, Missing>,
 }
 
 impl Announcements {
@@ -30,8 +38,10 @@ impl Announcements {
 impl Replication {
     /// Notes that a neighbour understands `Progress`, and sends it the heads of a large store.
     pub(crate) fn report_progress_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.announcements.missing.insert(conn, Default::default());
-        let (context, heads) = (self.store.context(), self.store.cover());
+        self.announcements.missing.insert(conn, Missing::default());
+
+        let context = self.store.context();
+        let heads = self.store.cover();
         if heads.len() < context.len() {
             turn.send(conn, Progress::Heads { context: context.clone(), heads: heads.clone() });
         }
@@ -39,16 +49,22 @@ impl Replication {
 
     /// Sends a neighbour the anchors, if there are any.
     pub(crate) fn send_anchors(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if let chains @ [_, ..] = self.store.anchor_chains() {
+        let chains = self.store.anchor_chains();
+        if !chains.is_empty() {
             turn.send(conn, Progress::Anchors(chains.to_vec()));
         }
     }
 
+    /// Adds applied writes to the next announcement, and schedules it.
     pub(super) fn announce_soon(&mut self, now: Time, applied: &[Arc<Write>]) {
-        applied.iter().for_each(|write| self.announcements.raised.add(&write.dot));
+        for write in applied {
+            self.announcements.raised.add(&write.dot);
+        }
         self.timers.set_if_unset(ReplicaTimer::Progress, now + ANNOUNCE_DELAY);
     }
 
+    /// Announces the writes since the last announcement. A neighbour that does not understand
+    /// `Progress` gets the whole context.
     pub(super) fn announce_progress(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let raised = std::mem::take(&mut self.announcements.raised);
         for conn in paths.all.iter().copied() {
@@ -60,6 +76,7 @@ impl Replication {
         }
     }
 
+    /// Handles a neighbour's report about its store, or its request for the size of this one.
     pub(super) fn on_progress(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: Progress) {
         match message {
             Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
@@ -69,36 +86,49 @@ impl Replication {
             }
             Progress::Size { bytes, writes } => self.on_store_size(turn, conn, bytes, writes),
             Progress::AskSize => self.send_size(turn, conn),
-            Progress::Raised(raised) if self.store.covers(&raised) => {}
-            Progress::Raised(raised) => {
-                self.rename_if_behind(turn, &raised);
-                let (due, later) = self.announcements.missing.entry(conn).or_default();
-                if self.timers.is_set(&ReplicaTimer::Missing(conn)) {
-                    // Only a liar names more than a context can hold.
-                    if later.is_sane() {
-                        later.merge(&raised);
-                    }
-                    return;
-                }
-                *due = raised;
-                // While pushes arrive, these writes are probably on their way too.
-                let waits = self.sources.is_pushed(turn.now)
-                    || self.neighbours.was_just_asked(turn.now, conn);
-                match waits {
-                    true => self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY),
-                    false => self.request_missing(turn, conn),
-                }
+            Progress::Raised(raised) => self.on_announced(turn, conn, raised),
+        }
+    }
+
+    /// Handles a neighbour's announcement of the writes that it has applied. Missing ones are
+    /// requested, at once or after a short wait.
+    fn on_announced(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, announced: VersionVector) {
+        if self.store.covers(&announced) {
+            return;
+        }
+        self.rename_if_behind(turn, &announced);
+
+        // If a check is pending already, these writes wait for the one after it.
+        let missing = self.announcements.missing.entry(conn).or_default();
+        if self.timers.is_set(&ReplicaTimer::Missing(conn)) {
+            // Only a malicious neighbour announces more than a context can hold.
+            if missing.later.is_sane() {
+                missing.later.merge(&announced);
             }
+            return;
+        }
+        missing.due = announced;
+
+        // While pushes arrive, these writes are probably on their way too. Requests to one
+        // neighbour are also spaced.
+        if self.sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
+            self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
+        } else {
+            self.request_missing(turn, conn);
         }
     }
 
     /// Sends a neighbour the context if writes that it has announced are still missing.
     pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let Some((due, later)) = self.announcements.missing.get_mut(&conn) else { return };
-        let was_due = std::mem::replace(due, std::mem::take(later));
-        if !self.store.covers(due) {
+        let Some(missing) = self.announcements.missing.get_mut(&conn) else { return };
+
+        // The writes that were announced later are due at the next check.
+        let was_due = std::mem::take(&mut missing.due);
+        missing.due = std::mem::take(&mut missing.later);
+        if !self.store.covers(&missing.due) {
             self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
         }
+
         if !self.store.covers(&was_due) {
             self.ask_for_writes(turn, conn);
         }

@@ -1,12 +1,13 @@
 //! A disk without room for the writes of other replicas (docs/design/store.md).
 //!
-//! Such a replica is not ready, and fetches nothing that it would have to discard. A failed attempt shows how much room
-//! the missing writes need. One rule allows the next attempt ([`Shortage::allows_attempt`]): the disk has that room, or
-//! the figure has expired. It has to expire, because it allows for the worst case, and not every neighbour reports deletes.
+//! Such a replica is not ready, and fetches nothing that it would have to discard. A failed attempt
+//! shows how much room the missing writes need. One rule allows the next attempt
+//! ([`Shortage::allows_attempt`]): the disk has that room, or the figure has expired. It has to
+//! expire, because it allows for the worst case, and not every neighbour reports deletes.
 //!
-//! For example, a snapshot of 21 MiB fails with room for 15 MiB. The abandoned merge gives those 15 MiB back, which changes
-//! nothing. The replica fetches again once the room has grown by 6 MiB, or a neighbour's store has shrunk by as much, and
-//! otherwise after ten minutes.
+//! For example, a snapshot of 21 MiB fails with room for 15 MiB. The abandoned merge gives those 15
+//! MiB back, which changes nothing. The replica fetches again once the room has grown by 6 MiB, or
+//! a neighbour's store has shrunk by as much, and otherwise after ten minutes.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{
     Conn, Limit, OpenPaths, PeerTurn, Progress, ReplicaTimer, Replication, Time, VersionVector,
 };
 
-/// Interval at which the room is checked, and the neighbours are asked for their sizes.
+/// Interval at which the room is checked, and the sizes of the neighbours' stores are requested.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes a second that failed attempts may take on average.
 const WASTED_RATE: u64 = 32 << 10;
@@ -22,29 +23,36 @@ const WASTED_RATE: u64 = 32 << 10;
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Time for which a lack of room does not count. A checkpoint may bring it back.
 const GRACE: Duration = Duration::from_secs(3);
-/// Time after an attempt was due in which it has to fail again. Otherwise the missing writes may be gone.
+/// Time after an attempt was due in which it has to fail again. Otherwise the missing writes may be
+/// gone.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// Factor by which a snapshot certainly exceeds the room. The room allows for the worst case.
+/// Factor by which the size of a snapshot has to exceed the room before it counts as too large
+/// without an attempt. The room allows for the worst case.
 const CERTAINLY: u64 = 2;
 
+/// A lack of room on the disk for writes of other replicas.
 #[derive(Debug)]
 pub(super) struct Shortage {
+    /// The time of the first failed attempt.
     pub since: Time,
     /// The writes that had no room.
     wanted: VersionVector,
-    /// The room that they need, and the time at which that figure expires.
+    /// The bytes of room that they need.
     needed: u64,
+    /// The time at which that figure expires, so that another attempt is allowed.
     expires: Time,
     /// The bytes of the neighbour's store whose snapshot has failed. None if no snapshot was tried.
     tried_size: Option<u64>,
 }
 
 impl Shortage {
-    /// Whether the missing writes may be fetched. `size` is that of the neighbour's store, if a snapshot is to be fetched
-    /// from it. Only a snapshot leaves out the values that were deleted since the last attempt.
+    /// Whether the missing writes may be fetched. `size` is that of the neighbour's store, if a
+    /// snapshot is to be fetched from it. Only a snapshot leaves out the values that were deleted
+    /// since the last attempt.
     fn allows_attempt(&self, now: Time, room: u64, size: Option<u64>) -> bool {
-        let deleted =
-            size.map_or(0, |size| self.tried_size.unwrap_or(u64::MAX).saturating_sub(size));
+        // If no snapshot was tried, any amount may have been deleted.
+        let tried_size = self.tried_size.unwrap_or(u64::MAX);
+        let deleted = size.map_or(0, |size| tried_size.saturating_sub(size));
         self.needed.saturating_sub(deleted) <= room || self.expires <= now
     }
 }
@@ -55,13 +63,16 @@ impl Replication {
         self.shortage.as_ref().is_some_and(|shortage| now.since(shortage.since) >= GRACE)
     }
 
-    /// Whether all offers are declined at present.
+    /// Whether all offers are declined at present, because the disk has no room for the missing
+    /// writes.
     pub(super) fn awaits_room(&self, now: Time) -> bool {
         let room = self.durability.room_for_replicas();
         self.shortage.as_ref().is_some_and(|shortage| !shortage.allows_attempt(now, room, None))
     }
 
-    /// Notes that the `wanted` writes lack the `needed` room, after `wasted` bytes were fetched.
+    /// Notes that the disk lacks the `needed` bytes of room for the `wanted` writes, after `wasted`
+    /// bytes were fetched in vain. Offers are then declined until there is that room, or a pause
+    /// has passed.
     pub(super) fn note_shortage(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -70,25 +81,30 @@ impl Replication {
         wasted: u64,
     ) -> &mut Shortage {
         turn.over_limit(Limit::Unwritten, None);
+
+        // The more an attempt has wasted, the longer is the pause before the next one.
         let pause = Duration::from_secs(wasted / WASTED_RATE).clamp(2 * CHECK_INTERVAL, MAX_PAUSE);
         let since = self.shortage.as_ref().map_or(turn.now, |last| last.since);
         let mut next =
             Shortage { since, wanted, needed, expires: turn.now + pause, tried_size: None };
+
         // A small write that has no room either must not shorten the wait for a snapshot.
         if let Some(last) = self.shortage.as_ref().filter(|last| turn.now < last.expires) {
             next.needed = needed.max(last.needed);
             next.expires = next.expires.max(last.expires);
             next.tried_size = last.tried_size;
-            // Only liars name more than a context can hold.
+            // Only malicious neighbours name more writes than a context can hold.
             if last.wanted.is_sane() {
                 next.wanted.merge(&last.wanted);
             }
         }
+
         self.timers.set_if_unset(ReplicaTimer::Room, turn.now + CHECK_INTERVAL);
         self.shortage.insert(next)
     }
 
-    /// Notes that a snapshot with these `bytes` did not fit into the `room` that its merge began with.
+    /// Notes that a snapshot with these `bytes` did not fit into the `room` that its merge began
+    /// with.
     pub(super) fn note_failed_snapshot(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -96,13 +112,18 @@ impl Replication {
         bytes: u64,
         room: u64,
     ) {
-        // A snapshot may fail although it seemed to fit, for example under a quota. It then needs clearly more.
+        // A snapshot may fail although it seemed to fit, for example under a quota. It then needs
+        // clearly more.
         let needed = bytes.max(room.saturating_add(room / 4));
         let tried_size = Some(self.offered_size);
+
+        // The figures of this attempt replace those of earlier ones.
         let shortage = self.note_shortage(turn, wanted, needed, bytes);
-        (shortage.needed, shortage.tried_size) = (needed, tried_size);
+        shortage.needed = needed;
+        shortage.tried_size = tried_size;
     }
 
+    /// Sends a neighbour the bytes of this store, and writes that stand for its context.
     pub(super) fn send_size(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         turn.send(
             conn,
@@ -110,7 +131,8 @@ impl Replication {
         );
     }
 
-    /// Handles the size of a neighbour's store, which precedes its offer of a snapshot or answers a question.
+    /// Handles the size of a neighbour's store, which precedes its offer of a snapshot or answers a
+    /// request of a replica without room. `writes` stand for the neighbour's context.
     pub(super) fn on_store_size(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -118,36 +140,54 @@ impl Replication {
         bytes: u64,
         writes: VersionVector,
     ) {
-        if self.store.covers(&writes) || self.jobs.is_merging() || self.transfers.is_fetching_any()
-        {
+        let has_snapshot_under_way = self.jobs.is_merging() || self.transfers.is_fetching_any();
+        if has_snapshot_under_way || self.store.covers(&writes) {
             return;
         }
         self.offered_size = bytes;
+
+        // A store that certainly does not fit is not even tried.
         let room = self.durability.room_for_replicas();
         let least_needed = bytes.saturating_sub(self.store.bytes() as u64) / CERTAINLY;
-        let allows = |shortage: &Shortage| shortage.allows_attempt(turn.now, room, Some(bytes));
         if least_needed > room {
             self.note_shortage(turn, writes, least_needed, 0);
-        } else if self.awaits_room(turn.now) && self.shortage.as_ref().is_some_and(allows) {
-            // The neighbour would offer its log, which may still have the deleted values.
+            return;
+        }
+
+        // The neighbour's store may have shrunk enough since the failed attempt. A snapshot is
+        // requested directly, because the neighbour would offer its log, which may still have the
+        // deleted values.
+        let snapshot_may_fit = self
+            .shortage
+            .as_ref()
+            .is_some_and(|shortage| shortage.allows_attempt(turn.now, room, Some(bytes)));
+        if self.awaits_room(turn.now) && snapshot_may_fit {
             self.fetch_snapshot(turn, conn);
         }
     }
 
+    /// Checks every second, while the disk lacks room for the writes of other replicas, whether
+    /// that is over or another attempt is allowed.
     pub(super) fn check_room(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let now = turn.now;
-        let is_over = |shortage: &mut Shortage| {
-            self.store.covers(&shortage.wanted) || now.since(shortage.expires) > FORGET_AFTER
-        };
-        if self.shortage.take_if(is_over).is_some() {
-            // Offers of further writes may have been declined meanwhile.
-            self.invite_offers(now);
-        }
+
+        // The shortage is over if the writes have arrived, or if no attempt has failed for long.
+        // The missing writes may then be gone.
         let Some(shortage) = &mut self.shortage else { return };
+        let is_forgotten = now.since(shortage.expires) > FORGET_AFTER;
+        if is_forgotten || self.store.covers(&shortage.wanted) {
+            self.shortage = None;
+            // Offers of further writes may have been declined meanwhile.
+            return self.invite_offers(now);
+        }
+
+        // An attempt is due, so `FORGET_AFTER` counts from now at the latest.
         if shortage.allows_attempt(now, self.durability.room_for_replicas(), None) {
             shortage.expires = shortage.expires.min(now);
             self.invite_offers(now);
         }
+
+        // Deletes may have made a neighbour's store small enough.
         if self.lacks_room(now) {
             turn.send_many(paths.all.clone(), Progress::AskSize);
         }
