@@ -1,17 +1,19 @@
 //! Sends writes to the neighbours, so that each one gets a write about once.
 //!
-//! Small writes are pushed along the tree, to neighbours that have all earlier ones. Everything else is
-//! offered when the uplink has room. A neighbour that accepts the offer (`sources`) gets a frame of the writes beyond its
-//! context (docs/design/slow-links.md).
+//! Small writes are pushed along the tree, to neighbours that have all earlier ones. Everything
+//! else is offered when the uplink has room. A neighbour that accepts the offer (`sources`) gets a
+//! frame of the writes beyond its context (docs/design/slow-links.md).
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
 //!
-//! A neighbour of an earlier release knows no offers. It gets all pushes, and a repair for its context.
+//! A neighbour of an earlier release knows no offers. It gets all pushes, and a repair for its
+//! context.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::repairs::Repaired;
 use super::{
     ANNOUNCE_DELAY, Conn, FRAME, OpenPaths, PeerTurn, Replication, StoreSync, Time, VersionVector,
     Write, expiry,
@@ -25,10 +27,11 @@ use crate::proto::message::signal::Exchange;
 
 /// Pause before the next offer to a neighbour that has declined one.
 const DECLINED_PAUSE: Duration = Duration::from_millis(20);
-/// Pause before the next offer to a neighbour that has kept nothing of the last one. Its disk may be full.
+/// Pause before the next offer to a neighbour that has kept nothing of the last one. Its disk may
+/// be full.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum bytes of writes that wait for one stream. Most share their memory with the store. A neighbour that
-/// is further behind gets offers again.
+/// Maximum bytes of writes that wait for one stream. Most share their memory with the store. A
+/// neighbour that is further behind gets offers again.
 const MAX_STREAM_QUEUE: usize = 64 << 20;
 
 /// The writes that wait for room in a stream.
@@ -46,10 +49,11 @@ impl StreamQueue {
         self.writes.extend(writes.iter().cloned());
     }
 
-    /// Takes the writes of the next part.
+    /// Takes the writes of the next part, which has about `STREAM_BYTES`.
     fn take_part(&mut self) -> Vec<Arc<Write>> {
-        let (mut part, end) = (Vec::new(), self.bytes.saturating_sub(STREAM_BYTES));
-        while self.bytes > end
+        let bytes_left_after = self.bytes.saturating_sub(STREAM_BYTES);
+        let mut part = Vec::new();
+        while self.bytes > bytes_left_after
             && let Some(write) = self.writes.pop_front()
         {
             self.bytes -= write.size();
@@ -64,10 +68,12 @@ impl StreamQueue {
 struct Feed {
     /// Whether a write was left out, so that later pushes could not be applied.
     is_behind: bool,
-    /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got them.
+    /// Bytes that the neighbour gets beyond a frame if it accepts an offer. None once it has got
+    /// them.
     offered: Option<usize>,
     /// Bytes of that frame. None if the uplink has no room for it any more.
     frame: Option<usize>,
+    /// The time before which the neighbour gets no further offer.
     next_offer: Time,
     /// Number of writes that the neighbour had when it last accepted an offer.
     accepted_with: Option<u64>,
@@ -84,7 +90,9 @@ impl Feed {
     fn drop_queue(&mut self) -> bool {
         let had_queue = self.has_queue();
         self.is_behind |= had_queue;
-        self.stream.iter_mut().for_each(|queue| *queue = StreamQueue::default());
+        if let Some(queue) = &mut self.stream {
+            *queue = StreamQueue::default();
+        }
         had_queue
     }
 }
@@ -99,18 +107,64 @@ pub(super) struct Feeds {
 }
 
 impl Feeds {
-    /// Has writes offered over a link. Returns false if the neighbour knows no offers.
+    /// Notes that a link needs an offer of writes. Returns false if the neighbour knows no offers.
     pub fn owe(&mut self, conn: Conn) -> bool {
-        let is_known = self.links.contains_key(&conn);
-        self.owing.extend(is_known.then_some(conn));
-        is_known
+        let knows_offers = self.links.contains_key(&conn);
+        if knows_offers {
+            self.owing.insert(conn);
+        }
+        knows_offers
     }
 
     /// Drops the writes that wait for streams. Their neighbours get offers instead.
     pub fn drop_queues(&mut self) {
         for (conn, feed) in self.links.iter_mut() {
-            self.owing.extend(feed.drop_queue().then_some(*conn));
+            let had_queue = feed.drop_queue();
+            if had_queue {
+                self.owing.insert(*conn);
+            }
         }
+    }
+
+    /// Decides how each neighbour that understands offers gets new writes, except the one that they
+    /// came `from`. They are queued for its stream, left to a push, or left to an offer.
+    fn route(&mut self, from: Option<Conn>, writes: &[Arc<Write>], paths: &OpenPaths) {
+        let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
+        for (conn, feed) in self.links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
+            // A stream gets all writes in order. If its queue grows too long, the neighbour gets
+            // offers again.
+            if let Some(queue) = feed.stream.as_mut()
+                && !feed.is_behind
+            {
+                queue.extend(writes);
+                self.streams.insert(*conn);
+                if queue.bytes <= MAX_STREAM_QUEUE {
+                    continue;
+                }
+                let had_queue = feed.drop_queue();
+                if !had_queue {
+                    continue;
+                }
+            }
+
+            // Only small writes are pushed, and only along the tree. A neighbour that misses these
+            // could not apply later pushes.
+            let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
+            feed.is_behind |= is_large || !is_eager;
+
+            // Large writes are offered to all neighbours. Small ones are offered only in place of a
+            // push.
+            let misses_push = is_eager && feed.is_behind;
+            if is_large || misses_push {
+                self.owing.insert(*conn);
+            }
+        }
+    }
+
+    /// Whether new writes may be pushed over an eager link. A neighbour that knows no offers gets
+    /// all pushes.
+    fn takes_push(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_none_or(|feed| !feed.is_behind && feed.stream.is_none())
     }
 
     pub fn link_down(&mut self, conn: Conn) {
@@ -141,12 +195,17 @@ impl Replication {
         if is_wanted {
             feed.stream.get_or_insert_default();
         } else if feed.stream.is_some() {
-            self.feeds.owing.extend(feed.drop_queue().then_some(conn));
+            // The writes that were waiting for the stream are offered instead.
+            let had_queue = feed.drop_queue();
+            if had_queue {
+                self.feeds.owing.insert(conn);
+            }
             feed.stream = None;
         }
     }
 
-    /// Passes on durable writes. `from` is the link over which they have arrived.
+    /// Passes on writes that are on the disk of their writer: as a push, in a stream, or by a later
+    /// offer. `from` is the link over which they have arrived.
     pub(super) fn push(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -154,29 +213,10 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
     ) {
-        let Feeds { links, owing, streams } = &mut self.feeds;
-        let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
-        for (conn, feed) in links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
-            if let Some(queue) = feed.stream.as_mut()
-                && !feed.is_behind
-            {
-                queue.extend(&writes);
-                streams.insert(*conn);
-                if queue.bytes <= MAX_STREAM_QUEUE || !feed.drop_queue() {
-                    continue;
-                }
-            }
-            let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
-            feed.is_behind |= is_large || !is_eager;
-            if is_large || is_eager && feed.is_behind {
-                owing.insert(*conn);
-            }
-        }
-        let takes_push = |conn: &Conn| {
-            links.get(conn).is_none_or(|feed| !feed.is_behind && feed.stream.is_none())
-        };
+        self.feeds.route(from, &writes, paths);
+
         let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
-        let onward: Vec<Conn> = eager.filter(takes_push).collect();
+        let onward: Vec<Conn> = eager.filter(|conn| self.feeds.takes_push(*conn)).collect();
         if !onward.is_empty() {
             for message in StoreSync::of(writes) {
                 self.durability.send(turn, onward.clone(), message);
@@ -184,8 +224,11 @@ impl Replication {
         }
     }
 
-    /// Sends the writes and the parts of snapshots for which long links have room.
+    /// Sends the queued writes and the parts of snapshots for which long links have room. Such a
+    /// link gets data ahead of requests, so that it does not idle for a round trip after each part.
     pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
+        // Each stream sends parts while its writes are on disk and its link has room. It stays in
+        // the set while writes are left.
         let Feeds { links, streams, .. } = &mut self.feeds;
         streams.retain(|conn| {
             let Some(queue) = links.get_mut(conn).and_then(|feed| feed.stream.as_mut()) else {
@@ -202,6 +245,9 @@ impl Replication {
             }
             !queue.writes.is_empty()
         });
+
+        // The next part of a snapshot is begun without a request, unless a message for that link
+        // still waits for the disk.
         let has_room =
             |conn| uplink.has_room_for(conn, FRAME) && !self.durability.has_messages_for(conn);
         if self.transfers.request_ahead(has_room) {
@@ -232,16 +278,16 @@ impl Replication {
         turn.send(conn, Exchange::Offer(self.deliverable()));
     }
 
-    /// Fits the next frame to the bytes that its link carries. Only a whole frame is applied, and all else on the link
-    /// waits behind it.
+    /// Fits the next frame to the bytes that its link carries. Only a whole frame is applied, and
+    /// all else on the link waits behind it.
     pub(crate) fn fit_frame(&mut self, conn: Conn, bytes: Option<usize>) {
-        self.feeds
-            .links
-            .entry(conn)
-            .and_modify(|feed| feed.frame = bytes.map(|bytes| FRAME.min(bytes)));
+        if let Some(feed) = self.feeds.links.get_mut(&conn) {
+            feed.frame = bytes.map(|bytes| FRAME.min(bytes));
+        }
     }
 
-    /// Handles a step of an offer. Returns a breach if its context is invalid.
+    /// Handles a step of an offer of writes, whether this replica or the neighbour has made that
+    /// offer. Returns a breach if the context in the step is invalid.
     pub(super) fn on_exchange(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -251,19 +297,17 @@ impl Replication {
         if !step.context().is_none_or(VersionVector::is_sane) {
             return Err(Breach);
         }
+
         match step {
             Exchange::Offer(theirs) => {
+                // The offer shows that the neighbour understands offers.
                 self.feeds.links.entry(conn).or_default();
                 self.answer_offer(turn, conn, theirs);
             }
             Exchange::End => self.end_offer(turn.now, conn),
             Exchange::Accept(theirs) => self.serve_offer(turn, conn, theirs),
-            Exchange::Decline(theirs) => {
-                let Some(feed) = self.feeds.links.get_mut(&conn) else { return Ok(()) };
-                feed.is_behind &= !self.store.is_covered_by(theirs);
-                // An offer that was repeated over a slow link may still be accepted.
-                feed.next_offer = turn.now + DECLINED_PAUSE;
-            }
+            Exchange::Decline(theirs) => self.on_declined(turn.now, conn, theirs),
+            // The neighbour has declined the snapshot that this replica has requested.
             Exchange::NoSnapshot(round) => {
                 if self.transfers.is_fetching(conn, *round) {
                     self.end_fetch(turn.now);
@@ -273,55 +317,88 @@ impl Replication {
         Ok(())
     }
 
+    /// Handles the refusal of an offer by a neighbour with the context `theirs`.
+    fn on_declined(&mut self, now: Time, conn: Conn, theirs: &VersionVector) {
+        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+
+        // A neighbour that has all writes can apply pushes again.
+        if self.store.is_covered_by(theirs) {
+            feed.is_behind = false;
+        }
+
+        // `offered` stays set, because an offer that was repeated over a slow link may still be
+        // accepted.
+        feed.next_offer = now + DECLINED_PAUSE;
+    }
+
     /// Sets the links to the neighbours that lag.
     pub(crate) fn set_lagging(&mut self, conns: Vec<Conn>) {
         self.transfers.lagging = conns;
     }
 
-    /// Declines a snapshot. The neighbour asks again after the next offer, which is not delayed as fruitless.
+    /// Declines a request for a snapshot. The neighbour requests it again after the next offer,
+    /// which is not delayed as fruitless.
     pub(super) fn decline_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, round: u64) {
         turn.send(conn, Exchange::NoSnapshot(round));
         if let Some(feed) = self.feeds.links.get_mut(&conn) {
-            (feed.accepted_with, feed.next_offer) = (None, turn.now + ANNOUNCE_DELAY);
+            feed.accepted_with = None;
+            feed.next_offer = turn.now + ANNOUNCE_DELAY;
         }
         self.invite_offers(turn.now);
     }
 
+    /// Sends writes to a neighbour that has accepted an offer with its context `theirs`, and then
+    /// the end of that offer.
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
-        let feed = self.feeds.links.get_mut(&conn);
-        if let Some(feed) = feed
-            && let Some(cwnd) = feed.offered.take()
-        {
-            let Some(frame) = feed.frame else {
-                self.feeds.owing.insert(conn);
-                return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
-            };
-            let is_fruitless = feed.accepted_with.replace(theirs.total()) == Some(theirs.total());
-            // A neighbour that keeps nothing gets one frame, however much its link could carry.
-            let has_more = if is_fruitless {
-                self.send_lacking(turn, conn, theirs, None, frame)
-            } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {
-                Some(false)
-            } else {
-                self.send_lacking(turn, conn, theirs, None, frame + cwnd)
-            };
-            let feed = self.feeds.links.entry(conn).or_default();
-            feed.is_behind = has_more != Some(false);
-            if is_fruitless {
-                feed.next_offer = turn.now + FRUITLESS_PAUSE;
-            }
-            self.feeds.owing.extend((has_more == Some(true)).then_some(conn));
-            self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
+        // Each offer is served once.
+        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+        let Some(cwnd) = feed.offered.take() else { return };
+
+        // Another link has taken this one's turn on the uplink since the offer. The neighbour gets
+        // a new offer later.
+        let Some(frame) = feed.frame else {
+            self.feeds.owing.insert(conn);
+            return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
+        };
+
+        // The last offer was fruitless if the neighbour has no more writes than it had then. Its
+        // disk may be full.
+        let is_fruitless = feed.accepted_with == Some(theirs.total());
+        feed.accepted_with = Some(theirs.total());
+
+        // A neighbour that keeps nothing gets one frame, however much its link could carry. A
+        // stream gets all writes. Any other link gets a frame, and the `cwnd` bytes that it holds
+        // because of its length.
+        let repaired = if is_fruitless {
+            self.send_lacking(turn, conn, theirs, None, frame)
+        } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {
+            Repaired::All
+        } else {
+            self.send_lacking(turn, conn, theirs, None, frame + cwnd)
+        };
+
+        // Pushes resume once the neighbour has been sent all writes. If the log has more for it, it
+        // gets another offer.
+        let feed = self.feeds.links.entry(conn).or_default();
+        feed.is_behind = repaired != Repaired::All;
+        if is_fruitless {
+            feed.next_offer = turn.now + FRUITLESS_PAUSE;
         }
+        if repaired == Repaired::Partly {
+            self.feeds.owing.insert(conn);
+        }
+        self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
     }
 
-    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the link carries no stream, or
-    /// the log lacks some writes.
+    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the link carries no
+    /// stream, or the log lacks some writes.
     fn queue_lacking(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
         let Some(queue) = self.feeds.links.get_mut(&conn).and_then(|feed| feed.stream.as_mut())
         else {
             return false;
         };
+
+        // The log may have writes that are not on disk yet, so the stream waits for the last batch.
         *queue = StreamQueue { batch: self.durability.last_batch(), ..StreamQueue::default() };
         let Some(writes) = self.store.since(theirs) else { return false };
         self.counters.repaired += writes.len() as u64;

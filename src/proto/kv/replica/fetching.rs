@@ -1,4 +1,5 @@
-//! The messages of a snapshot: its offer, the requests for its parts, and the parts. `steps` merges it.
+//! The messages of a snapshot: its offer, the requests for its parts, and the parts. `steps` merges
+//! it.
 
 use super::{
     Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
@@ -11,26 +12,25 @@ impl Replication {
     /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
     /// offers are ignored, because a snapshot can remove versions.
     pub(super) fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if !self.neighbours.accepts_offer(turn.now, conn)
-            || self.jobs.is_merging()
-            || self.awaits_room(turn.now)
-        {
-            return;
+        let is_solicited = self.neighbours.accepts_offer(turn.now, conn);
+        if is_solicited && !self.jobs.is_merging() && !self.awaits_room(turn.now) {
+            self.fetch_snapshot(turn, conn);
         }
-        self.fetch_snapshot(turn, conn);
     }
 
+    /// Requests a snapshot from a neighbour, unless another fetch is under way that does not give
+    /// way to it.
     pub(super) fn fetch_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         // No need to wait until the context is durable: the request does not change the other
         // side's store.
-        if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
+        if let Some(request) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
             self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
-            turn.send(conn, question);
+            turn.send(conn, request);
         }
     }
 
-    /// Handles the request for a snapshot, or for its next part. Returns a breach if its version
-    /// vector is invalid.
+    /// Handles a neighbour's request for a snapshot beyond its context `seen`, or without `seen`
+    /// for the next part. Returns a breach if that context is invalid.
     pub(super) fn on_snapshot_ask(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -41,20 +41,28 @@ impl Replication {
         if !seen.as_ref().is_none_or(VersionVector::is_sane) {
             return Err(Breach);
         }
+
+        // A snapshot has no single writes, and so no anchors. They are sent before its first part.
         if seen.is_some() {
-            // The snapshot skips the writes that were anchors.
             self.send_anchors(turn, conn);
         }
-        if !self.transfers.request_part(&self.store, turn.now, conn, round, seen) {
+
+        let is_served = self.transfers.request_part(&self.store, turn.now, conn, round, seen);
+        if !is_served {
             self.decline_snapshot(turn, conn, round);
-        } else if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
+            return Ok(());
+        }
+
+        // A part that takes more than this one step is continued in later turns.
+        if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
             self.durability.send_when_durable(turn, conn, part);
         }
         Ok(())
     }
 
     /// Handles a part of the snapshot being fetched: its number, its content, and whether more
-    /// follow.
+    /// follow. Requests the next part, or begins the merge after the last one. Returns a breach if
+    /// the snapshot is invalid.
     pub(super) fn on_snapshot_part(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -64,6 +72,8 @@ impl Replication {
         more: bool,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
+        // Values that only an earlier release accepted are made readable before the check. Values
+        // that expire get a deadline by this replica's clock.
         let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
         for Version { value, .. } in versions {
             value.make_readable();
@@ -73,6 +83,9 @@ impl Replication {
         if !part.is_sane() {
             return Err(Breach);
         }
+
+        // The sender may have more writes of this replica than it has itself, if the disk here is
+        // an old copy.
         self.rename_if_behind(turn, &part.context);
         for seal in &part.seals {
             self.rename_if_ended(turn, seal);
@@ -82,13 +95,14 @@ impl Replication {
             // new name. So a snapshot that still claims unknown writes of this replica is forged.
             return self.refuse_snapshot(turn, "it names writes that this replica has not made");
         }
+
         match self.transfers.receive_part(&self.store, number, part, more) {
             PartOutcome::Ignored => {}
             PartOutcome::Ended => self.end_fetch(turn.now),
             PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
-            PartOutcome::More(question) => {
+            PartOutcome::More(request) => {
                 self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
-                turn.send(conn, question);
+                turn.send(conn, request);
             }
             PartOutcome::Complete(snapshot, entries) => {
                 self.timers.cancel(&ReplicaTimer::FetchTimeout);

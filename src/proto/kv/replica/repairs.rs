@@ -1,4 +1,5 @@
-//! Compares a neighbour's context with this replica's, and sends the writes that the neighbour lacks.
+//! Compares a neighbour's context with this replica's, and sends the writes that the neighbour
+//! lacks.
 //!
 //! A neighbour that understands offers gets them only once it has accepted one (`feeds`).
 
@@ -11,8 +12,20 @@ use crate::proto::base::bound::Bound;
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
 pub(super) const MAX_REPAIRED: usize = 4_096;
-/// Maximum bytes of one repair. With a congested queue before it, it still fits the queue of its link.
+/// Maximum bytes of one repair. With a congested queue before it, it still fits the queue of its
+/// link.
 const MAX_REPAIRED_BYTES: usize = 4 << 20;
+
+/// The result of sending a neighbour the writes that it lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Repaired {
+    /// It gets all of them.
+    All,
+    /// It gets the first ones, and lacks more.
+    Partly,
+    /// It gets none, because the log no longer has them all or a snapshot is smaller.
+    NeedsSnapshot,
+}
 
 impl Replication {
     /// Sends a neighbour the writes that it lacks, but not more often than the limits allow.
@@ -25,17 +38,20 @@ impl Replication {
         theirs: &VersionVector,
         paths: &OpenPaths,
     ) {
-        if self.feeds.owe(conn) {
+        // A neighbour that understands offers gets the writes only once it has accepted one.
+        let gets_offer = self.feeds.owe(conn);
+        if gets_offer {
             return self.send_ended_counts(turn, conn, theirs);
         }
+
         match self.neighbours.defer_repair(turn.now, conn, theirs, self.store.context()) {
             Some(at) => self.timers.set(ReplicaTimer::Repair(conn), at),
             None => self.repair_now(turn, conn, theirs, None, paths),
         }
     }
 
-    /// Sends a neighbour the writes that it lacks. If `had` is given, sends only writes within that
-    /// context.
+    /// Sends a neighbour that knows no offers the writes beyond its context `theirs`. If `had` is
+    /// given, sends only writes within that context.
     pub(super) fn repair_now(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -44,13 +60,19 @@ impl Replication {
         had: Option<&VersionVector>,
         paths: &OpenPaths,
     ) {
+        // The last repair is not even sent. A later announcement makes the neighbour request the
+        // writes again.
         if self.durability.has_writes_for(conn) || paths.congested.contains(&conn) {
-            // The last repair is not even sent. The announcement makes the neighbour ask again.
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
+
+        // The rate limit applies even if no write is sent.
         self.neighbours.record_repair(turn.now, conn, 0);
         self.send_ended_counts(turn, conn, theirs);
-        if self.send_lacking(turn, conn, theirs, had, MAX_REPAIRED_BYTES) == Some(true) {
+
+        // One repair is bounded. The context makes the neighbour request the rest.
+        let repaired = self.send_lacking(turn, conn, theirs, had, MAX_REPAIRED_BYTES);
+        if repaired == Repaired::Partly {
             self.send_context(turn, conn, true);
         }
     }
@@ -59,18 +81,19 @@ impl Replication {
     /// replica's counts for those entries, so the neighbour can detect missing writes.
     fn send_ended_counts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let context = self.store.context_for(theirs);
-        if context != *self.store.context() && self.neighbours.allows_ended_context(turn.now, conn)
-        {
+        let has_ended_counts = context != *self.store.context();
+        if has_ended_counts && self.neighbours.allows_ended_context(turn.now, conn) {
             let message = StoreSync::Context { context, answer: false };
             self.durability.send_when_durable(turn, conn, message);
         }
     }
 
-    /// Sends the first writes beyond `theirs`, up to about `most` bytes, and returns whether more are
-    /// missing. If the log lacks some, offers a snapshot and returns None.
+    /// Sends a neighbour the first writes beyond its context `theirs`, up to about `most` bytes. If
+    /// `had` is given, sends only writes within that context. If the log lacks some, offers a
+    /// snapshot instead.
     ///
-    /// With a stalled disk, the confirmed writes leave at once, because no other replica may have them. A snapshot would
-    /// have the unconfirmed ones too, so none is offered.
+    /// With a stalled disk, the confirmed writes leave at once, because no other replica may have
+    /// them. A snapshot would have the unconfirmed ones too, so none is offered.
     pub(super) fn send_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -78,34 +101,49 @@ impl Replication {
         theirs: &VersionVector,
         had: Option<&VersionVector>,
         most: usize,
-    ) -> Option<bool> {
-        let confirmed = self.is_disk_stalled().then(|| self.confirmed_context());
+    ) -> Repaired {
+        let is_stalled = self.is_disk_stalled();
         let Some(mut writes) = self.store.since(theirs) else {
-            if confirmed.is_none() {
+            // The size comes first, so that a neighbour without room need not fetch the snapshot.
+            if !is_stalled {
                 self.send_size(turn, conn);
                 turn.send(conn, StoreSync::SnapshotOffer);
             }
-            return None;
+            return Repaired::NeedsSnapshot;
         };
-        for had in had.into_iter().chain(&confirmed) {
+
+        if let Some(had) = had {
             writes.retain(|write| self.store.is_known_with(had, &write.dot));
         }
+        if is_stalled {
+            let confirmed = self.confirmed_context();
+            writes.retain(|write| self.store.is_known_with(&confirmed, &write.dot));
+        }
+
+        // A repair is bounded in its number of writes, because they are encoded in one turn, and in
+        // bytes.
         let lacking = writes.len();
         writes.truncate(Bound::Repaired.applied_to(lacking, MAX_REPAIRED));
         let writes: Vec<_> = frames(writes, most, |write| write.size()).next().unwrap_or_default();
         let has_more = writes.len() < lacking;
+
         self.counters.repaired += writes.len() as u64;
         let bytes = writes.iter().map(|write| write.size()).sum();
         self.neighbours.record_repair(turn.now, conn, bytes);
+
         for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
-            match confirmed {
-                Some(_) => self.durability.send(turn, vec![conn], StoreSync::Writes(frame)),
-                None => self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame)),
+            if is_stalled {
+                self.durability.send(turn, vec![conn], StoreSync::Writes(frame));
+            } else {
+                self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame));
             }
         }
-        Some(has_more)
+        if has_more { Repaired::Partly } else { Repaired::All }
     }
 
+    /// Handles a neighbour's context `theirs`. Sends or offers the writes that the neighbour lacks,
+    /// and requests those that this replica lacks. With `answer`, the neighbour wants that request
+    /// even if it was sent one just now.
     pub(super) fn on_context(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -114,13 +152,17 @@ impl Replication {
         answer: bool,
         paths: &OpenPaths,
     ) {
+        // The context may show that this replica's disk is an old copy, or that the neighbour no
+        // longer needs its snapshot.
         self.rename_if_behind(turn, theirs);
         self.transfers.end_needless(&self.store, conn, theirs);
+
         if !self.store.is_covered_by(theirs) {
             self.repair(turn, conn, theirs, paths);
         }
-        if !self.store.covers(theirs) && (answer || !self.neighbours.was_just_asked(turn.now, conn))
-        {
+
+        let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);
+        if may_ask && !self.store.covers(theirs) {
             self.ask_for_writes(turn, conn);
         }
     }
