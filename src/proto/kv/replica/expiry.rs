@@ -1,22 +1,23 @@
 //! Values that expire.
 //!
-//! Each replica keeps a deadline by its own clock, and sends others the time that is left. So clocks
-//! need not agree. The replica that wrote a value deletes it on expiry, and that delete replicates
-//! like any other. If the writer has crashed or is cut off, another replica deletes the value a
-//! little later.
+//! Each replica keeps a deadline by its own clock, and sends others the time that is left. So
+//! clocks need not agree. The replica that wrote a value deletes it on expiry, and that delete
+//! replicates like any other. If the writer has crashed or is cut off, another replica deletes the
+//! value a little later.
 //!
 //! For the values of each writer, the replicas have a fixed order. A replica waits as long as it
 //! receives such deletes from one that comes before it. So one replica makes nearly all deletes,
 //! however many values expire at once.
 //!
-//! Writers cannot outrun the deletes: a request that writes values with a time to live first deletes several times as
-//! many that are due. And a read first deletes the values of its key that are due.
+//! Writers cannot outrun the deletes: a request that writes values with a time to live first
+//! deletes several times as many that are due. And a read first deletes the values of its key that
+//! are due.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    Dot, PeerTurn, Replica, ReplicaTimer, Replication, Request, STEP_PAUSE, Seen, Time, Version,
+    Dot, PeerTurn, Replica, ReplicaTimer, Replication, Request, STEP_PAUSE, Seen, Time, Value,
     Write,
 };
 use crate::proto::base::cow_map::Cursor;
@@ -30,7 +31,8 @@ const GRACE: Duration = Duration::from_millis(500);
 const SPREAD: Duration = Duration::from_secs(2);
 /// Maximum number of expired keys deleted in one turn, because a turn blocks all other work.
 const MAX_TOGETHER: usize = 500;
-/// Maximum bytes that may wait for the disk when a further step of deletes begins. Clients' writes wait behind them.
+/// Maximum bytes that may wait for the disk when a further step of deletes begins. Clients' writes
+/// wait behind them.
 const MAX_UNWRITTEN_DELETES: usize = 1 << 20;
 /// Time by which the deletes may be late before writers have to help.
 const LAG: Duration = Duration::from_millis(100);
@@ -58,7 +60,8 @@ pub(super) struct Expiries {
 impl Expiries {
     /// Records that this replica serves from now on.
     pub fn resume(&mut self, now: Time) {
-        (self.serving_since, self.next_step) = (now, now);
+        self.serving_since = now;
+        self.next_step = now;
     }
 }
 
@@ -71,20 +74,31 @@ fn delay(replica: &str, writer: &str) -> Duration {
     GRACE + SPREAD.mul_f64(spread_of((replica, writer)))
 }
 
+/// Whether this is a value with a time to live.
+fn expires(value: &Option<Value>) -> bool {
+    value.as_ref().is_some_and(|value| value.ttl().is_some())
+}
+
+/// Whether a value expires, and more than `FRESH` of its time to live has passed.
+fn has_aged(value: &Value, now: Time) -> bool {
+    let Some(ttl) = value.ttl() else { return false };
+    value.deadline().is_some_and(|deadline| deadline.since(now) + FRESH < ttl)
+}
+
 /// Gives the value of a received write its deadline. It has none, or one of the sender's clock.
 pub(super) fn import(write: &mut Arc<Write>, now: Time) {
-    if write.value.as_ref().is_some_and(|value| value.ttl().is_some())
+    if expires(&write.value)
         && let Some(value) = &mut Arc::make_mut(write).value
     {
         value.import(now);
     }
 }
 
-/// Prepares writes for another replica: each value has the time that it has left.
+/// Prepares writes for another replica: each value has the time that it has left, unless it is
+/// still fresh.
 pub(super) fn exported(mut writes: Vec<Arc<Write>>, now: Time) -> Vec<Arc<Write>> {
     for write in &mut writes {
-        let times = write.value.as_ref().and_then(|value| value.ttl().zip(value.deadline()));
-        if times.is_some_and(|(ttl, deadline)| deadline.since(now) + FRESH < ttl)
+        if write.value.as_ref().is_some_and(|value| has_aged(value, now))
             && let Some(value) = &mut Arc::make_mut(write).value
         {
             value.export(now);
@@ -100,37 +114,53 @@ impl Replication {
         if !self.store.table.has_undated() {
             return;
         }
-        let (before, mut keys) = (self.store.table.clone(), Vec::new());
-        for (key, versions) in before.iter() {
+
+        // The loop reads a copy of the table, because it changes the store's.
+        let recovered = self.store.table.clone();
+        let mut changed_keys = Vec::new();
+        for (key, versions) in recovered.iter() {
             let mut versions = versions.to_vec();
-            let values = versions.iter_mut().map(|version| &mut version.value);
-            let undated =
-                values.filter(|value| value.ttl().is_some() && value.deadline().is_none());
-            if undated.map(|value| value.import(turn.now)).count() > 0 {
+            let mut has_changed = false;
+            for version in &mut versions {
+                if version.value.ttl().is_some() && version.value.deadline().is_none() {
+                    version.value.import(turn.now);
+                    has_changed = true;
+                }
+            }
+            if has_changed {
                 Arc::make_mut(&mut self.store.table).set(key, versions);
-                keys.push(key.clone());
+                changed_keys.push(key.clone());
             }
         }
-        let changes = self.versions_of(keys).collect();
+
+        // The deadlines go to the disk. Otherwise each start would begin the times to live anew.
+        let changes = self.versions_of(changed_keys).collect();
         self.durability.persist(turn, changes);
     }
 
-    /// Notes the deletes of expired values among writes that are not applied yet.
+    /// Notes the deletes of expired values among received writes that are not applied yet. While a
+    /// replica that comes earlier in the order deletes a writer's values, this replica puts its own
+    /// deletes off.
     pub(super) fn note_deletes(&mut self, now: Time, writes: &[Arc<Write>]) {
-        let (me, deadlines) = (self.store.name(), self.store.table.deadlines());
-        for write in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
-            let Some(dot) = write.replaces.first() else { continue };
-            let (writer, by) = (&dot.replica, &write.dot.replica);
-            if !deadlines.contains_key(writer)
-                || self.expiries.deleted_elsewhere.get(writer) == Some(&now)
-            {
+        let me = self.store.name();
+        for delete in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
+            let Some(deleted) = delete.replaces.first() else { continue };
+            let writer = &deleted.replica;
+            let has_expiring_values = self.store.table.deadlines().contains_key(writer);
+            if !has_expiring_values || self.expiries.deleted_elsewhere.get(writer) == Some(&now) {
                 continue;
             }
-            // The version is missing if this replica has deleted it too.
-            let version = self.store.get(&write.key).iter().find(|version| version.dot == *dot);
+
+            // The version is missing if this replica has deleted it too. Each replica has its own
+            // deadline, so a near one counts as passed.
+            let version =
+                self.store.get(&delete.key).iter().find(|version| version.dot == *deleted);
             let is_expired = version
                 .is_none_or(|version| version.value.deadline().is_some_and(|at| at <= now + GRACE));
-            if is_expired && (delay(by, writer), by) < (delay(me, writer), me) {
+
+            // The replicas are ordered by their delay for this writer, and then by name.
+            let deleter = &delete.dot.replica;
+            if is_expired && (delay(deleter, writer), deleter) < (delay(me, writer), me) {
                 self.expiries.deleted_elsewhere.insert(writer.clone(), now);
             }
         }
@@ -139,8 +169,10 @@ impl Replication {
     /// The time of this replica's next delete of a writer's value.
     fn next_expiry_of(&self, writer: &Replica) -> Option<Time> {
         let (&(deadline, _), _) = self.store.table.deadlines().get(writer)?.at(Cursor::default())?;
+
+        // The wait begins anew with each delete of an earlier replica. A snapshot under way may
+        // bring the deletes too.
         let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
-        // A snapshot under way may bring the deletes.
         Some(self.due_at(deadline.max(elsewhere).max(self.last_part), writer))
     }
 
@@ -155,15 +187,11 @@ impl Replication {
         writers.filter_map(|writer| Some((self.next_expiry_of(writer)?, writer))).min()
     }
 
-    /// Brings the timer forward for the values of new writes. If they have replaced the next value to expire,
-    /// it fires in vain once.
+    /// Brings the timer forward for the values of new writes. If they have replaced the next value
+    /// to expire, the timer fires in vain once.
     pub(super) fn schedule_expiry_of(&mut self, writes: &[Arc<Write>]) {
-        let expires =
-            |write: &&Arc<Write>| write.value.as_ref().is_some_and(|value| value.ttl().is_some());
-        let next = writes
-            .iter()
-            .filter(expires)
-            .filter_map(|write| self.next_expiry_of(&write.dot.replica));
+        let expiring = writes.iter().filter(|write| expires(&write.value));
+        let next = expiring.filter_map(|write| self.next_expiry_of(&write.dot.replica));
         if let Some(at) = next.min() {
             self.timers.set_earlier(ReplicaTimer::Expire, at.max(self.expiries.next_step));
         }
@@ -179,32 +207,40 @@ impl Replication {
         }
     }
 
-    /// Deletes some expired values.
+    /// Deletes a bounded number of expired values when the timer is due, and sets it for the next
+    /// ones.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
         let can_write = self.may_write_unasked();
         self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
-        let has_room = self.durability.unwritten_bytes() < MAX_UNWRITTEN_DELETES
+
+        // The writes of clients wait behind these deletes. So a busy disk first has to confirm the
+        // last ones.
+        let disk_keeps_up = self.durability.unwritten_bytes() < MAX_UNWRITTEN_DELETES
             || self.durability.is_durable(self.expiries.batch);
-        if can_write && has_room && !self.is_disk_stalled() {
+        if can_write && disk_keeps_up && !self.is_disk_stalled() {
             self.delete_due(turn, MAX_TOGETHER);
             self.expiries.batch = self.durability.last_batch();
         }
+
         self.schedule_expiry();
     }
 
-    /// Does the deletes that a request has to wait for.
+    /// Deletes expired values before a request is served. A read first deletes the values of its
+    /// key that are due. A request that writes values with a time to live helps with the deletes if
+    /// those lag, so that writers cannot outrun them.
     pub(super) fn expire_before(&mut self, turn: &mut PeerTurn<'_>, request: &Request) {
         if self.store.table.deadlines().is_empty() || !self.may_write_unasked() {
             return;
         }
-        let expires = |edit: &Edit| edit.value.as_ref().is_some_and(|value| value.ttl().is_some());
+
         let expiring = match request {
             Request::Get(key) => return self.delete_due_of(turn, key),
-            Request::Edit(edit, _) => usize::from(expires(edit)),
-            Request::All(edits) => edits.iter().filter(|edit| expires(edit)).count(),
-            Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(edit)).count(),
+            Request::Edit(edit, _) => usize::from(expires(&edit.value)),
+            Request::All(edits) => edits.iter().filter(|edit| expires(&edit.value)).count(),
+            Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(&edit.value)).count(),
             Request::List(_) | Request::Relayed(..) => 0,
         };
+
         // Deletes in small batches would cost more, so the timer does them while it keeps up.
         if expiring > 0 && self.next_expiry().is_some_and(|(at, _)| at + LAG < turn.now) {
             self.delete_due(turn, DELETES_PER_WRITE * expiring);
@@ -218,16 +254,22 @@ impl Replication {
         self.push_own(turn, writes);
     }
 
-    /// Deletes the values of one key that are due, even if their deletes may be on the way from another replica.
+    /// Deletes the values of one key that are due, even if their deletes may be on the way from
+    /// another replica.
     fn delete_due_of(&mut self, turn: &mut PeerTurn<'_>, key: &Arc<str>) {
-        let is_due = |version: &&Version| {
-            let deadline = version.value.deadline();
-            deadline.is_some_and(|deadline| self.due_at(deadline, &version.dot.replica) <= turn.now)
-        };
-        let due: Vec<Dot> =
-            self.store.get(key).iter().filter(is_due).map(|version| version.dot.clone()).collect();
-        let writes =
-            due.iter().flat_map(|dot| self.delete_version(turn, key.clone(), dot)).collect();
+        let mut due = Vec::new();
+        for version in self.store.get(key) {
+            if let Some(deadline) = version.value.deadline()
+                && self.due_at(deadline, &version.dot.replica) <= turn.now
+            {
+                due.push(version.dot.clone());
+            }
+        }
+
+        let mut writes = Vec::new();
+        for dot in &due {
+            writes.extend(self.delete_version(turn, key.clone(), dot));
+        }
         self.push_own(turn, writes);
     }
 
@@ -238,6 +280,7 @@ impl Replication {
         };
         let mut seen = Seen::default();
         expired.add_to_seen(&mut seen);
+
         let edit = Edit { key, value: None };
         let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
         edited.map(|edited| edited.writes).unwrap_or_default()
@@ -245,17 +288,13 @@ impl Replication {
 
     /// The time since the deadline of the oldest expired value that this replica still has.
     pub(crate) fn expiry_lag(&self, now: Time) -> Duration {
-        let first = self
-            .store
-            .table
-            .deadlines()
-            .values()
-            .filter_map(|deadlines| deadlines.at(Cursor::default()));
+        let of_writers = self.store.table.deadlines().values();
+        let first = of_writers.filter_map(|deadlines| deadlines.at(Cursor::default()));
         first.map(|((deadline, _), _)| now.since(*deadline)).max().unwrap_or_default()
     }
 
-    /// Deletes the next expired values of one writer, if they are due here. Returns whether it has
-    /// added to `writes`.
+    /// Deletes the next expired values of one writer, if they are due here, and adds the deletes to
+    /// `writes` until it has `most`. Returns whether it has added any.
     fn add_deletes(
         &mut self,
         turn: &PeerTurn<'_>,
@@ -265,19 +304,17 @@ impl Replication {
         let Some((_, writer)) = self.next_expiry().filter(|(at, _)| *at <= turn.now) else {
             return false;
         };
-        let delay = delay(self.store.name(), writer);
-        let deadlines = self
-            .store
-            .table
-            .deadlines()
-            .get(writer)
-            .into_iter()
-            .flat_map(|deadlines| deadlines.iter());
-        let due = deadlines.take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
-        let due = due
-            .take(most.saturating_sub(writes.len()))
-            .map(|((_, count), key)| (*count, key.clone()));
-        let (due, writer): (Vec<_>, _) = (due.collect(), writer.clone());
+        let writer = writer.clone();
+        let Some(deadlines) = self.store.table.deadlines().get(&writer) else { return false };
+
+        // A writer's values are in the order of their deadlines. The due ones are collected first,
+        // because each delete changes that index.
+        let delay = delay(self.store.name(), &writer);
+        let due = deadlines.iter().take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
+        let due = due.take(most.saturating_sub(writes.len()));
+        let due: Vec<(u64, Arc<str>)> =
+            due.map(|((_, count), key)| (*count, key.clone())).collect();
+
         let before = writes.len();
         for (count, key) in due {
             writes.extend(self.delete_version(turn, key, &Dot { replica: writer.clone(), count }));

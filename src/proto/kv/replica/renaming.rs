@@ -1,4 +1,5 @@
-//! A replica takes a new name if others have seen more of its writes than it has, or have sealed its name.
+//! A replica takes a new name if others have seen more of its writes than it has, or have sealed
+//! its name.
 
 use super::{PeerTurn, Replication, Severity, VersionVector, Write};
 use crate::proto::base::replica_name::Replica;
@@ -23,15 +24,17 @@ impl Replication {
     pub(super) fn rename_if_known(&mut self, turn: &mut PeerTurn<'_>, known: u64, seals: u64) {
         let mine = self.store.name().clone();
         let sealer = seal::seal_name(&mine);
-        let is_known = known <= self.store.count(&mine) && seals <= self.store.count(&sealer);
-        if mine.is_empty()
-            || is_known
-            || !self.limits.names.allows(turn.now, MAX_RENAMES_PER_MINUTE)
-        {
+        let is_behind = known > self.store.count(&mine) || seals > self.store.count(&sealer);
+        if mine.is_empty() || !is_behind {
             return;
         }
-        let base = mine.rsplit_once('@').map_or(&*mine, |(addr, _)| addr);
-        let name: Replica = format!("{base}@{}", turn.now.millis()).into();
+        if !self.limits.names.allows(turn.now, MAX_RENAMES_PER_MINUTE) {
+            return;
+        }
+
+        // The new name has the same address, and the present time as its incarnation.
+        let address = mine.rsplit_once('@').map_or(&*mine, |(address, _)| address);
+        let name: Replica = format!("{address}@{}", turn.now.millis()).into();
         let keys = vec![("was", mine.to_string()), ("number", known.to_string())];
         turn.note(Severity::Warn, "replica renamed", keys);
         self.rename(turn, name);
@@ -48,12 +51,14 @@ impl Replication {
     /// Either the write has a dot of this replica, or it is a seal that ends this replica's name.
     pub(super) fn rename_if_ended(&mut self, turn: &mut PeerTurn<'_>, write: &Write) {
         let ended = if write.is_seal() { &write.replaces[..] } else { &[] };
-        let (mine, sealer) = (self.store.name(), seal::seal_name(self.store.name()));
-        let most = |name: &str| {
-            let known = ended.iter().chain([&write.dot]).filter(|dot| *dot.replica == *name);
-            known.map(|dot| dot.count).max().unwrap_or(0)
+        let highest_count = |name: &str| {
+            let named = ended.iter().chain([&write.dot]).filter(|dot| *dot.replica == *name);
+            named.map(|dot| dot.count).max().unwrap_or(0)
         };
-        let (known, seals) = (most(mine), most(&sealer));
+
+        let mine = self.store.name();
+        let known = highest_count(mine);
+        let seals = highest_count(&seal::seal_name(mine));
         self.rename_if_known(turn, known, seals);
     }
 }
