@@ -61,4 +61,13 @@ impl Replication {
         let seals = highest_count(&seal::seal_name(mine));
         self.rename_if_known(turn, known, seals);
     }
+
+    /// Continues under another name. The last writes under the earlier names stay in this peer's
+    /// own past.
+    pub(super) fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {
+        if name != *self.store.name() {
+            self.earlier_runs = self.last_own_runs(&name);
+        }
+        self.update_name(turn, |replica| replica.store.rename(name));
+    }
 }

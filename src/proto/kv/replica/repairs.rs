@@ -5,9 +5,11 @@
 
 use super::{
     ANNOUNCE_DELAY, Conn, FRAME, OpenPaths, PeerTurn, ReplicaTimer, Replication, StoreSync,
-    VersionVector, expiry, frames,
+    VersionVector, expiry,
 };
 use crate::proto::base::bound::Bound;
+use crate::proto::base::frames::frames;
+use crate::proto::kv::neighbour_limits::DeferredRepair;
 
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
@@ -164,6 +166,21 @@ impl Replication {
         let may_ask = answer || !self.neighbours.was_just_asked(turn.now, conn);
         if may_ask && !self.store.covers(theirs) {
             self.ask_for_writes(turn, conn);
+        }
+    }
+
+    /// Sends a neighbour the repair that the rate limit has delayed.
+    pub(super) fn repair_deferred(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        paths: &OpenPaths,
+    ) {
+        // Skip writes that arrived after the repair was deferred. They were already forwarded.
+        if let Some(DeferredRepair { theirs, ours }) = self.neighbours.take_deferred_repair(conn)
+            && !self.store.is_as_far(&theirs, &ours)
+        {
+            self.repair_now(turn, conn, &theirs, Some(&ours), paths);
         }
     }
 }

@@ -1,0 +1,234 @@
+//! Receives the writes of other replicas: gives them to the store, persists them and forwards them.
+//!
+//! One turn applies a bounded number of writes, and the others wait in `backlog`. A write for which
+//! there is no room is dropped, and anti-entropy brings it again.
+
+use std::sync::Arc;
+
+use super::{
+    Breach, Conn, Dot, Limit, OpenPaths, PeerTurn, Replication, Severity, Write, WriteError,
+    backlog, expiry,
+};
+use crate::proto::kv::store::ReceiveResult;
+
+/// Maximum characters of a key that the log shows for a refused write.
+const MAX_KEY_SHOWN: usize = 50;
+
+/// The result of receiving the writes of one message.
+struct ReceivedWrites {
+    applied: Vec<Arc<Write>>,
+    /// Bytes that the disk has to take for them.
+    disk_bytes: usize,
+    /// Whether a write waits for others that have not arrived.
+    has_gap: bool,
+    /// Whether all writes were valid.
+    is_valid: bool,
+}
+
+impl Replication {
+    /// Handles writes from a neighbour: applies those whose causal past is here, persists them and
+    /// forwards them. Returns a breach if one is invalid. `conn` is `NO_LINK` for writes that have
+    /// waited here for their past.
+    pub(super) fn on_writes(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        writes: Vec<Arc<Write>>,
+        paths: &OpenPaths,
+    ) -> Result<(), Breach> {
+        self.note_deletes(turn.now, &writes);
+        self.sources.count_received(conn, &writes);
+
+        // Too much waits for the disk. The writes are dropped, and anti-entropy brings them again.
+        if self.durability.is_far_behind() {
+            turn.over_limit(Limit::Unwritten, None);
+            return Ok(());
+        }
+
+        // The writes before an invalid one were applied, and have to be persisted all the same.
+        let ReceivedWrites { applied, has_gap, is_valid, .. } =
+            self.receive_all(turn, conn, writes);
+        if !applied.is_empty() {
+            self.forward(turn, conn, applied, paths);
+            self.serve_blocked(turn);
+        }
+        if !is_valid {
+            return Err(Breach);
+        }
+
+        // A write waits for its causal past. This replica's context shows the sender which writes
+        // are missing.
+        if has_gap && conn != backlog::NO_LINK {
+            self.request_context(turn, conn);
+        }
+        Ok(())
+    }
+
+    /// Gives writes from another replica to the store, up to the first one that is invalid or has
+    /// no room on the disk. Those beyond the allowance of this turn go to the backlog. The caller
+    /// persists the applied ones.
+    fn receive_all(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        writes: Vec<Arc<Write>>,
+    ) -> ReceivedWrites {
+        let mut received =
+            ReceivedWrites { applied: Vec::new(), disk_bytes: 0, has_gap: false, is_valid: true };
+        let mut writes = writes.into_iter();
+        // Writes that have waited for their causal past, and have left the buffer without being
+        // applied.
+        let mut released = Vec::new();
+
+        while self.backlog.allowance(turn.now) > 0
+            && let Some(mut write) = writes.next()
+        {
+            // A new value needs room on the disk. Without room, anti-entropy resends this write and
+            // the later ones when there is some.
+            if write.value.is_some() && !self.store.has(&write.dot) {
+                received.disk_bytes += disk_bytes_of(&write);
+                if !self.durability.has_room_for_replica(received.disk_bytes) {
+                    self.note_no_room(turn, &write, writes.as_slice());
+                    return received;
+                }
+
+                // The value gets a deadline by this replica's clock. A write that has waited here
+                // has one already.
+                if conn != backlog::NO_LINK {
+                    expiry::import(&mut write, turn.now);
+                }
+            }
+
+            self.receive_one(turn, conn, write, &mut received, &mut released);
+            if !received.is_valid {
+                return received;
+            }
+        }
+
+        self.backlog.put_back(conn, writes.collect());
+        self.backlog.put_back(backlog::NO_LINK, released);
+        received
+    }
+
+    /// Gives one write from another replica to the store, and adds the result to `received`. Writes
+    /// that have waited for this one are applied with it, as far as the turn and the disk allow.
+    /// The others are added to `released`.
+    fn receive_one(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        write: Arc<Write>,
+        received: &mut ReceivedWrites,
+        released: &mut Vec<Arc<Write>>,
+    ) {
+        // A seal beyond the neighbour's rate limit is dropped. Anti-entropy resends it later.
+        let is_new_seal = write.is_seal() && !self.store.has(&write.dot);
+        if is_new_seal && !self.neighbours.allows_seal(turn.now, conn) {
+            turn.over_limit(Limit::Seals, None);
+            return;
+        }
+
+        // The write may show that other replicas have more writes of this one than it has
+        // itself.
+        if write.is_sane() {
+            self.rename_if_ended(turn, &write);
+        }
+
+        // The write may release others that have waited for it. Unless all of those fit on the
+        // disk, they go to the backlog, which checks the room for each one.
+        let bytes_with_waiting = received.disk_bytes + 2 * self.store.waiting_bytes();
+        let all_fit =
+            released.is_empty() && self.durability.has_room_for_replica(bytes_with_waiting);
+        let most = if all_fit { self.backlog.allowance(turn.now) - 1 } else { 0 };
+
+        let dot = write.dot.clone();
+        let key = write.key.clone();
+        match self.store.receive_some(write, most, released) {
+            Ok(result) => self.count_received(turn, result, received),
+            // The local version vector is full, but an honest sender's may not be. So this is
+            // not a protocol violation, and later writes in the message may still fit.
+            Err(WriteError::Replica) => {
+                self.counters.refused += 1;
+                turn.over_limit(Limit::Replicas, None);
+            }
+            Err(error) => {
+                self.counters.refused += 1;
+                log_refused_write(turn, &dot, &key, &error);
+                received.is_valid = false;
+            }
+        }
+    }
+
+    /// Adds the store's result for one valid write to `received`, and counts it against the
+    /// allowance of this turn.
+    fn count_received(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        result: ReceiveResult,
+        received: &mut ReceivedWrites,
+    ) {
+        match result {
+            ReceiveResult::Applied(writes) => {
+                self.backlog.count(turn.now, writes.len());
+                // The first one is the received write, whose room the caller has checked. The
+                // others have waited for it.
+                let released = writes.iter().skip(1);
+                received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
+                received.applied.extend(writes);
+            }
+            ReceiveResult::Known => self.counters.duplicates += 1,
+            ReceiveResult::Held => {
+                self.backlog.count(turn.now, 1);
+                received.has_gap = true;
+            }
+            // The write waits too, and has evicted an older one from the full buffer.
+            ReceiveResult::Dropped => {
+                self.backlog.count(turn.now, 1);
+                turn.over_limit(Limit::Held, None);
+                received.has_gap = true;
+            }
+        }
+    }
+
+    /// Notes that the disk has no room for `write`, which is dropped with the `later` writes of its
+    /// message.
+    fn note_no_room(&mut self, turn: &mut PeerTurn<'_>, write: &Write, later: &[Arc<Write>]) {
+        let wanted = [(write.dot.replica.clone(), write.dot.count)].into_iter().collect();
+        let wasted = write.size() + later.iter().map(|write| write.size()).sum::<usize>();
+        self.note_shortage(turn, wanted, 2 * wasted as u64, wasted as u64);
+    }
+
+    /// Persists writes that arrived over a link and were applied, and forwards them.
+    fn forward(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        applied: Vec<Arc<Write>>,
+        paths: &OpenPaths,
+    ) {
+        self.counters.received += applied.len() as u64;
+        let keys = self.persist_applied(turn, &applied);
+        self.notify_follower(turn, keys, 0);
+        self.sources.mark_applied(turn.now, conn);
+
+        // The replica that made the writes has them on disk, so they can be forwarded at once.
+        // Repaired writes are forwarded as well, because neighbours further down the tree may lack
+        // them. A neighbour that has them drops them.
+        self.push(turn, Some(conn), expiry::exported(applied, turn.now), paths);
+    }
+}
+
+/// Bytes that the disk gets for a write: the write itself, and the version that it creates.
+fn disk_bytes_of(write: &Write) -> usize {
+    2 * write.size()
+}
+
+fn log_refused_write(turn: &mut PeerTurn<'_>, dot: &Dot, key: &str, error: &WriteError) {
+    let keys = vec![
+        ("replica", dot.replica.to_string()),
+        ("number", dot.count.to_string()),
+        ("key", key.chars().take(MAX_KEY_SHOWN).collect()),
+        ("reason", error.to_string()),
+    ];
+    turn.note(Severity::Warn, "write refused", keys);
+}
