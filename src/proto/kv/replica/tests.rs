@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
-use crate::proto::kv::store::MAX_KEY;
+use crate::proto::kv::store::{MAX_KEY, ReceiveResult};
 use crate::proto::machine;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Event;
