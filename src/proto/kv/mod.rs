@@ -12,8 +12,8 @@
 //!   with the seals in `seal`.
 //! - `shown` has the writes that the next holder of a lock needs, and `write_off` gives up those
 //!   that are lost.
-//! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
-//!   takes it in.
+//! - A `snapshot` has what a replica lacks, if that is more than the log holds. `transfers` sends
+//!   it, and `merge` takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
 //!   cheap copy of them.
 //! - `durability` delays all effects until the changes are on disk, and `neighbour_limits` bounds
@@ -49,6 +49,7 @@ pub mod snapshot;
 pub mod store;
 mod summary;
 mod table;
+mod transfers;
 pub mod value;
 pub(crate) mod view;
 pub mod write;

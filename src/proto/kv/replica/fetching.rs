@@ -4,7 +4,8 @@
 use super::{
     Breach, Conn, OpenPaths, PeerTurn, ReplicaTimer, Replication, Severity, Time, VersionVector,
 };
-use crate::proto::kv::snapshot::{FETCH_TIMEOUT, PartOutcome, Snapshot};
+use crate::proto::kv::snapshot::Snapshot;
+use crate::proto::kv::transfers::{FETCH_TIMEOUT, PartOutcome};
 use crate::proto::kv::write::Version;
 
 impl Replication {

@@ -1,0 +1,686 @@
+//! Fetches and serves snapshots (`snapshot`), part by part.
+//!
+//! A replica fetches a snapshot over one link at a time. Parts of two moments or of two requests
+//! are never put together, and no part may be missing. A snapshot that is larger than it claims, or
+//! larger than any store, is refused.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::message::FRAME;
+use super::seal::ENDED_BYTES;
+use super::snapshot::Snapshot;
+use super::store::StoreState;
+use super::table::{Garbage, MAX_STEP, SharedEntry, Table};
+use super::write::Version;
+use crate::proto::base::bound::Bound;
+use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::gossip::downlink::LEAST_RATE;
+use crate::proto::gossip::uplink::duration_of;
+use crate::proto::machine::Conn;
+use crate::proto::message::StoreSync;
+
+/// Approximate bytes of a run of numbers in a frame.
+const RUN_BYTES: usize = 8;
+/// Idle timeout of a snapshot transfer, on both sides.
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum time between the beginnings of two snapshots over one link, because making one visits
+/// all keys.
+const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of snapshots served at the same time. Transfers to neighbours that lag may double
+/// it. Each one keeps a point-in-time copy of the store in memory.
+const MAX_SERVED: usize = 2;
+/// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
+const MAX_FETCHED: u64 = 8 << 30;
+/// Number of parts that a snapshot may have whatever their size. Without a limit, tiny or empty
+/// parts could keep a replica fetching forever.
+const FREE_PARTS: u64 = 16;
+/// Number of further parts for each `FRAME` bytes received. An honest sender needs fewer, because
+/// any two consecutive parts exceed `FRAME` bytes.
+const PARTS_PER_FRAME: u64 = 4;
+/// Time from the start of a snapshot transfer after which `MIN_PACE` applies.
+const MIN_PACE_AFTER: Duration = Duration::from_secs(30);
+/// Minimum bytes per second of a snapshot transfer. A slower transfer may be dropped in favour of
+/// another neighbour, so a deliberately slow peer cannot block the others.
+const MIN_PACE: u64 = 64 << 10;
+/// Bytes up to which a slow snapshot gives way to one over a fast link. That link brings them again
+/// in a moment.
+const FIRST_BYTES: u64 = 4 * FRAME as u64;
+
+/// The snapshot that this replica is fetching.
+#[derive(Debug)]
+struct SnapshotFetch {
+    from: Conn,
+    /// This replica's number for the snapshot, which each of its parts carries.
+    round: u64,
+    /// Number of parts received.
+    parts: u64,
+    /// The parts so far. Their keys are in `entries`, in the form in which the store keeps them.
+    snapshot: Snapshot,
+    entries: VecDeque<SharedEntry>,
+    began: Time,
+    /// The context of this replica when the transfer began.
+    seen: VersionVector,
+    /// Bytes and number of versions in the parts so far.
+    bytes: u64,
+    versions: u64,
+    /// Number of writes beyond `seen` that the sender claims to have seen.
+    writes: u64,
+    /// Number of slow fetches in a row that gave way. Each halves the pace that the next one needs,
+    /// because the slow link may be this replica's own.
+    restarts: u32,
+    /// Another link that has been fast since the transfer began. A ping would not show that: an
+    /// idle thin link answers promptly too.
+    fast_link: Option<Conn>,
+}
+
+/// A part that is being made. That takes several steps if the receiver lacks few of many keys.
+#[derive(Debug, Default)]
+struct PartDraft {
+    content: Snapshot,
+    bytes: usize,
+}
+
+/// A snapshot that this replica is sending to a neighbour.
+#[derive(Debug)]
+struct SnapshotServe {
+    round: u64,
+    /// The versions, the context and the Lamport time of the moment at which it began.
+    table: Arc<Table>,
+    context: VersionVector,
+    lamport: u64,
+    /// Number of writes that the receiver has seen of each replica with current versions.
+    known: SortedMap<Replica, u64>,
+    /// Number of parts made.
+    parts: u64,
+    /// Seals that are still to be sent, by number.
+    seals: VecDeque<u32>,
+    /// The replicas whose live dots are still to be sent, each with the position of its next one.
+    standing: VecDeque<(Replica, Cursor)>,
+    /// Position of the next key.
+    next_key: Cursor,
+    /// Index of the next version of that key.
+    next_version: usize,
+    /// The part that was requested, as far as it is made.
+    requested: Option<PartDraft>,
+    began: Time,
+    /// Time of the last request for a part.
+    asked: Time,
+}
+
+/// The snapshots being fetched and served.
+#[derive(Debug)]
+pub(super) struct SnapshotTransfers {
+    fetching: Option<SnapshotFetch>,
+    /// Maximum bytes of one snapshot.
+    pub limit: u64,
+    /// Number of fetches begun, which is the round of the latest one.
+    rounds: u64,
+    serving: SortedMap<Conn, SnapshotServe>,
+    /// Time at which the last snapshot was begun over each link.
+    begun: SortedMap<Conn, Time>,
+    /// The round of the last snapshot that was sent whole over each link. Requests for its parts
+    /// may follow.
+    finished: SortedMap<Conn, u64>,
+    /// The data of ended transfers and merges.
+    pub garbage: Garbage,
+    /// The links to neighbours that lag. Their transfers may take long, and keep no other neighbour
+    /// waiting.
+    pub lagging: Vec<Conn>,
+}
+
+impl Default for SnapshotTransfers {
+    fn default() -> Self {
+        Self {
+            fetching: None,
+            limit: MAX_FETCHED,
+            rounds: 0,
+            serving: SortedMap::new(),
+            begun: SortedMap::new(),
+            finished: SortedMap::new(),
+            garbage: Garbage::default(),
+            lagging: Vec::new(),
+        }
+    }
+}
+
+impl SnapshotTransfers {
+    /// Ends the transfers over a link. Returns true if a snapshot was being fetched over it.
+    pub fn link_down(&mut self, conn: Conn) -> bool {
+        self.end_serving(|link, _| link == conn);
+        self.begun.remove(&conn);
+        self.finished.remove(&conn);
+
+        let was_fetching = self.is_fetching_from(conn);
+        if was_fetching {
+            self.give_up();
+        }
+        was_fetching
+    }
+
+    /// Gives up the snapshot being fetched.
+    pub fn give_up(&mut self) {
+        if let Some(fetching) = self.fetching.take() {
+            self.garbage.add_entries(fetching.entries);
+        }
+    }
+
+    pub fn is_fetching_any(&self) -> bool {
+        self.fetching.is_some()
+    }
+
+    pub fn is_fetching_from(&self, conn: Conn) -> bool {
+        self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
+    }
+
+    /// Whether a snapshot is being fetched that would not give way to one over `conn`.
+    pub fn is_fetching_well(&self, now: Time, conn: Conn) -> bool {
+        self.fetching
+            .as_ref()
+            .is_some_and(|fetch| !fetch.is_slow(now) && !fetch.is_outrun(now, conn))
+    }
+
+    /// Notes when a link has last been fast.
+    pub fn note_fast(&mut self, conn: Conn, at: Time) {
+        if let Some(fetch) = &mut self.fetching
+            && fetch.from != conn
+            && fetch.began < at
+        {
+            fetch.fast_link = Some(conn);
+        }
+    }
+
+    /// Stops serving the snapshots for which `ends` holds. Their copies of the store are freed in
+    /// steps.
+    fn end_serving(&mut self, ends: impl Fn(Conn, &SnapshotServe) -> bool) {
+        let ended = self.serving.iter().filter(|(conn, serving)| ends(**conn, serving));
+        for conn in ended.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            if let Some(serving) = self.serving.remove(&conn) {
+                self.garbage.add_table(serving.table);
+            }
+        }
+    }
+
+    /// Whether `step` has work to do.
+    pub fn is_busy(&self) -> bool {
+        !self.garbage.is_empty() || self.serving.values().any(|served| served.requested.is_some())
+    }
+
+    /// Continues the requested parts, and frees some garbage. Returns the parts that are complete.
+    pub fn step(&mut self, store: &StoreState, now: Time) -> Vec<(Conn, StoreSync)> {
+        self.garbage.step();
+
+        let conns: Vec<Conn> = self.serving.keys().copied().collect();
+        let mut complete = Vec::new();
+        for conn in conns {
+            if let Some(part) = self.continue_part(store, now, conn) {
+                complete.push((conn, part));
+            }
+        }
+        complete
+    }
+
+    /// Does one step on the requested part. Returns the part if it is complete.
+    pub fn continue_part(
+        &mut self,
+        store: &StoreState,
+        now: Time,
+        conn: Conn,
+    ) -> Option<StoreSync> {
+        let part = self.serving.get_mut(&conn)?.continue_part(store, now)?;
+
+        // The last part ends the transfer. Its round is remembered, because requests for its parts
+        // may still follow.
+        if let Some(serving) = self.serving.get(&conn)
+            && serving.is_over()
+        {
+            self.finished.insert(conn, serving.round);
+            self.end_serving(|link, _| link == conn);
+        }
+        Some(part)
+    }
+
+    /// Begins the next part without a request over each link that `has_room`. Returns whether there
+    /// is such a link.
+    pub fn request_ahead(&mut self, has_room: impl Fn(Conn) -> bool) -> bool {
+        let mut has_work = false;
+        for (conn, serving) in self.serving.iter_mut() {
+            if has_room(*conn) {
+                serving.requested.get_or_insert_default();
+                has_work = true;
+            }
+        }
+        has_work
+    }
+
+    /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
+    /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
+    fn allow_snapshot(&mut self, now: Time, conn: Conn) -> bool {
+        self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_TIMEOUT);
+        self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
+
+        // Slow transfers give way once all places are taken.
+        if self.serving.len() >= MAX_SERVED {
+            self.end_serving(|_, serving| serving.is_slow(now));
+        }
+
+        // Transfers to neighbours that lag count only against other neighbours that lag, up to
+        // twice the limit in all.
+        let lags = self.lagging.contains(&conn);
+        let ahead = self.serving.keys().filter(|other| lags || !self.lagging.contains(other));
+        let has_place = ahead.count() < MAX_SERVED && self.serving.len() < 2 * MAX_SERVED;
+        let replaces_own = self.serving.contains_key(&conn);
+        let has_just_begun = self.begun.contains_key(&conn);
+        (has_place || replaces_own) && !has_just_begun
+    }
+}
+
+/// The result of receiving a part.
+#[derive(Debug)]
+pub(super) enum PartOutcome {
+    /// Nothing is being fetched.
+    Ignored,
+    /// The fetch has ended. Either this replica already has everything in the snapshot, or an
+    /// earlier part is missing. After a missing part, the snapshot will be offered again.
+    Ended,
+    /// The part is invalid, for this reason.
+    Invalid(&'static str),
+    /// The next part has to be requested with this message.
+    More(StoreSync),
+    /// It was the last part, and this is the whole snapshot, with its keys apart.
+    Complete(Snapshot, VecDeque<SharedEntry>),
+}
+
+impl SnapshotTransfers {
+    /// Begins to fetch a snapshot that another replica has offered. Returns the request, with this
+    /// replica's context `seen`. None if another snapshot is being fetched that does not give way
+    /// to this one.
+    pub fn begin_fetch(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        seen: &VersionVector,
+    ) -> Option<StoreSync> {
+        if self.is_fetching_from(conn) || self.is_fetching_well(now, conn) {
+            return None;
+        }
+
+        // A fetch that is still under way is slow, and gives way.
+        let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
+        self.give_up();
+
+        self.rounds += 1;
+        let round = self.rounds;
+        self.fetching = Some(SnapshotFetch {
+            from: conn,
+            round,
+            parts: 0,
+            snapshot: Snapshot::default(),
+            entries: VecDeque::new(),
+            began: now,
+            seen: seen.clone(),
+            bytes: 0,
+            versions: 0,
+            writes: 0,
+            restarts,
+            fast_link: None,
+        });
+        Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
+    }
+
+    /// Takes the request for the first part of a snapshot beyond `seen`, or without `seen` for the
+    /// next part. Returns false if this snapshot is not being served, or if there are too many.
+    pub fn request_part(
+        &mut self,
+        store: &StoreState,
+        now: Time,
+        conn: Conn,
+        round: u64,
+        seen: Option<VersionVector>,
+    ) -> bool {
+        // A new snapshot replaces the one that is being served over this link.
+        if let Some(seen) = seen {
+            if !self.allow_snapshot(now, conn) {
+                return false;
+            }
+            self.end_serving(|link, _| link == conn);
+            self.serving.insert(conn, SnapshotServe::new(store, now, round, &seen));
+            self.begun.insert(conn, now);
+        }
+
+        // Parts may be sent ahead of their requests. So a request for a snapshot that has been sent
+        // whole is not declined.
+        let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
+        let Some(serving) = serving else { return self.finished.get(&conn) == Some(&round) };
+
+        serving.asked = now;
+        serving.requested.get_or_insert_default();
+        true
+    }
+
+    /// Ends a transfer whose receiver has got the writes in another way, as its context `theirs`
+    /// shows, and has requested no further part.
+    pub fn end_needless(&mut self, store: &StoreState, conn: Conn, theirs: &VersionVector) {
+        self.end_serving(|link, serving| {
+            link == conn && serving.requested.is_none() && store.is_as_far(theirs, &serving.context)
+        });
+    }
+
+    /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.
+    pub fn is_fetching(&self, conn: Conn, round: u64) -> bool {
+        let fetching = self.fetching.as_ref();
+        fetching.is_some_and(|fetching| fetching.from == conn && fetching.round == round)
+    }
+
+    /// Receives a part of the snapshot being fetched: its number, its content, and whether more
+    /// follow. The parts are only collected here. The caller merges the whole snapshot after the
+    /// last one.
+    pub fn receive_part(
+        &mut self,
+        store: &StoreState,
+        number: u64,
+        part: Snapshot,
+        more: bool,
+    ) -> PartOutcome {
+        let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ignored };
+
+        // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
+        // writes arrived meanwhile, or the sender lacked a seal needed to compare contexts.
+        if store.covers(&part.context) || number != fetching.parts {
+            self.give_up();
+            return PartOutcome::Ended;
+        }
+        if let Some(reason) = fetching.check_part(&part, self.limit) {
+            return PartOutcome::Invalid(reason);
+        }
+
+        fetching.add_part(store, number, part);
+        if more {
+            return PartOutcome::More(StoreSync::SnapshotAsk { round: fetching.round, seen: None });
+        }
+
+        let Some(whole) = self.fetching.take() else { return PartOutcome::Ignored };
+        PartOutcome::Complete(whole.snapshot, whole.entries)
+    }
+}
+
+impl SnapshotFetch {
+    /// Whether the sender is so slow that this replica may fetch from another neighbour instead.
+    fn is_slow(&self, now: Time) -> bool {
+        // Each restart halves the required pace, because the slow link may be this replica's own.
+        let credited = self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts));
+        is_slow(now.since(self.began), credited)
+    }
+
+    /// Whether the first parts arrive slowly, and the link `conn` is fast. Only the first of
+    /// several fetches in a row gives way like that, because a rate limiter may let each idle link
+    /// seem fast.
+    fn is_outrun(&self, now: Time, conn: Conn) -> bool {
+        self.fast_link == Some(conn)
+            && self.restarts == 0
+            && self.bytes < FIRST_BYTES
+            && now > self.began + duration_of(self.bytes + FRAME as u64, LEAST_RATE)
+    }
+
+    /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.
+    fn check_part(&mut self, part: &Snapshot, limit: u64) -> Option<&'static str> {
+        // All parts carry the same context. It shows how many writes the sender has beyond those of
+        // this replica.
+        if self.parts == 0 {
+            let unseen = |(name, count): (&Replica, u64)| count.saturating_sub(self.seen.get(name));
+            self.writes = part.context.iter().map(unseen).fold(0, u64::saturating_add);
+        } else if part.context != self.snapshot.context {
+            return Some("its parts belong to different snapshots");
+        }
+
+        // The writes of incarnations that a seal ends have no entry in that context, and count too.
+        let ended = part.seals.iter().flat_map(|seal| &seal.replaces).map(|last| last.count);
+        self.writes = ended.fold(self.writes, u64::saturating_add);
+
+        let versions = part.versions.iter().map(|(_, versions)| versions.len() as u64);
+        self.versions = versions.fold(self.versions, u64::saturating_add);
+        self.bytes = self.bytes.saturating_add(size(part));
+        self.parts += 1;
+
+        // Each version needs a write of its own. Without these limits, a sender could keep this
+        // replica fetching for ever.
+        if self.versions > self.writes {
+            Some("it has more versions than it names writes")
+        } else if self.parts > FREE_PARTS + PARTS_PER_FRAME * (self.bytes / FRAME as u64) {
+            Some("it has too many small parts")
+        } else if self.bytes > limit {
+            Some("it is larger than any store may be")
+        } else {
+            None
+        }
+    }
+
+    /// Adds the content of a valid part to that of the earlier ones.
+    fn add_part(&mut self, store: &StoreState, number: u64, part: Snapshot) {
+        // Names are interned, because a copy in each version would take more memory than the
+        // values.
+        if number == 0 {
+            self.snapshot.context = part.context;
+            store.context().intern_all(&mut self.snapshot.context);
+        }
+        self.snapshot.lamport = part.lamport;
+        self.snapshot.seals.extend(part.seals);
+
+        // The runs of one replica may arrive in several parts, in order.
+        for (replica, runs) in part.standing {
+            match self.snapshot.standing.last_mut() {
+                Some((last, before)) if *last == replica => before.extend(runs),
+                _ => self.snapshot.standing.push((replica, runs)),
+            }
+        }
+
+        for (key, mut versions) in part.versions {
+            for version in &mut versions {
+                version.intern(&self.snapshot.context);
+            }
+
+            // The versions of one key may arrive in several parts.
+            if self.entries.back().is_some_and(|(last, _)| *last == key)
+                && let Some((_, earlier)) = self.entries.pop_back()
+            {
+                versions.splice(..0, earlier.iter().cloned());
+            }
+            self.entries.push_back((key, versions.into()));
+        }
+    }
+}
+
+/// Bytes of a part, as its sender counts them.
+fn size(part: &Snapshot) -> u64 {
+    let seals = part.seals.iter().map(|seal| seal.replaces.len() * ENDED_BYTES);
+    let standing = part.standing.iter();
+    let standing = standing.map(|(replica, runs)| RUN_BYTES * (runs.len() + replica.len()));
+    let entries = part
+        .versions
+        .iter()
+        .map(|(key, versions)| versions.iter().map(|version| key.len() + version.size()).sum());
+    let all = seals.chain(standing).chain(entries);
+    all.fold(0, |sum: u64, size: usize| sum.saturating_add(size as u64))
+}
+
+/// Whether transferring `bytes` in the time `since` falls below `MIN_PACE`.
+fn is_slow(since: Duration, bytes: u64) -> bool {
+    since >= MIN_PACE_AFTER && bytes < since.as_secs().saturating_mul(MIN_PACE)
+}
+
+impl SnapshotServe {
+    /// Begins a snapshot of the present state, for a receiver with the context `seen`.
+    fn new(store: &StoreState, now: Time, round: u64, seen: &VersionVector) -> Self {
+        let theirs = store.seals().view(seen);
+        let writers = || store.table.live().keys().cloned();
+        Self {
+            round,
+            table: store.table.clone(),
+            context: store.context().clone(),
+            lamport: store.lamport(),
+            known: writers().map(|writer| (writer.clone(), theirs.count(&writer))).collect(),
+            parts: 0,
+            seals: store.seals().unseen_by(seen).into(),
+            standing: writers().map(|writer| (writer, Cursor::default())).collect(),
+            next_key: Cursor::default(),
+            next_version: 0,
+            requested: None,
+            began: now,
+            asked: now,
+        }
+    }
+
+    /// Whether the receiver has seen this write.
+    fn is_known(&self, replica: &str, count: u64) -> bool {
+        self.known.get(replica).is_some_and(|known| count <= *known)
+    }
+
+    /// Whether the receiver requests parts so slowly that this transfer may be dropped to serve
+    /// another replica.
+    fn is_slow(&self, now: Time) -> bool {
+        is_slow(now.since(self.began), self.parts.saturating_mul(FRAME as u64))
+    }
+
+    /// Whether all parts have been made.
+    fn is_over(&self) -> bool {
+        self.table.versions().at(self.next_key).is_none()
+            && self.standing.is_empty()
+            && self.seals.is_empty()
+    }
+
+    /// Does one step on the requested part. Returns the part if it is complete: full, or the last
+    /// one.
+    fn continue_part(&mut self, store: &StoreState, now: Time) -> Option<StoreSync> {
+        let mut draft = self.requested.take()?;
+        let is_full = self.fill(&mut draft, store, now);
+        if !is_full && !self.is_over() {
+            self.requested = Some(draft);
+            return None;
+        }
+
+        let number = self.parts;
+        self.parts += 1;
+        let Snapshot { seals, standing, versions, .. } = draft.content;
+        Some(StoreSync::SnapshotPart {
+            round: self.round,
+            part: number,
+            context: self.context.clone(),
+            lamport: self.lamport,
+            seals,
+            standing,
+            entries: versions,
+            more: !self.is_over(),
+        })
+    }
+
+    /// Adds as much to a part as one step allows. Returns whether the part is full.
+    ///
+    /// A snapshot has first its seals, then the dots of the current versions that the receiver has
+    /// seen, and then the other versions.
+    fn fill(&mut self, draft: &mut PartDraft, store: &StoreState, now: Time) -> bool {
+        let mut seals = Vec::new();
+        while draft.bytes < FRAME
+            && let Some(seal) = self.seals.pop_front()
+        {
+            draft.bytes += store.seals().size(seal);
+            seals.push(seal);
+        }
+        draft.content.seals.extend(store.seals().writes(&seals));
+
+        // Each round visits one dot or one version. It may add nothing, so the rounds are bounded
+        // as well as the bytes.
+        let mut is_full = draft.bytes >= FRAME;
+        for _ in 0..Bound::Step.of(MAX_STEP) {
+            if is_full || self.is_over() {
+                break;
+            }
+            if self.standing.is_empty() {
+                is_full = !self.add_version(draft, now);
+            } else {
+                self.add_standing(draft);
+            }
+            is_full |= draft.bytes >= FRAME;
+        }
+        is_full
+    }
+
+    /// Adds the dot of the next current version that the receiver has seen, or goes on to the next
+    /// replica.
+    fn add_standing(&mut self, draft: &mut PartDraft) {
+        // The dots of a replica ascend, so the first one that the receiver has not seen ends that
+        // replica's turn.
+        let Some((replica, mut cursor)) = self.standing.pop_front() else { return };
+        let next = self.table.live().get(&replica).and_then(|live| live.advance(&mut cursor));
+        let Some((&count, ())) = next else { return };
+        if !self.is_known(&replica, count) {
+            return;
+        }
+
+        // The dot extends the last run of consecutive numbers, begins a new run, or begins the runs
+        // of its replica.
+        match draft.content.standing.last_mut() {
+            Some((last, runs)) if *last == replica => match runs.last_mut() {
+                Some((first, length)) if *first + *length == count => *length += 1,
+                _ => {
+                    draft.bytes += RUN_BYTES;
+                    runs.push((count, 1));
+                }
+            },
+            _ => {
+                draft.bytes += RUN_BYTES * (1 + replica.len());
+                draft.content.standing.push((replica.clone(), vec![(count, 1)]));
+            }
+        }
+
+        self.standing.push_front((replica, cursor));
+    }
+
+    /// Adds the next version, unless the receiver has seen it. Returns false if it does not fit.
+    /// The versions of one key may be more than a frame holds, so they are added one at a time.
+    fn add_version(&mut self, draft: &mut PartDraft, now: Time) -> bool {
+        let mut following_key = self.next_key;
+        let Some((key, versions)) = self.table.versions().advance(&mut following_key) else {
+            return true;
+        };
+
+        if let Some(version) = versions.get(self.next_version)
+            && !self.is_known(&version.dot.replica, version.dot.count)
+        {
+            // A frame holds one value of any length, or many small ones.
+            let bytes = key.len() + version.size();
+            if draft.bytes > 0 && draft.bytes + bytes > FRAME {
+                return false;
+            }
+            draft.bytes += bytes;
+
+            // The receiver has another clock, so a deadline becomes the time that is left.
+            let mut version = version.clone();
+            version.value.export(now);
+            push(&mut draft.content.versions, key.clone(), [version]);
+        }
+
+        self.next_version += 1;
+        if self.next_version >= versions.len() {
+            self.next_key = following_key;
+            self.next_version = 0;
+        }
+        true
+    }
+}
+
+/// Appends versions of a key, extending the last entry if it has the same key.
+fn push(
+    entries: &mut Vec<(Arc<str>, Vec<Version>)>,
+    key: Arc<str>,
+    versions: impl IntoIterator<Item = Version>,
+) {
+    match entries.last_mut() {
+        Some((last, before)) if *last == key => before.extend(versions),
+        _ => entries.push((key, versions.into_iter().collect())),
+    }
+}
