@@ -155,8 +155,8 @@ impl StoreState {
         self.covers(&floor).then_some(floor)
     }
 
-    /// Metadata whose note says that the client has seen all versions of some keys within `floor`.
-    /// It also lists as many of `shown` as fit.
+    /// Metadata whose note records that the client has seen all versions of some keys within
+    /// `floor`. It also lists as many of `shown` as fit.
     fn seen_with_note(
         &self,
         note: Dot,
@@ -348,7 +348,7 @@ impl StoreState {
         seen
     }
 
-    /// Reduces metadata to what it says about current versions. Only a replica that has all of this
+    /// Reduces metadata to its entries about current versions. Only a replica that has all of this
     /// one's writes may serve the client then, because others may still hold the rest.
     fn keep_current(&self, seen: &mut Seen) {
         // A single write moves into the version vector if no current version lies between the two.

@@ -1,5 +1,5 @@
-//! A client among many writers, present and former. One store takes each name in turn, so it stands for a
-//! fleet whose writes arrive at once. The metadata goes through its JSON.
+//! A client among many writers, present and former. One store takes each name in turn, so it stands
+//! for a fleet whose writes arrive at once. The metadata goes through its JSON.
 
 use std::collections::VecDeque;
 
@@ -24,8 +24,8 @@ fn name(writer: usize, run: usize) -> Replica {
     format!("[2001:db8:1234:5678::{:x}]:6000@{}", writer + 1, 1_800_000_000_000 + run).into()
 }
 
-/// Lets a client read and write random keys, beside other clients. One writer restarts after each `restarts` of
-/// its requests. Returns the store and the last metadata.
+/// Lets a client read and write random keys, beside other clients. One writer restarts after each
+/// `restarts` of its requests. Returns the store and the last metadata.
 fn work(
     requests: usize,
     writers: usize,
