@@ -84,7 +84,7 @@ pub(super) async fn find(
             Ok(ip) => return Ok((ip, port).into()),
             Err(why) if !std::mem::replace(&mut is_logged, true) => {
                 const WHAT: &str = "waiting for an address to advertise";
-                startup.waits(&format!("{WHAT}: {why}"));
+                startup.show_wait(&format!("{WHAT}: {why}"));
                 startup.log.note(Severity::Warn, WHAT, vec![("reason", why)]);
             }
             Err(_) => {}

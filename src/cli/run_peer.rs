@@ -1,4 +1,10 @@
-//! The peer of the program `peer`, from its port to its stop. It starts anew if the machine's address changes.
+//! The peer of the program `peer`, from the binding of its port to its stop.
+//!
+//! Members are known by their address. So if the machine loses that address, the peer *moves*: it
+//! ends, and a new peer starts in the same process, with the same port and data.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use tokio::net::TcpListener;
 
@@ -12,141 +18,328 @@ use crate::console::{Commands, Console};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
-use crate::node::{self, Belongings, StartError};
+use crate::node::{self, Belongings, Port, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::Network;
 use crate::proto::message::Role;
 use crate::setup::Launch;
 use crate::storage::Directory;
 
+/// Runs the peer until a signal or the console stops it, or until it fails.
+///
+/// The arguments have been checked, and the log and the signal handlers are installed. `commands`
+/// is the input of the console, if there is one.
 pub(super) async fn run(
     options: &PeerOptions,
-    mut config: PeerConfig,
-    mut keys: Option<NetworkKeys>,
+    config: PeerConfig,
+    keys: Option<NetworkKeys>,
     gate: Gate,
-    mut commands: Option<Commands>,
-    mut signals: Signals,
+    commands: Option<Commands>,
+    signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
-    let (args, advertise) = (&options.args, &options.node.advertise);
-    let contacts = |network: &Network| args.peers.clone().unwrap_or(network.seeds().to_vec());
-    let needs_ipv6 = own_address::needs_ipv6(advertise, &contacts(&config.network));
-    let listener = bind_peer(&args.common, advertise, &config, needs_ipv6).await?;
-    let listen = listener.local_addr()?;
-    let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
-    let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
-    let (mut startup, mut port) =
-        Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    config.me = loop {
-        let listed = contacts(&config.network);
-        let asked = tokio::select! {
-            biased;
-            me = own_address::find(advertise, listen, &listed, &startup) => break me?,
-            asked = signals.asked(&log, &startup.log) => asked,
-        };
-        if asked == SignalRequest::Stop {
-            return Ok(());
-        }
-        signals::replace_keys(&args.common, &mut keys, &startup.log);
-        if args.config.is_some() {
-            let read = options.resolve();
-            signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
-            config = read.unwrap_or(config);
-        }
-    };
-    args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
-    config.check().map_err(ExitReason::usage)?;
-    let dir = args.common.state_dir("peer", listen.port());
-    startup.known_as(config.me, dir.is_some());
-    if let Some(dir) = &dir {
-        data_dir::warn_of_former(dir, "peer", listen, &startup.log);
-    }
-    let may_move = own_address::may_change(advertise, listen, config.me);
-    let (mut belongings, mut timed_tags, mut console) = (Belongings::default(), Vec::new(), None);
+    let (mut process, mut port) =
+        PeerProcess::open_ports(options, config, keys, gate, commands, signals, log).await?;
+
+    let Some(me) = process.wait_for_address().await? else { return Ok(()) };
+    process.adopt_address(me)?;
+
+    // Each round runs one peer. A further round follows only if the machine has lost the peer's
+    // address. The next peer then gets the state and the expiring tags of the last one.
+    let mut belongings = Belongings::default();
+    let mut timed_tags = Vec::new();
+    let mut console = None;
     loop {
-        let (me, contacts) = (config.me, contacts(&config.network));
+        let mut peer = process.start_peer(port, belongings).await?;
+        peer.handle().resume_timed_tags(timed_tags).await;
+        process.attach(&peer, &mut console)?;
+
+        let new_address = match process.wait_while_running(&mut peer, &mut console).await {
+            Outcome::StopRequested { by_user } => {
+                return leave(peer, by_user, process.startup, &mut process.signals, &process.log)
+                    .await;
+            }
+            Outcome::Ended(result) => return result.map_err(ExitReason::running),
+            Outcome::AddressChanged(new_address) => new_address,
+        };
+
+        // An old address that is still on an interface has only been deprecated.
+        let old_address = process.config.me;
+        let is_deprecated = own_address::is_on_interface(old_address.ip());
+        port = process.startup.begin_move(new_address, reason_for_move(is_deprecated))?;
+        timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
+        belongings = end_for_move(peer, old_address, is_deprecated, process.dir.is_some()).await?;
+        process.configure_for(new_address);
+    }
+}
+
+/// The parts of the program that outlast a peer that moves to another address.
+struct PeerProcess<'a> {
+    startup: Startup,
+    log: LogHandle,
+    signals: Signals,
+    /// The input of the console, until the console has started.
+    commands: Option<Commands>,
+    /// The network keys, until the first peer takes them. The port keeps them for later peers.
+    keys: Option<NetworkKeys>,
+    config: PeerConfig,
+    options: &'a PeerOptions,
+    /// The address to which the port is bound. It may be `0.0.0.0`.
+    listen: SocketAddr,
+    /// The peer's data directory. None with `--ephemeral`, and before the address is known.
+    dir: Option<PathBuf>,
+    /// Whether the machine may lose the peer's address. False before the address is known.
+    may_move: bool,
+}
+
+/// The event that ends the ordinary work of a peer.
+enum Outcome {
+    /// The process has to stop. `by_user` is true after Ctrl-C, and after the end of the console.
+    StopRequested { by_user: bool },
+    /// The peer has ended by itself.
+    Ended(Result<(), String>),
+    /// The machine no longer uses the peer's address, and has this one instead.
+    AddressChanged(Addr),
+}
+
+impl<'a> PeerProcess<'a> {
+    /// Binds the peer's port, and begins to serve HTTP. Also returns the port for the first peer.
+    async fn open_ports(
+        options: &'a PeerOptions,
+        config: PeerConfig,
+        keys: Option<NetworkKeys>,
+        gate: Gate,
+        commands: Option<Commands>,
+        signals: Signals,
+        log: LogHandle,
+    ) -> Result<(Self, Port), ExitReason> {
+        let common = &options.args.common;
+        let advertise = &options.node.advertise;
+
+        let needs_ipv6 = own_address::needs_ipv6(advertise, &contacts(options, &config));
+        let listener = bind_peer(common, advertise, &config, needs_ipv6).await?;
+        let listen = listener.local_addr()?;
+
+        // The address is provisional if `--advertise` needs a lookup.
+        let starting = Starting {
+            role: Role::Peer,
+            me: advertise.address(listen),
+            seeds: config.network.seeds().len(),
+            has_console: commands.is_some(),
+        };
+        let (startup, port) = Startup::begin(common, listener, starting, gate, &log).await?;
+
+        let process = Self {
+            startup,
+            log,
+            signals,
+            commands,
+            keys,
+            config,
+            options,
+            listen,
+            dir: None,
+            may_move: false,
+        };
+        Ok((process, port))
+    }
+
+    /// Waits until the address to which others connect is known, which may need DNS or a route.
+    /// Returns `None` if a signal stops the process first.
+    async fn wait_for_address(&mut self) -> Result<Option<Addr>, ExitReason> {
+        let args = &self.options.args;
+        let advertise = &self.options.node.advertise;
+        let node_log = &self.startup.log;
+
+        loop {
+            let contacts = contacts(self.options, &self.config);
+            let request = tokio::select! {
+                biased;
+                me = own_address::find(advertise, self.listen, &contacts, &self.startup) => return me.map(Some),
+                request = self.signals.next_request(&self.log, node_log) => request,
+            };
+            if request == SignalRequest::Stop {
+                return Ok(None);
+            }
+
+            // SIGHUP rereads the key file and CONFIG, and the search begins again with the new
+            // seeds. A faulty file changes nothing.
+            signals::replace_keys(&args.common, &mut self.keys, node_log);
+            if args.config.is_some() {
+                let reread = self.options.resolve();
+                signals::log_config(reread.as_ref().map(|config| config.network.seeds()), node_log);
+                if let Ok(config) = reread {
+                    self.config = config;
+                }
+            }
+        }
+    }
+
+    /// Makes `me` the address of the first peer, and chooses the data directory. Fails if `me` is
+    /// the address of a seed, or if the settings are invalid.
+    fn adopt_address(&mut self, me: Addr) -> Result<(), ExitReason> {
+        let args = &self.options.args;
+
+        self.config.me = me;
+        args.check_address(&self.config.network, me).map_err(ExitReason::usage)?;
+        self.config.check().map_err(ExitReason::usage)?;
+
+        self.dir = args.common.state_dir("peer", self.listen.port());
+        self.startup.set_address(me, self.dir.is_some());
+        if let Some(dir) = &self.dir {
+            data_dir::warn_of_former(dir, "peer", self.listen, &self.startup.log);
+        }
+
+        self.may_move = own_address::may_change(&self.options.node.advertise, self.listen, me);
+        Ok(())
+    }
+
+    /// Loads a peer, and starts it at `port`. Without a data directory it begins with `belongings`.
+    async fn start_peer(
+        &mut self,
+        port: Port,
+        belongings: Belongings,
+    ) -> Result<node::Peer, ExitReason> {
         let launch = Launch {
-            keys: keys.take(),
-            dir: dir.as_deref().map(Directory::from),
+            keys: self.keys.take(),
+            dir: self.dir.as_deref().map(Directory::from),
             ..Launch::default()
         };
-        let prepared = launch.peer(port, config.clone(), belongings).await.map_err(not_started)?;
-        signals.rereads_keys(&prepared.port, &args.common, &startup.log);
-        if may_move {
-            startup.keep_port(&prepared.port)?;
+        let prepared =
+            launch.peer(port, self.config.clone(), belongings).await.map_err(not_started)?;
+
+        self.signals.reread_keys_for(&prepared.port, &self.options.args.common, &self.startup.log);
+        if self.may_move {
+            self.startup.keep_port(&prepared.port)?;
         }
-        let mut peer = prepared.run().map_err(not_started)?;
-        peer.handle().resume_timed_tags(timed_tags).await;
-        if let Some(config) = &args.config {
-            signals.rereads(config, &peer.handle());
+
+        prepared.run().map_err(not_started)
+    }
+
+    /// Connects a running peer to SIGHUP, to the HTTP API and to the reports for systemd. The first
+    /// call also starts the console, if there is one.
+    fn attach(
+        &mut self,
+        peer: &node::Peer,
+        console: &mut Option<Console>,
+    ) -> Result<(), ExitReason> {
+        if let Some(path) = &self.options.args.config {
+            self.signals.reread_config_for(path, &peer.handle());
         }
-        let routes =
-            startup.sinks.followed.clone().map(|log| http::peer_routes(peer.handle(), log));
-        startup.runs(peer.handle(), routes, service_status::of_peer);
-        if let Some(commands) = commands.take() {
-            let foreground = signals.foreground.clone();
-            console = Some(Console::start(commands, peer.handle(), startup.client(), foreground)?);
+
+        let event_log = self.startup.sinks.followed.clone();
+        let routes = event_log.map(|event_log| http::peer_routes(peer.handle(), event_log));
+        self.startup.attach_node(peer.handle(), routes, service_status::of_peer);
+
+        if let Some(commands) = self.commands.take() {
+            let foreground = self.signals.foreground.clone();
+            *console =
+                Some(Console::start(commands, peer.handle(), self.startup.client(), foreground)?);
         }
-        let quit = async {
-            match &mut console {
+        Ok(())
+    }
+
+    /// Waits until the peer has to stop or to move, or has ended. Meanwhile it serves the signals
+    /// that reread files or reopen the log.
+    async fn wait_while_running(
+        &mut self,
+        peer: &mut node::Peer,
+        console: &mut Option<Console>,
+    ) -> Outcome {
+        let console_ended = async {
+            match console {
                 Some(console) => console.ended().await,
                 None => std::future::pending().await,
             }
         };
-        let mut has_quit = false;
-        let moved = tokio::select! {
-            () = signals.stop_requested(&log, &startup.log) => None,
-            () = quit => { has_quit = true; None }
-            ended = peer.ended() => return ended.map_err(ExitReason::running),
-            to = own_address::changed(advertise, listen, &contacts, me), if may_move => Some(to),
-        };
-        let Some(to) = moved else {
-            let (api, voice) = startup.stops();
-            if has_quit || signals.was_interrupted {
-                let advice = "this is a leave; kill -9 shows a death";
-                voice.note(
-                    Severity::Info,
-                    "stopped by the user",
-                    vec![("advice", advice.to_owned())],
-                );
+
+        let advertise = &self.options.node.advertise;
+        let contacts = contacts(self.options, &self.config);
+        let address_changed =
+            own_address::changed(advertise, self.listen, &contacts, self.config.me);
+
+        tokio::select! {
+            () = self.signals.stop_requested(&self.log, &self.startup.log) => {
+                Outcome::StopRequested { by_user: self.signals.was_interrupted }
             }
-            let handle = peer.handle();
-            let left = api.before(peer.leave_checked());
-            return signals.stopped(&log, &voice, left, handle.leave_now()).await;
-        };
-        let is_deprecated = own_address::is_on_interface(me.ip());
-        let reason = if is_deprecated {
-            "the address of the peer is deprecated"
-        } else {
-            "this machine has lost the address of the peer"
-        };
-        port = startup.moves(to, reason)?;
-        timed_tags = peer.handle().timed_tags().await.unwrap_or_default();
-        belongings = end_for_move(peer, me, is_deprecated, dir.is_some()).await?;
-        config = options.resolve().unwrap_or(config);
-        config.me = to;
-        startup.known_as(to, dir.is_some());
+            () = console_ended => Outcome::StopRequested { by_user: true },
+            result = peer.ended() => Outcome::Ended(result),
+            new_address = address_changed, if self.may_move => Outcome::AddressChanged(new_address),
+        }
+    }
+
+    /// Prepares the settings of the peer that starts after a move. It reads CONFIG again, and keeps
+    /// the old settings if that fails.
+    fn configure_for(&mut self, new_address: Addr) {
+        if let Ok(config) = self.options.resolve() {
+            self.config = config;
+        }
+        self.config.me = new_address;
+        self.startup.set_address(new_address, self.dir.is_some());
     }
 }
 
-/// Ends a peer that gives up the address `me`. Returns its state, unless its data directory keeps that.
+/// The nodes through which this peer joins: those of `--peers`, or else the seeds.
+fn contacts(options: &PeerOptions, config: &PeerConfig) -> Vec<Addr> {
+    options.args.peers.clone().unwrap_or(config.network.seeds().to_vec())
+}
+
+/// Stops the HTTP API, and lets the peer hand its data over and leave the network. A second signal
+/// ends the hand-over at once.
+async fn leave(
+    peer: node::Peer,
+    by_user: bool,
+    startup: Startup,
+    signals: &mut Signals,
+    log: &LogHandle,
+) -> Result<(), ExitReason> {
+    let (api, node_log) = startup.begin_stop();
+
+    // A student who stops a peer by hand would otherwise wait in vain for a report of its death.
+    if by_user {
+        let advice = "this is a leave; kill -9 shows a death";
+        node_log.note(Severity::Info, "stopped by the user", vec![("advice", advice.to_owned())]);
+    }
+
+    let handle = peer.handle();
+    let left = api.stop_before(peer.leave_checked());
+    signals.wait_for_stop(log, &node_log, left, handle.leave_now()).await
+}
+
+/// The reason that the log gives for a move.
+fn reason_for_move(is_deprecated: bool) -> &'static str {
+    if is_deprecated {
+        "the address of the peer is deprecated"
+    } else {
+        "this machine has lost the address of the peer"
+    }
+}
+
+/// Ends a peer that gives up the address `me`. Returns its state for the next peer. That state is
+/// empty if a data directory keeps it.
 async fn end_for_move(
     peer: node::Peer,
     me: Addr,
     is_deprecated: bool,
     has_dir: bool,
 ) -> Result<Belongings, ExitReason> {
+    // The tags and links are read now, because they end with a leave. The store is read at the
+    // peer's end, so that it has each confirmed write.
     let read = peer.look(move |machine| (!has_dir).then(|| Belongings::of(machine, me)));
-    let before = read.await.ok().flatten();
-    let taken = peer.look_at_end(|machine| Some(before?.with_store_of(machine))).await;
-    // A deprecated address usually still works. Its neighbours would take closed links for a death.
+    let without_store = read.await.ok().flatten();
+    let with_store = peer.look_at_end(|machine| Some(without_store?.with_store_of(machine))).await;
+
+    // A deprecated address usually still works, so the peer leaves. Its neighbours would take
+    // closed links for a death.
     let ended = if is_deprecated { peer.leave_to_move().await } else { peer.halt().await };
     ended.map_err(ExitReason::running)?;
-    Ok(taken.await.ok().flatten().unwrap_or_default())
+
+    Ok(with_store.await.ok().flatten().unwrap_or_default())
 }
 
+/// Converts an error of the peer's start. The tags of the arguments were checked before, so an
+/// error about tags involves those that the data directory keeps.
 fn not_started(error: StartError) -> ExitReason {
     const ADVICE: &str = "start without the new --tag, and use `tag unset`";
     match error {
@@ -165,14 +358,15 @@ async fn bind_peer(
     config: &PeerConfig,
     needs_ipv6: bool,
 ) -> Result<TcpListener, ExitReason> {
-    let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
+    // The ports of seeds stay bound meanwhile, so that the next attempt gets another port.
+    let mut seed_ports = Vec::new();
     loop {
         let listener = bind(common.listen(), needs_ipv6).await?;
         let me = advertise.address(listener.local_addr()?);
-        let is_chosen = common.port != 0 || advertise.port.is_some();
-        if is_chosen || !may_list(&config.network, me) {
+        let is_port_given = common.port != 0 || advertise.port.is_some();
+        if is_port_given || !may_list(&config.network, me) {
             return Ok(listener);
         }
-        of_seeds.push(listener);
+        seed_ports.push(listener);
     }
 }

@@ -1,6 +1,10 @@
-//! The seed of the program `seed`, from its port to its stop. It starts anew if DNS corrects its name.
+//! The seed of the program `seed`, from the binding of its port to its stop.
+//!
+//! A seed is known by its *entry* in the seed list: its IP address, or a host name. If a stale DNS
+//! answer has given it the wrong name, it ends, and a new seed starts in the same process.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use super::exit_reason::ExitReason;
 use super::signals::{self, SignalRequest, Signals};
@@ -10,15 +14,286 @@ use crate::config::{SeedOptions, read_seeds};
 use crate::http::{self, Gate};
 use crate::logging::LogHandle;
 use crate::net::secure::NetworkKeys;
-use crate::node::StartError;
 use crate::node::host::own_entry::{self, ListedTwice, Memory};
+use crate::node::{Port, Seed, SeedHandle, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::message::Role;
 use crate::setup::Launch;
 use crate::storage::{Directory, OpenStore};
 
+/// Runs the seed until a signal stops it, until it is removed from the seed list, or until it
+/// fails.
+///
+/// The arguments have been checked, and the log and the signal handlers are installed. `memory` has
+/// the name and the last seed list from the data directory.
+pub(super) async fn run(
+    options: &SeedOptions,
+    config: SeedConfig,
+    memory: &Memory,
+    keys: Option<NetworkKeys>,
+    gate: Gate,
+    signals: Signals,
+    log: LogHandle,
+) -> Result<(), ExitReason> {
+    let (mut process, mut port) =
+        SeedProcess::open_ports(options, config, keys, gate, signals, log).await?;
+
+    let Some(found) = process.wait_for_entry(memory, &port).await? else { return Ok(()) };
+    process.adopt_entry(found)?;
+
+    // Each round runs one seed. A further round follows only if DNS corrects the seed's name.
+    loop {
+        let mut seed = process.start_seed(port).await?;
+        let handle = seed.handle();
+        process.attach(&seed);
+
+        let new_name = match process.wait_while_running(&mut seed, &handle).await {
+            Outcome::StopRequested => {
+                let (api, node_log) = process.startup.begin_stop();
+                let stop = api.stop_before(seed.end());
+                return process
+                    .signals
+                    .wait_for_stop(&process.log, &node_log, stop, async {})
+                    .await;
+            }
+            Outcome::Ended(result) => {
+                // A seed that was removed from the list has logged that. Only the API is left.
+                let (api, _node_log) = process.startup.begin_stop();
+                api.stop_before(async {}).await;
+                return result.map_err(ExitReason::running);
+            }
+            Outcome::NameCorrected(new_name) => new_name,
+        };
+
+        port =
+            process.startup.begin_move(new_name, "DNS has corrected the name of this address")?;
+        seed.halt().await.map_err(ExitReason::running)?;
+        process.configure_for(new_name);
+    }
+}
+
+/// The parts of the program that outlast a seed that starts again under another name.
+struct SeedProcess<'a> {
+    startup: Startup,
+    log: LogHandle,
+    signals: Signals,
+    /// The network keys, until the first seed takes them. The port keeps them for later seeds.
+    keys: Option<NetworkKeys>,
+    /// Whether links are encrypted. False before the entry is known.
+    has_key: bool,
+    config: SeedConfig,
+    options: &'a SeedOptions,
+    /// The address to which the port is bound. It may be `0.0.0.0`.
+    listen: SocketAddr,
+    /// The seed's data directory. None with `--ephemeral`, and before the entry is known.
+    dir: Option<PathBuf>,
+    /// As [`FoundEntry::looked_up`].
+    looked_up: Option<Addr>,
+}
+
+/// This seed's entry in the seed list.
+struct FoundEntry {
+    /// An IP address or a host name, with the port.
+    entry: Addr,
+    /// The seed's IP address, if only DNS connects it with the name in `entry`. DNS may still
+    /// correct such a name. None if the entry is an IP address, or a name that the disk has.
+    looked_up: Option<Addr>,
+}
+
+/// The event that ends the ordinary work of a seed.
+enum Outcome {
+    StopRequested,
+    /// The seed has ended by itself.
+    Ended(Result<(), String>),
+    /// DNS now leads this other listed name to the seed's address.
+    NameCorrected(Addr),
+}
+
+impl<'a> SeedProcess<'a> {
+    /// Binds the seed's port, and begins to serve HTTP. Also returns the port for the first seed.
+    async fn open_ports(
+        options: &'a SeedOptions,
+        config: SeedConfig,
+        keys: Option<NetworkKeys>,
+        gate: Gate,
+        signals: Signals,
+        log: LogHandle,
+    ) -> Result<(Self, Port), ExitReason> {
+        let common = &options.args.common;
+        let seeds = config.network.seeds();
+
+        let needs_ipv6 = own_address::needs_ipv6(&options.node.advertise, seeds);
+        let listener = bind(common.listen(), needs_ipv6).await?;
+        let listen = listener.local_addr()?;
+
+        let starting =
+            Starting { role: Role::Seed, me: config.me, seeds: seeds.len(), has_console: false };
+        let (startup, port) = Startup::begin(common, listener, starting, gate, &log).await?;
+
+        let process = Self {
+            startup,
+            log,
+            signals,
+            keys,
+            has_key: false,
+            config,
+            options,
+            listen,
+            dir: None,
+            looked_up: None,
+        };
+        Ok((process, port))
+    }
+
+    /// Waits until this seed's entry in the seed list is known, which may need DNS or a route.
+    /// Returns `None` if a signal stops the process first.
+    async fn wait_for_entry(
+        &mut self,
+        memory: &Memory,
+        port: &Port,
+    ) -> Result<Option<FoundEntry>, ExitReason> {
+        let node_log = &self.startup.log;
+        loop {
+            let search =
+                find_entry(self.options, &self.config, memory, self.listen, port, &self.startup);
+            let request = tokio::select! {
+                request = self.signals.next_request(&self.log, node_log) => request,
+                found = search => return found.map(Some),
+            };
+            if request == SignalRequest::Stop {
+                return Ok(None);
+            }
+
+            // SIGHUP rereads the key file and CONFIG, and the search begins again with the new
+            // seeds. A faulty file changes nothing.
+            signals::replace_keys(&self.options.args.common, &mut self.keys, node_log);
+            let reread = self.options.resolve();
+            signals::log_config(reread.as_ref().map(|config| config.network.seeds()), node_log);
+            if let Ok(config) = reread {
+                self.config = config;
+            }
+        }
+    }
+
+    /// Gives the first seed its entry, and chooses the data directory. Fails if
+    /// `--force-new-network` finds no seed list there.
+    fn adopt_entry(&mut self, found: FoundEntry) -> Result<(), ExitReason> {
+        let common = &self.options.args.common;
+
+        self.config.me = found.entry;
+        self.looked_up = found.looked_up;
+        self.has_key = self.keys.is_some();
+
+        self.dir = common.state_dir("seed", common.port);
+        self.startup.set_address(found.entry, self.dir.is_some());
+        if let Some(dir) = &self.dir {
+            data_dir::warn_of_former(dir, "seed", common.listen(), &self.startup.log);
+        }
+
+        if self.config.forces_new_network {
+            check_was_seed(self.dir.as_deref())?;
+        }
+        Ok(())
+    }
+
+    /// Loads a seed, and starts it at `port`.
+    async fn start_seed(&mut self, port: Port) -> Result<Seed, ExitReason> {
+        let is_new_name = self.looked_up.is_some();
+        let launch = Launch {
+            keys: self.keys.take(),
+            dir: self.dir.as_deref().map(Directory::from),
+            ..Launch::default()
+        };
+        let prepared =
+            launch.seed(port, self.config.clone(), is_new_name).await.map_err(not_started)?;
+
+        self.signals.reread_keys_for(&prepared.port, &self.options.args.common, &self.startup.log);
+
+        // DNS may still correct a new name, and the next seed then needs the port.
+        if is_new_name {
+            self.startup.keep_port(&prepared.port)?;
+        }
+
+        prepared.run().map_err(not_started)
+    }
+
+    /// Connects a running seed to SIGHUP, to the HTTP API and to the reports for systemd.
+    fn attach(&mut self, seed: &Seed) {
+        self.signals.reread_config_for(&self.options.args.config, &seed.handle());
+
+        let event_log = self.startup.sinks.followed.clone();
+        let routes = event_log.map(|event_log| http::seed_routes(seed.handle(), event_log));
+        self.startup.attach_node(seed.handle(), routes, service_status::of_seed);
+    }
+
+    /// Waits until the seed has to stop or to take another name, or has ended. Meanwhile it serves
+    /// the signals that reread files or reopen the log.
+    async fn wait_while_running(&mut self, seed: &mut Seed, handle: &SeedHandle) -> Outcome {
+        // With a key, the other seeds have pinned this seed's identity to the name under which it
+        // has a quorum. So that name has to stay.
+        let may_change =
+            async || !self.has_key || handle.status().await.is_ok_and(|status| !status.has_quorum);
+        let corrected = async {
+            let Some(me) = self.looked_up else { return std::future::pending().await };
+            own_entry::corrected_name((me, self.config.me), &self.config.network, may_change).await
+        };
+
+        tokio::select! {
+            () = self.signals.stop_requested(&self.log, &self.startup.log) => Outcome::StopRequested,
+            result = seed.ended() => Outcome::Ended(result),
+            new_name = corrected => Outcome::NameCorrected(new_name),
+        }
+    }
+
+    /// Prepares the settings of the seed that starts under a corrected name. It reads CONFIG again,
+    /// and keeps the old settings if that fails.
+    fn configure_for(&mut self, new_name: Addr) {
+        if let Ok(config) = self.options.resolve() {
+            self.config = config;
+        }
+        self.config.me = new_name;
+        self.startup.set_address(new_name, self.dir.is_some());
+    }
+}
+
+/// Finds this seed's entry in the seed list. Waits while the seed has no address to advertise, or
+/// no listed name leads to that address.
+async fn find_entry(
+    options: &SeedOptions,
+    config: &SeedConfig,
+    memory: &Memory,
+    listen: SocketAddr,
+    port: &Port,
+    startup: &Startup,
+) -> Result<FoundEntry, ExitReason> {
+    let advertise = &options.node.advertise;
+    let network = &config.network;
+
+    // The name on the disk comes first, because a stale DNS answer could give this seed the name of
+    // another one.
+    if let Some(name) = memory.name_in(network, advertise.address(listen)) {
+        return Ok(FoundEntry { entry: name, looked_up: None });
+    }
+
+    let me = own_address::find(advertise, listen, network.seeds(), startup).await?;
+    check_listed(options, config, memory, me)?;
+
+    // If CONFIG has no entry for this seed, its entry in the last list on its disk serves.
+    let former = if config.forces_new_network { None } else { memory.former_entry(me) };
+    let transport = &port.platform.transport;
+    let show_wait = |why: &str| startup.show_wait(why);
+    let listed =
+        own_entry::find_myself(transport, me, network, former, &startup.log, show_wait).await;
+    let entry = listed.map_err(|error| ExitReason::usage(in_file(&error, &options.args.config)))?;
+
+    let is_new_name = entry != me && Some(entry) != former;
+    Ok(FoundEntry { entry, looked_up: is_new_name.then_some(me) })
+}
+
 /// Refuses an address that neither CONFIG nor the seed's last list has.
+///
+/// The last list counts because the other seeds need this seed to agree on a list without it.
 pub(super) fn check_listed(
     options: &SeedOptions,
     config: &SeedConfig,
@@ -26,126 +301,23 @@ pub(super) fn check_listed(
     me: Addr,
 ) -> Result<(), ExitReason> {
     let was_listed = !config.forces_new_network && memory.former_entry(me).is_some();
-    let checked = options.args.check_address(&config.network, me);
-    checked.or_else(|error| was_listed.then_some(()).ok_or(error)).map_err(ExitReason::usage)
+    if was_listed {
+        return Ok(());
+    }
+    options.args.check_address(&config.network, me).map_err(ExitReason::usage)
 }
 
 /// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
 fn in_file(error: &ListedTwice, path: &Path) -> String {
-    let lines = read_seeds(path).unwrap_or_default().into_iter();
-    match lines.rev().find(|seed| [error.0, error.1].contains(&seed.address)) {
+    let ListedTwice(one, other) = *error;
+    let seeds = read_seeds(path).unwrap_or_default();
+    match seeds.iter().rev().find(|seed| [one, other].contains(&seed.address)) {
         Some(seed) => format!("{}:{}: {error}", path.display(), seed.line),
         None => format!("{}: {error}", path.display()),
     }
 }
 
-pub(super) async fn run(
-    options: &SeedOptions,
-    mut config: SeedConfig,
-    memory: &Memory,
-    mut keys: Option<NetworkKeys>,
-    gate: Gate,
-    mut signals: Signals,
-    log: LogHandle,
-) -> Result<(), ExitReason> {
-    let (args, advertise) = (&options.args, &options.node.advertise);
-    let listener =
-        bind(args.common.listen(), own_address::needs_ipv6(advertise, config.network.seeds()))
-            .await?;
-    let (listen, seeds) = (listener.local_addr()?, config.network.seeds().len());
-    let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
-    let (mut startup, mut port) =
-        Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    // The second address is the one that DNS has given the name, unless the disk has it.
-    let (entry, looked_up) = loop {
-        let find = async {
-            if let Some(name) = memory.name_in(&config.network, advertise.address(listen)) {
-                return Ok((name, None));
-            }
-            let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
-            check_listed(options, &config, memory, me)?;
-            let former = if config.forces_new_network { None } else { memory.former_entry(me) };
-            let (transport, show_wait) = (&port.platform.transport, |why: &str| startup.waits(why));
-            let listed = own_entry::find_myself(
-                transport,
-                me,
-                &config.network,
-                former,
-                &startup.log,
-                show_wait,
-            )
-            .await;
-            let entry = listed.map_err(|why| ExitReason::usage(in_file(&why, &args.config)))?;
-            let is_new_name = entry != me && Some(entry) != former;
-            Ok::<_, ExitReason>((entry, is_new_name.then_some(me)))
-        };
-        tokio::select! {
-            asked = signals.asked(&log, &startup.log) => match asked {
-                SignalRequest::Stop => return Ok(()),
-                SignalRequest::Reread => {
-                    signals::replace_keys(&args.common, &mut keys, &startup.log);
-                    let read = options.resolve();
-                    signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
-                    config = read.unwrap_or(config);
-                }
-            },
-            found = find => break found?,
-        }
-    };
-    config.me = entry;
-    let (dir, has_key) = (args.common.state_dir("seed", args.common.port), keys.is_some());
-    startup.known_as(config.me, dir.is_some());
-    if let Some(dir) = &dir {
-        data_dir::warn_of_former(dir, "seed", args.common.listen(), &startup.log);
-    }
-    if config.forces_new_network {
-        check_was_seed(dir.as_deref())?;
-    }
-    loop {
-        let launch = Launch {
-            keys: keys.take(),
-            dir: dir.as_deref().map(Directory::from),
-            ..Launch::default()
-        };
-        let prepared =
-            launch.seed(port, config.clone(), looked_up.is_some()).await.map_err(not_started)?;
-        signals.rereads_keys(&prepared.port, &args.common, &startup.log);
-        if looked_up.is_some() {
-            startup.keep_port(&prepared.port)?;
-        }
-        let mut seed = prepared.run().map_err(not_started)?;
-        let handle = seed.handle();
-        signals.rereads(&args.config, &handle);
-        let routes =
-            startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
-        startup.runs(seed.handle(), routes, service_status::of_seed);
-        // With a key, the other seeds have pinned this one under the name with which it has a quorum.
-        let may_change =
-            async || !has_key || handle.status().await.is_ok_and(|status| !status.has_quorum);
-        let corrected = async {
-            let Some(me) = looked_up else { return std::future::pending().await };
-            own_entry::corrected_name((me, config.me), &config.network, may_change).await
-        };
-        let name = tokio::select! {
-            () = signals.stop_requested(&log, &startup.log) => {
-                let (api, voice) = startup.stops();
-                return signals.stopped(&log, &voice, api.before(seed.end()), async {}).await;
-            }
-            ended = seed.ended() => {
-                // The seed has been removed from the list and has logged that.
-                startup.stops().0.before(async {}).await;
-                return ended.map_err(ExitReason::running);
-            }
-            name = corrected => name,
-        };
-        port = startup.moves(name, "DNS has corrected the name of this address")?;
-        seed.halt().await.map_err(ExitReason::running)?;
-        config = options.resolve().unwrap_or(config);
-        config.me = name;
-        startup.known_as(name, dir.is_some());
-    }
-}
-
+/// Converts an error of the seed's start. Invalid settings are a mistake of the user (exit code 2).
 fn not_started(error: StartError) -> ExitReason {
     match error {
         StartError::Config(error) => ExitReason::usage(error),

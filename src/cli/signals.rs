@@ -22,8 +22,8 @@ use crate::task;
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
-/// Time in which a node may log what a second signal leaves undone.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+/// Time in which a node may log the work that a second signal leaves undone.
+const LAST_LOG_TIME: Duration = Duration::from_millis(100);
 
 /// The request that a signal makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) enum SignalRequest {
 }
 
 /// Reloads the key file and logs the outcome. Returns `None` if the file is unusable.
-fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
+fn reread_keys(file: &Path, node_log: &NodeLog) -> Option<NetworkKeys> {
     let read = read_keys(file);
     match &read {
         Ok(keys) => {
@@ -42,38 +42,48 @@ fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
                 ("keys", keys.count().to_string()),
                 ("fingerprints", keys.fingerprints().join(",")),
             ];
-            voice.note(Severity::Info, "keys reread", fields);
+            node_log.note(Severity::Info, "keys reread", fields);
         }
-        Err(error) => not_reread("keys not reread", error, voice),
+        Err(error) => not_reread("keys not reread", error, node_log),
     }
     read.ok()
 }
 
-/// Reloads the key file of a node that has not started yet. An invalid file leaves the old keys in place.
-pub(super) fn replace_keys(common: &Common, keys: &mut Option<NetworkKeys>, voice: &NodeLog) {
+/// Reloads the key file of a node that has not started yet. An invalid file leaves the old keys in
+/// place.
+pub(super) fn replace_keys(common: &Common, keys: &mut Option<NetworkKeys>, node_log: &NodeLog) {
     if let Some(file) = &common.key_file
-        && let Some(read) = reread_keys(file, voice)
+        && let Some(read) = reread_keys(file, node_log)
     {
         *keys = Some(read);
     }
 }
 
 /// Logs the outcome of reloading CONFIG: the listed seeds, or the error.
-pub(super) fn log_config(read: Result<&[Addr], &impl Display>, voice: &NodeLog) {
+pub(super) fn log_config(read: Result<&[Addr], &impl Display>, node_log: &NodeLog) {
     match read {
         Ok(seeds) => {
-            voice.note(Severity::Info, "CONFIG reread", vec![("seeds", Addr::join(seeds))]);
+            node_log.note(Severity::Info, "CONFIG reread", vec![("seeds", Addr::join(seeds))]);
         }
-        Err(error) => not_reread("CONFIG not reread", error, voice),
+        Err(error) => not_reread("CONFIG not reread", error, node_log),
     }
 }
 
-fn not_reread(event: &'static str, error: &impl Display, voice: &NodeLog) {
-    voice.note(Severity::Warn, event, vec![("reason", error.to_string())]);
+fn not_reread(event: &'static str, error: &impl Display, node_log: &NodeLog) {
+    node_log.note(Severity::Warn, event, vec![("reason", error.to_string())]);
 }
 
-/// Passes a reread CONFIG to the node.
-type Configure = Box<dyn Fn(AboutSeeds) + Send>;
+/// The key file, and the node's `Security`, which receives the keys at each SIGHUP.
+struct KeyReload {
+    file: PathBuf,
+    security: Security,
+}
+
+/// CONFIG, and the function that passes its seeds to the node at each SIGHUP.
+struct ConfigReload {
+    file: PathBuf,
+    pass_to_node: Box<dyn Fn(AboutSeeds) + Send>,
+}
 
 /// The signal handlers.
 pub(super) struct Signals {
@@ -87,10 +97,8 @@ pub(super) struct Signals {
     pub foreground: Foreground,
     /// Whether the last request to stop was SIGINT, as from Ctrl-C.
     pub was_interrupted: bool,
-    /// Path of the key file, and the node's `Security`, which receives the reloaded keys.
-    keys: Option<(PathBuf, Security)>,
-    /// CONFIG, and the function that passes it to the node.
-    config: Option<(PathBuf, Configure)>,
+    keys: Option<KeyReload>,
+    config: Option<ConfigReload>,
 }
 
 impl Signals {
@@ -109,100 +117,127 @@ impl Signals {
         })
     }
 
-    /// Logs the identity of a port with keys, and reloads those at each SIGHUP.
-    pub fn rereads_keys(&mut self, port: &Port, common: &Common, voice: &NodeLog) {
-        let (Some(security), Some(file), None) = (&port.security, &common.key_file, &self.keys)
-        else {
+    /// Logs the identity of a port with keys, and lets each SIGHUP reload those keys.
+    pub fn reread_keys_for(&mut self, port: &Port, common: &Common, node_log: &NodeLog) {
+        let Some(security) = &port.security else { return };
+        let Some(file) = &common.key_file else { return };
+
+        // A node that starts again in this process keeps the `Security` of the first node.
+        if self.keys.is_some() {
             return;
-        };
+        }
+
         let identity = security.identity().to_string();
         let fields =
             vec![("identity", identity), ("fingerprints", security.fingerprints().join(","))];
-        voice.note(Severity::Info, "links encrypted", fields);
-        self.keys = Some((file.clone(), security.clone()));
+        node_log.note(Severity::Info, "links encrypted", fields);
+
+        self.keys = Some(KeyReload { file: file.clone(), security: security.clone() });
     }
 
-    /// Passes CONFIG to a node at each SIGHUP.
-    pub fn rereads<M: node::Hosted>(&mut self, config: &Path, node: &node::Handle<M>) {
+    /// Lets each SIGHUP pass the seeds in the file `config` to this node.
+    pub fn reread_config_for<M: node::Hosted>(&mut self, config: &Path, node: &node::Handle<M>) {
         let node = node.clone();
-        let tell = move |read| {
+        let pass_to_node = Box::new(move |seeds| {
             let node = node.clone();
-            task::spawn(async move { node.tell_of_seeds(read).await });
-        };
-        self.config = Some((config.to_owned(), Box::new(tell)));
+            task::spawn(async move { node.tell_of_seeds(seeds).await });
+        });
+        self.config = Some(ConfigReload { file: config.to_owned(), pass_to_node });
     }
 
     /// Waits for SIGINT, SIGTERM or the hangup of the terminal. Meanwhile reopens the log at each
     /// SIGUSR1, and rereads the key file and CONFIG at each SIGHUP.
-    pub async fn stop_requested(&mut self, log: &LogHandle, voice: &NodeLog) {
-        while self.asked(log, voice).await == SignalRequest::Reread {
-            if let Some((file, security)) = &self.keys
-                && let Some(keys) = reread_keys(file, voice)
-            {
-                security.replace_keys(keys);
-            }
-            if let Some((file, tell)) = &self.config {
-                let (written, read) = (written(file), read_listed(file));
-                let seeds = read.as_ref().map(|listed| ConfiguredSeeds::of(listed, written).seeds);
-                log_config(seeds.as_deref().map_err(|error| *error), voice);
-                // A faulty CONFIG changes nothing.
-                if let Ok(listed) = read {
-                    tell(AboutSeeds::listing(&listed, written));
-                }
+    pub async fn stop_requested(&mut self, log: &LogHandle, node_log: &NodeLog) {
+        while self.next_request(log, node_log).await == SignalRequest::Reread {
+            self.reread_files(node_log);
+        }
+    }
+
+    /// Passes the key file and CONFIG to the running node again. A faulty file is logged, and
+    /// changes nothing.
+    fn reread_files(&self, node_log: &NodeLog) {
+        if let Some(KeyReload { file, security }) = &self.keys
+            && let Some(keys) = reread_keys(file, node_log)
+        {
+            security.replace_keys(keys);
+        }
+
+        if let Some(ConfigReload { file, pass_to_node }) = &self.config {
+            let written = written(file);
+            let read = read_listed(file);
+
+            let seeds = read.as_ref().map(|listed| ConfiguredSeeds::of(listed, written).seeds);
+            log_config(seeds.as_deref().map_err(|error| *error), node_log);
+
+            if let Ok(listed) = read {
+                pass_to_node(AboutSeeds::listing(&listed, written));
             }
         }
     }
 
-    /// Waits for SIGINT, SIGTERM, SIGHUP or the hangup of the terminal. Meanwhile reopens the log at
-    /// each SIGUSR1. No signal is lost if the future is dropped.
-    pub async fn asked(&mut self, log: &LogHandle, voice: &NodeLog) -> SignalRequest {
+    /// Waits for SIGINT, SIGTERM, SIGHUP or the hangup of the terminal, and returns the request
+    /// that it makes. Meanwhile reopens the log at each SIGUSR1, for logrotate. No signal is lost
+    /// if the future is dropped.
+    pub async fn next_request(&mut self, log: &LogHandle, node_log: &NodeLog) -> SignalRequest {
         loop {
             tokio::select! {
-                _ = self.interrupt.recv() => if !self.foreground.end() {
-                    self.was_interrupted = true;
-                    return SignalRequest::Stop;
-                },
+                _ = self.interrupt.recv() => {
+                    // Ctrl-C ends a running console command first, and the node goes on.
+                    let has_ended_command = self.foreground.end();
+                    if !has_ended_command {
+                        self.was_interrupted = true;
+                        return SignalRequest::Stop;
+                    }
+                }
                 _ = self.terminate.recv() => return SignalRequest::Stop,
                 _ = self.reread.recv() => {
-                    if !self.terminal.sighup_received() {
+                    // A terminal that closes sends SIGHUP too. The next branch handles that.
+                    let has_hung_up = self.terminal.sighup_received();
+                    if !has_hung_up {
                         return SignalRequest::Reread;
                     }
                 }
                 () = self.terminal.hung_up() => {
-                    voice.note(Severity::Info, "terminal closed", Vec::new());
+                    node_log.note(Severity::Info, "terminal closed", Vec::new());
                     return SignalRequest::Stop;
                 }
-                _ = self.reopen.recv() => match log.reopen() {
-                    Ok(()) => {}
-                    Err(error) => {
+                _ = self.reopen.recv() => {
+                    if let Err(error) = log.reopen() {
                         let keys = vec![("reason", error.to_string())];
-                        voice.note(Severity::Warn, "log not reopened", keys);
+                        node_log.note(Severity::Warn, "log not reopened", keys);
                     }
-                },
+                }
             }
         }
     }
 
-    /// Waits for the node to stop. A second signal aborts the wait, unless it arrives within
-    /// `SAME_SIGNAL` of the first. `last_words` runs before that, for a moment.
-    pub async fn stopped(
+    /// Awaits `stop`, which stops the node cleanly after a first request to stop.
+    ///
+    /// A second signal aborts the wait, unless it arrives within `SAME_SIGNAL` of the first. Then
+    /// `log_undone_work` runs for a moment, and the result is an error.
+    pub async fn wait_for_stop(
         &mut self,
         log: &LogHandle,
-        voice: &NodeLog,
+        node_log: &NodeLog,
         stop: impl Future<Output = Result<(), String>>,
-        last_words: impl Future<Output = ()>,
+        log_undone_work: impl Future<Output = ()>,
     ) -> Result<(), ExitReason> {
+        // systemd shows the service as stopping from now on.
         notify(&["STOPPING=1"]);
+
         // A terminal that closes now is no second request to stop.
         self.terminal = Terminal::default();
-        let told = tokio::time::Instant::now();
+
+        let first_request = tokio::time::Instant::now();
         tokio::pin!(stop);
         loop {
             tokio::select! {
                 ended = &mut stop => return ended.map_err(ExitReason::running),
-                () = self.stop_requested(log, voice) => {
-                    if told.elapsed() >= SAME_SIGNAL {
-                        let _ = tokio::time::timeout(LAST_WORDS, last_words).await;
+                () = self.stop_requested(log, node_log) => {
+                    // `timeout` and terminals signal both a process and its group.
+                    let is_duplicate = first_request.elapsed() < SAME_SIGNAL;
+                    if !is_duplicate {
+                        let _ = tokio::time::timeout(LAST_LOG_TIME, log_undone_work).await;
                         return Err(ExitReason::SecondSignal);
                     }
                 }

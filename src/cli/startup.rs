@@ -1,8 +1,8 @@
 //! The ports of a process, from their binding until its node runs.
 //!
 //! A node may wait for its name, or load a large store. Meanwhile the process answers `/health` and
-//! pings the watchdog, so that no supervisor kills it. The same holds while a node starts again under
-//! another address.
+//! pings the watchdog, so that no supervisor kills it. The same holds while a node starts again
+//! under another address.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,8 +26,9 @@ use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::task::{self, Task, Tasks};
 
-/// Number of threads that serve HTTP clients. A read costs them five times what it costs the node, so one would limit
-/// the reads. More would only wait for the one that runs the machine.
+/// Number of threads that serve HTTP clients. A read costs these threads five times what it costs
+/// the node, so a single thread would limit the reads. More threads would only wait for the thread
+/// that runs the machine.
 const BULK_THREADS: usize = 2;
 
 /// The facts about a node that follow from its arguments.
@@ -43,70 +44,85 @@ pub(super) struct Starting {
 pub(super) struct Startup {
     /// The node's log, for events outside the state machine, such as signals.
     pub log: NodeLog,
-    /// Where that log goes.
+    /// The destinations of that log.
     pub sinks: Log,
-    who: (Role, Addr),
+    role: Role,
+    /// The address under which the node logs.
+    me: Addr,
     /// The address of the HTTP API.
     http: Option<SocketAddr>,
+    /// Selects the routes that answer HTTP: those of a process that waits, or those of its node.
     stages: Stages,
     api: Api,
     /// The status for systemd.
     status: watch::Sender<String>,
-    /// Tasks that the node replaces. They end when this is dropped.
+    /// Tasks that do the node's work while no node runs. They end when this is dropped.
     tasks: Tasks<()>,
     /// Keeps the port bound for the next node.
     spare: Option<Port>,
 }
 
 impl Startup {
-    /// Binds the HTTP port, and begins to serve it. Also returns the port for the node.
+    /// Binds the HTTP port, and begins to serve it and to report to systemd, although no node runs
+    /// yet. `listener` is the port for links, which is returned for the node.
     pub async fn begin(
         common: &Common,
         listener: TcpListener,
-        Starting { role, me, seeds, has_console }: Starting,
+        starting: Starting,
         gate: Gate,
-        handle: &LogHandle,
+        log_handle: &LogHandle,
     ) -> Result<(Self, Port), ExitReason> {
+        let Starting { role, me, seeds, has_console } = starting;
+
+        // Only the console and HTTP clients can follow the log's events.
         let is_followed = has_console || common.http.is_some();
         let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
         let sinks = Log {
             followed,
-            sink: Arc::new(handle.clone()),
+            sink: Arc::new(log_handle.clone()),
             is_of_program: true,
             names_origins: Severity::Info <= common.log_level.into(),
             ..Log::default()
         };
+
         let mut tasks = Tasks::new();
-        let (mut port, source) = match common.http {
-            None => (Port::from(listener), None),
+        let (mut port, http, source) = match common.http {
+            None => (Port::from(listener), None, None),
             Some(at) if common.shares_port() => {
+                // Until the node runs, a task passes the HTTP connections of the shared port on.
                 let (port, streams) = Port::shared(listener);
                 tasks.spawn(port.pass_on_others()?);
-                (port, Some((at, Source::Shared(streams))))
+                (port, Some(at), Some(Source::Shared(streams)))
             }
             Some(at) => {
+                // If the links use IPv6, the HTTP port accepts it too.
                 let has_both_families = common.ip.is_ipv4() && listener.local_addr()?.is_ipv6();
-                let http =
-                    bind(at, has_both_families || common.advertise.is_some_and(|ip| ip.is_ipv6()))
-                        .await?;
-                (Port::from(listener), Some((http.local_addr()?, Source::Own(http))))
+                let advertises_ipv6 = common.advertise.is_some_and(|ip| ip.is_ipv6());
+                let http = bind(at, has_both_families || advertises_ipv6).await?;
+                (Port::from(listener), Some(http.local_addr()?), Some(Source::Own(http)))
             }
         };
         port.log = sinks.clone();
-        let (http, source) = source.unzip();
+
         let stages = Stages::new(gate, seeds);
         let api = Api::start(source, &stages)?;
+
         let log = NodeLog::new(sinks.clone(), role, me);
-        let (who, status) = ((role, me), watch::Sender::default());
-        let mut startup = Self { log, sinks, who, http, stages, api, status, tasks, spare: None };
+        let status = watch::Sender::default();
+        let mut startup =
+            Self { log, sinks, role, me, http, stages, api, status, tasks, spare: None };
         startup.report_status();
         startup.log_http();
         Ok((startup, port))
     }
 
+    /// Starts the task that reports `status` to systemd while no node runs.
     fn report_status(&mut self) {
         let status = self.status.subscribe();
-        let read = move || std::future::ready(Some((false, status.borrow().clone())));
+        let read = move || {
+            let status = status.borrow().clone();
+            std::future::ready(Some(Readiness { is_ready: false, status }))
+        };
         self.tasks.spawn(service_status::report(read));
     }
 
@@ -117,33 +133,37 @@ impl Startup {
         }
     }
 
-    /// Shows why the process waits for something outside it.
-    pub fn waits(&self, why: &str) {
+    /// Shows HTTP clients and systemd why the process waits for something outside it.
+    pub fn show_wait(&self, why: &str) {
         self.stages.waits(why);
         self.status.send_replace(why.to_owned());
     }
 
     /// Ends the wait, and logs under the node's final address from now on.
-    pub fn known_as(&mut self, me: Addr, has_data_dir: bool) {
+    pub fn set_address(&mut self, me: Addr, has_data_dir: bool) {
         self.stages.loads();
         if has_data_dir {
             self.status.send_replace(http::LOADING.to_owned());
         }
-        if std::mem::replace(&mut self.who.1, me) != me {
-            self.log = NodeLog::new(self.sinks.clone(), self.who.0, me);
+
+        if self.me != me {
+            self.me = me;
+            self.log = NodeLog::new(self.sinks.clone(), self.role, me);
             // Scripts search this line by the node's address.
             self.log_http();
         }
     }
 
     /// Hands HTTP and the reports to systemd over to the running node.
-    pub fn runs<M: Hosted>(
+    pub fn attach_node<M: Hosted>(
         &mut self,
         node: Handle<M>,
         routes: Option<Router>,
         readiness: fn(&M) -> Readiness,
     ) {
+        // This ends the tasks that have stood in for the node.
         self.tasks = Tasks::new();
+
         if let Some(routes) = routes {
             self.stages.runs(routes, http::over_limits_of(&node));
         }
@@ -164,17 +184,21 @@ impl Startup {
         Ok(())
     }
 
-    /// Takes HTTP and the reports back from a node that is about to start again. Returns the port for that.
-    pub fn moves(&mut self, to: Addr, reason: &str) -> io::Result<Port> {
+    /// Takes HTTP and the reports back from a node that is about to start again at the address
+    /// `to`. Returns the port that [`Startup::keep_port`] has kept for the next node.
+    pub fn begin_move(&mut self, to: Addr, reason: &str) -> io::Result<Port> {
         let keys = vec![("to", to.to_string()), ("reason", reason.to_owned())];
         self.log.note(Severity::Warn, "address changed", keys);
+
         self.stages.loads();
         self.report_status();
+
         self.spare.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Frees the port once the node has ended. Returns the parts that its stop needs.
-    pub fn stops(self) -> (Api, NodeLog) {
+    /// Drops the spare port, so that the port is free once the node has ended. Returns the parts
+    /// that the node's stop needs.
+    pub fn begin_stop(self) -> (Api, NodeLog) {
         (self.api, self.log)
     }
 }
@@ -182,49 +206,67 @@ impl Startup {
 /// The HTTP API of a node, if there is one.
 pub(super) struct Api(Option<Server>);
 
-/// The task that serves HTTP. A port that it shares with links stays open while the node stops, and its requests then get
-/// 503. If their connections were only closed, a client could not know whether to repeat a write.
+/// The task that serves HTTP.
+///
+/// A port that HTTP shares with links stays open while the node stops, and requests then get 503.
+/// If their connections were only closed, a client could not know whether to repeat a write.
 struct Server {
     /// Ends the node's routes.
     stop: CancellationToken,
-    /// Ready once their last requests are answered.
+    /// Ready once the last requests to those routes are answered.
     stopped: oneshot::Receiver<()>,
-    /// Ends the refusals.
+    /// Ends the refusals with 503 at a shared port.
     close: CancellationToken,
     task: Task<()>,
     _threads: [Threads; 3],
 }
 
 impl Api {
+    /// Starts the threads and the task that serve the connections from `source`. Without a source
+    /// there is no API.
     fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
         let Some(source) = source else { return Ok(Self(None)) };
+
+        // Each lane (a class of requests) has a runtime of its own.
         let threads = [
             Threads::start("http-front", 1)?,
             Threads::start("http-claims", 1)?,
             Threads::start("http", BULK_THREADS)?,
         ];
         let lanes = Lanes(threads.each_ref().map(|lane| lane.handle().clone()));
-        let (current, stopping) = (stages.current(), stages.stopping());
-        let ([stop, close], (has_stopped, stopped)) =
-            (<[CancellationToken; 2]>::default(), oneshot::channel());
-        let (is_stopped, is_closed) =
-            (stop.clone().cancelled_owned(), close.clone().cancelled_owned());
+        let current_routes = stages.current();
+        let refusing_routes = stages.stopping();
+
+        let stop = CancellationToken::new();
+        let close = CancellationToken::new();
+        let stop_requested = stop.clone().cancelled_owned();
+        let close_requested = close.clone().cancelled_owned();
+        let (report_stopped, stopped) = oneshot::channel();
+
         let task = task::spawn_on(threads[0].handle(), async move {
-            let shared = http::serve_stages(source, current, lanes.clone(), is_stopped).await;
-            let _ = has_stopped.send(());
+            let shared =
+                http::serve_stages(source, current_routes, lanes.clone(), stop_requested).await;
+            let _ = report_stopped.send(());
+
+            // A port that is shared with links is open until the node has ended. Its requests get
+            // 503 meanwhile.
             if let Some(source) = shared {
-                http::serve_stages(source, stopping, lanes, is_closed).await;
+                http::serve_stages(source, refusing_routes, lanes, close_requested).await;
             }
         });
         Ok(Self(Some(Server { stop, stopped, close, task, _threads: threads })))
     }
 
-    /// Stops the API, and then the node, so that open requests are still answered.
-    pub async fn before<T>(self, node: impl Future<Output = T>) -> T {
+    /// Stops the API, and then awaits `node`, which stops the node. In this order open requests are
+    /// still answered.
+    pub async fn stop_before<T>(self, node: impl Future<Output = T>) -> T {
         let Some(server) = self.0 else { return node.await };
+
         server.stop.cancel();
         let _ = server.stopped.await;
+
         let ended = node.await;
+
         server.close.cancel();
         let _ = server.task.await;
         ended
@@ -232,7 +274,8 @@ impl Api {
 }
 
 /// Listens at an address of the options. If the node `needs_ipv6`, `0.0.0.0` stands for the
-/// addresses of both families. So one command line serves every network, and keeps its data directory.
+/// addresses of both families. So one command line serves every network, and keeps its data
+/// directory.
 pub(super) async fn bind(listen: SocketAddr, needs_ipv6: bool) -> Result<TcpListener, ExitReason> {
     if listen.ip() == Ipv4Addr::UNSPECIFIED
         && needs_ipv6
@@ -240,6 +283,7 @@ pub(super) async fn bind(listen: SocketAddr, needs_ipv6: bool) -> Result<TcpList
     {
         return Ok(listener);
     }
+
     node::bind(listen).await.map_err(|error| {
         let hint = match error.kind() {
             io::ErrorKind::AddrInUse => "stop the process that uses the port, or choose another",
