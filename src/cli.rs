@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 
-use self::exit_reason::{ExitReason, finish, parse_node, told, warn, watch_panics};
+use self::exit_reason::{ExitReason, finish, of_clap_error, parse_node, warn, watch_panics};
 pub use self::free_memory::{Allocator, give_memory_back_with};
 use self::signals::Signals;
 use self::threads::Threads;
@@ -58,8 +58,8 @@ mod supervisor;
 mod terminal;
 mod threads;
 
-/// Number of threads that run the node. With a second one, each input would pass from one thread to the other, which
-/// costs more than reading it.
+/// Number of threads that run the node. With a second one, each input would pass from one thread to
+/// the other, which costs more than reading it.
 const WORKERS: usize = 1;
 
 /// Timeout for flushing the console log at exit, in case its reader is stuck.
@@ -85,49 +85,65 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     spellings::split_address(&mut args, &SeedOptions::command());
     watch_panics();
     warn_of_variables("seed");
-    finish(
-        "seed",
-        parse_node(args, |options: &mut SeedOptions| (&mut options.args.common, &mut options.node))
-            .and_then(|mut options| {
-                // Printing the identity opens no port, so it needs no key.
-                options.args.common.insecure |= options.args.print_identity;
-                let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
-                let dir = args.common.state_dir("seed", args.common.port);
-                let memory = Memory::read(dir.as_deref().map(Directory::from).as_ref())?;
-                if options.node.advertise.ip().is_some() {
-                    run_seed::check_listed(&options, &config, &memory, config.me)?;
-                }
-                if args.print_identity {
-                    return print_identity(&args.common);
-                }
-                let keys = args.common.keys().map_err(ExitReason::usage)?;
-                let gate = gate(&args.common, &options.node)?;
-                run(&args.common, Screen::Stdout, |signals, log| {
-                    run_seed::run(&options, config, &memory, keys, gate, signals, log)
-                })
-            }),
-    )
+    finish("seed", start_seed(args))
+}
+
+/// Checks a seed's arguments and files, and runs the seed until it ends. With `--print-identity` it
+/// only prints the identity.
+fn start_seed(args: Vec<OsString>) -> Result<(), ExitReason> {
+    let mut options = parse_node(args, |options: &mut SeedOptions| {
+        (&mut options.args.common, &mut options.node)
+    })?;
+
+    // Printing the identity opens no port, so it needs no key.
+    options.args.common.insecure |= options.args.print_identity;
+    let common = &options.args.common;
+    let config = options.resolve().map_err(ExitReason::usage)?;
+
+    // The seed has to be in CONFIG, or in the last list on its disk. An address that needs a lookup
+    // is checked after that lookup.
+    let dir = common.state_dir("seed", common.port);
+    let memory = Memory::read(dir.as_deref().map(Directory::from).as_ref())?;
+    if options.node.advertise.ip().is_some() {
+        run_seed::check_listed(&options, &config, &memory, config.me)?;
+    }
+
+    if options.args.print_identity {
+        return print_identity(common);
+    }
+
+    let keys = common.keys().map_err(ExitReason::usage)?;
+    let gate = gate(common, &options.node)?;
+    run(common, Screen::Stdout, |signals, log| {
+        run_seed::run(&options, config, &memory, keys, gate, signals, log)
+    })
 }
 
 /// Runs the program `peer` with these arguments, the first of which is the program's name. It can
 /// run only once in a process, because the process has one log.
 pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let mut args: Vec<OsString> = args.into_iter().collect();
+    let args: Vec<OsString> = args.into_iter().collect();
     watch_panics();
+
+    // A handler starts this program again as the guard of its command.
     if args.get(1).is_some_and(|first| first == job::GUARD_FLAG) {
         return finish("peer", job::guard(&args[2..]));
     }
+
     warn_of_variables("peer");
-    if wants(&args, "maelstrom") {
+
+    // These uses need no IP, PORT and CONFIG, so they are recognised before clap demands those.
+    if is_flag_set(&args, "maelstrom") {
         return finish("peer", maelstrom_node(args));
     }
-    if wants(&args, "generate-key") {
+    if is_flag_set(&args, "generate-key") {
         return finish("peer", generate_key(&args));
     }
     if wants_to_attach(&args) {
         return finish("peer", attach::run(args));
     }
-    finish("peer", peer_of(&mut args))
+
+    finish("peer", start_peer(args))
 }
 
 /// Warns about each environment variable that looks like a misspelt option.
@@ -139,21 +155,27 @@ fn warn_of_variables(program: &str) {
     }
 }
 
-fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
+/// Checks a peer's arguments and files, and runs the peer until it ends.
+fn start_peer(mut args: Vec<OsString>) -> Result<(), ExitReason> {
+    // Without any argument, `SOCKET_ADDRESS` and `VIEW` may describe the peer.
     if args.len() <= 1 {
         args.extend(implied_by_environment()?);
     }
-    spellings::expand_port_option(args)?;
-    spellings::join_peers(args, &PeerOptions::command());
-    spellings::split_address(args, &PeerOptions::command());
-    let options = parse_node(args.drain(..), |options: &mut PeerOptions| {
+
+    spellings::expand_port_option(&mut args)?;
+    spellings::join_peers(&mut args, &PeerOptions::command());
+    spellings::split_address(&mut args, &PeerOptions::command());
+    let options = parse_node(args, |options: &mut PeerOptions| {
         (&mut options.args.common, &mut options.node)
     })?;
-    let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
-    let keys = args.common.keys().map_err(ExitReason::usage)?;
-    let gate = gate(&args.common, &options.node)?;
-    let (commands, screen) = console::prepare(args.console);
-    run(&args.common, screen, |signals, log| {
+
+    let common = &options.args.common;
+    let config = options.resolve().map_err(ExitReason::usage)?;
+    let keys = common.keys().map_err(ExitReason::usage)?;
+    let gate = gate(common, &options.node)?;
+
+    let (commands, screen) = console::prepare(options.args.console);
+    run(common, screen, |signals, log| {
         run_peer::run(&options, config, keys, gate, commands, signals, log)
     })
 }
@@ -162,40 +184,31 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
 fn gate(common: &Common, node: &NodeOptions) -> Result<Gate, ExitReason> {
     let token = common.http_token().map_err(ExitReason::usage)?;
     let listen = common.http.unwrap_or(common.listen());
+    let origins = Origins::new(common.http_allow_origin.iter().cloned());
+
     let gate = Gate::new(token.as_ref().map(Token::text), listen.ip());
-    let gate = gate.named(&node.http_allow_host);
-    Ok(gate.open_to(Origins::new(common.http_allow_origin.iter().cloned())))
+    Ok(gate.named(&node.http_allow_host).open_to(origins))
 }
 
 /// Returns the arguments that `SOCKET_ADDRESS` and `VIEW` imply: one port for links and HTTP, no
 /// seeds, and the replicas in `VIEW` as `--peers`. Empty if `SOCKET_ADDRESS` is not set.
 fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
-    let (address, view) = match (std::env::var("SOCKET_ADDRESS"), std::env::var("VIEW")) {
-        (Err(_), _) => return Ok(Vec::new()),
-        (Ok(address), Ok(view)) => (address, view),
-        (Ok(_), Err(_)) => {
-            let what = "SOCKET_ADDRESS is set and VIEW is not; set VIEW=IP:PORT,... to the replicas, \
-                        or give <IP> <PORT> <CONFIG>";
-            return Err(ExitReason::usage(what));
-        }
+    let Ok(address) = std::env::var("SOCKET_ADDRESS") else { return Ok(Vec::new()) };
+    let Ok(view) = std::env::var("VIEW") else {
+        let text = "SOCKET_ADDRESS is set and VIEW is not; set VIEW=IP:PORT,... to the replicas, \
+                    or give <IP> <PORT> <CONFIG>";
+        return Err(ExitReason::usage(text));
     };
-    let own = address.trim().parse::<SocketAddr>().ok().filter(|addr| addr.port() != 0);
-    let me = own.ok_or_else(|| {
-        let what = format!("SOCKET_ADDRESS names {:?}", address.trim());
-        ExitReason::usage(format!("{what}; write IP:PORT, such as 127.0.0.1:8085"))
-    })?;
-    let listed = |peer: &str| {
-        let peer = peer.trim();
-        Addr::listed(peer)
-            .map_err(|why| ExitReason::usage(format!("VIEW names {peer:?}, which {why}")))
-    };
-    let named = view.split(',').filter(|peer| !peer.trim().is_empty());
-    let mut peers = named.map(listed).collect::<Result<Vec<_>, _>>()?;
+
+    let me = parse_socket_address(address.trim())?;
+    let mut peers = parse_view(&view)?;
     if peers.is_empty() {
-        peers.push(me.into()); // the first peer of a network lists itself
+        // The first peer of a network lists itself.
+        peers.push(me.into());
     }
+
     let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
-    let implied = [
+    let mut implied = vec![
         me.ip().to_string(),
         me.port().to_string(),
         format!("--peers={}", peers.join(",")),
@@ -203,36 +216,67 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
         "--gossip-count=0".to_owned(),
         "--insecure".to_owned(),
     ];
-    // An argument would override the variable.
+
+    // `RUMORMILL_EPHEMERAL=false` keeps the data, and an argument would override that variable.
     let is_unset = std::env::var_os("RUMORMILL_EPHEMERAL").is_none_or(|value| value.is_empty());
-    let ephemeral = is_unset.then(|| "--ephemeral".to_owned());
-    Ok(implied.into_iter().chain(ephemeral).map(OsString::from).collect())
+    if is_unset {
+        implied.push("--ephemeral".to_owned());
+    }
+
+    Ok(implied.into_iter().map(OsString::from).collect())
+}
+
+/// Parses the value of `SOCKET_ADDRESS`: an IP address, and a port other than 0.
+fn parse_socket_address(text: &str) -> Result<SocketAddr, ExitReason> {
+    match text.parse::<SocketAddr>() {
+        Ok(address) if address.port() != 0 => Ok(address),
+        _ => Err(ExitReason::usage(format!(
+            "SOCKET_ADDRESS names {text:?}; write IP:PORT, such as 127.0.0.1:8085"
+        ))),
+    }
+}
+
+/// Parses the value of `VIEW`: addresses with commas between them. Empty entries are skipped.
+fn parse_view(view: &str) -> Result<Vec<Addr>, ExitReason> {
+    let entries = view.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    entries
+        .map(|entry| {
+            Addr::listed(entry)
+                .map_err(|why| ExitReason::usage(format!("VIEW names {entry:?}, which {why}")))
+        })
+        .collect()
 }
 
 /// Whether the flag `option` is set in the arguments or the environment. Flags such as
 /// `--maelstrom` make IP, PORT and CONFIG unnecessary, so they are checked before clap runs.
-fn wants(args: &[OsString], option: &str) -> bool {
-    let is_yes = |text: &str| {
-        matches!(text.to_lowercase().as_str(), "true" | "t" | "yes" | "y" | "on" | "1")
-    };
-    // The words after `--` belong to a command.
-    let own = args.split(|arg| arg == "--").next().unwrap_or_default();
-    let said = own.iter().rev().filter_map(|arg| arg.to_str()).find_map(|arg| {
-        let value = arg.strip_prefix("--")?.strip_prefix(option)?;
-        if value.is_empty() { Some(true) } else { value.strip_prefix('=').map(is_yes) }
+fn is_flag_set(args: &[OsString], option: &str) -> bool {
+    // The words after `--` belong to a command. Of several uses of the flag, the last one counts.
+    let own_args = args.split(|arg| arg == "--").next().unwrap_or_default();
+    let given = own_args.iter().rev().filter_map(|arg| arg.to_str()).find_map(|arg| {
+        let rest = arg.strip_prefix("--")?.strip_prefix(option)?;
+        if rest.is_empty() { Some(true) } else { rest.strip_prefix('=').map(is_yes) }
     });
-    let name = format!("RUMORMILL_{}", option.to_uppercase().replace('-', "_"));
-    said.unwrap_or_else(|| std::env::var(name).is_ok_and(|text| is_yes(&text)))
+
+    let variable = format!("RUMORMILL_{}", option.to_uppercase().replace('-', "_"));
+    given.unwrap_or_else(|| std::env::var(variable).is_ok_and(|text| is_yes(&text)))
 }
 
-/// Whether the arguments or the environment request the console of another process. An IP address or
-/// `--port` as the first argument always starts a peer.
+/// Whether the value of a flag turns it on.
+fn is_yes(text: &str) -> bool {
+    matches!(text.to_lowercase().as_str(), "true" | "t" | "yes" | "y" | "on" | "1")
+}
+
+/// Whether the arguments or the environment request the console of another process.
 fn wants_to_attach(args: &[OsString]) -> bool {
-    let mut said = args.iter().filter_map(|arg| arg.to_str()).take_while(|arg| *arg != "--");
+    let mut own_args = args.iter().filter_map(|arg| arg.to_str()).take_while(|arg| *arg != "--");
+    let has_option = own_args.any(|arg| arg == "--attach" || arg.starts_with("--attach="));
+    let has_variable = std::env::var_os("RUMORMILL_ATTACH").is_some_and(|at| !at.is_empty());
+
+    // An IP address or `--port` as the first argument starts a peer, whatever the variable has.
     let first = args.get(1).and_then(|arg| arg.to_str()?.split('=').next());
-    let is_a_peers = spellings::begins_with_ip(args) || first == Some("--port");
-    said.any(|arg| arg == "--attach" || arg.starts_with("--attach="))
-        || (std::env::var_os("RUMORMILL_ATTACH").is_some_and(|at| !at.is_empty()) && !is_a_peers)
+    let starts_peer = spellings::begins_with_ip(args) || first == Some("--port");
+
+    has_option || (has_variable && !starts_peer)
 }
 
 /// Prints a new key for a key file.
@@ -251,19 +295,23 @@ fn print_identity(common: &Common) -> Result<(), ExitReason> {
             "with --ephemeral a seed has another identity at each start; leave it out",
         ));
     };
+
     let is_new = !has_secret(&dir);
     let identity = open_secret(&dir)?.identity();
+
     if is_new {
         // The administrator runs this as root, and the service as the owner of the data directory.
         for made in [&secret_file(&dir), &dir] {
             os::give_to_owner_of(&common.data_dir, made)?;
         }
+
         let mut advice = "if the seed has run before, give its IP, PORT and --data-dir".to_owned();
         if let Some(former) = data_dir::former(&dir, "seed", common.listen()) {
             advice += &format!(", or put {} in its place", former.display());
         }
         warn("seed", &format!("made a new identity in {}; {advice}", dir.display()));
     }
+
     print_line(&identity.to_string())
 }
 
@@ -274,27 +322,32 @@ fn print_line(line: &str) -> Result<(), ExitReason> {
 /// Runs a Maelstrom node. Stdout is reserved for messages, so the log goes to stderr. By default
 /// only warnings and errors are logged.
 fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
-    let (args, options) = PeerArgs::parse_maelstrom(args).map_err(told::<PeerArgs>)?;
-    let least = match args.common.log_level {
+    let (args, options) = PeerArgs::parse_maelstrom(args).map_err(of_clap_error::<PeerArgs>)?;
+    let least_severity = match args.common.log_level {
         LogLevel::Debug | LogLevel::Trace => Severity::Debug,
         LogLevel::Error | LogLevel::Warn | LogLevel::Info => Severity::Warn,
     };
-    maelstrom::run(options, node::random_seed(), least).map_err(|error| {
+    maelstrom::run(options, node::random_seed(), least_severity).map_err(|error| {
         ExitReason::running(format!("cannot go on: {error}; is Maelstrom still there?"))
     })
 }
 
-/// Starts the log and the runtime, and runs a node until it ends.
+/// Prepares the process for a seed or a peer, runs `node` until it ends, and writes the last lines
+/// of the log.
 fn run<N, F>(common: &Common, screen: Screen, node: N) -> Result<(), ExitReason>
 where
     N: FnOnce(Signals, LogHandle) -> F,
     F: Future<Output = Result<(), ExitReason>>,
 {
+    // HTTP clients could exhaust the usual limit of open files.
     os::allow_files();
+
+    // If the volume fills up, the log leaves the last room to the data.
     let log = logging::init(common.log_options(screen))?;
     if !common.ephemeral {
         log.give_way_to(common.data_dir.clone());
     }
+
     free_memory::start();
     let threads = Threads::start("node", WORKERS)?;
     let ended = threads.handle().block_on(async {
@@ -302,9 +355,14 @@ where
         node(Signals::install()?, log.clone()).await
     });
     drop(threads);
+
+    // After a second signal the process ends at once, and does not wait for its log.
     if !matches!(ended, Err(ExitReason::SecondSignal)) {
         log.flush_file(FILE_FLUSH_LIMIT);
-        if log.flush(FLUSH_LIMIT) && log.report_last_drops() {
+
+        // A warning about dropped lines is a further line, which needs another flush.
+        let is_flushed = log.flush(FLUSH_LIMIT);
+        if is_flushed && log.report_last_drops() {
             log.flush(FLUSH_LIMIT);
         }
     }

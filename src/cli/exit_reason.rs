@@ -19,7 +19,8 @@ use crate::storage;
 
 /// The text that `--version` prints after the name of the program. `-V` prints only its first line.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
-    let (version, formats) = (env!("CARGO_PKG_VERSION"), storage::formats().join("\n"));
+    let version = env!("CARGO_PKG_VERSION");
+    let formats = storage::formats().join("\n");
     format!("{version}\nprotocol versions {}\n{formats}", VersionRange::ours())
 });
 
@@ -71,7 +72,8 @@ fn in_one_line(text: &str) -> String {
 
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
-/// Notes each panic, also one that ends only a task or a thread, so that the exit code is not 0 after it.
+/// Notes each panic, also one that ends only a task or a thread, so that the exit code is not 0
+/// after it.
 pub(super) fn watch_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -80,7 +82,8 @@ pub(super) fn watch_panics() {
     }));
 }
 
-/// Prints the reason, if there is one, and returns the exit code.
+/// Ends a program: prints the reason on stderr, if there is one, and returns the exit code. That is
+/// 1 for a failure while running, and 2 for a mistake of the user.
 pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode {
     let (code, text) = match outcome {
         Ok(()) if HAS_PANICKED.load(Ordering::Relaxed) => {
@@ -98,26 +101,36 @@ pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode
             (1, "stopped at once by a second signal; one signal is enough for a clean stop".into())
         }
     };
+
     warn(program, &text);
     ExitCode::from(code)
 }
 
+/// Parses the arguments of a command that starts no node.
 pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, ExitReason> {
     parse_with::<A, _>(command::<A>(), args, A::from_arg_matches_mut)
 }
 
-/// Parses the arguments of a node, whose `parts` get the value of `--advertise`.
+/// Parses the arguments of a seed or a peer. `parts` selects the two structs that get the value of
+/// `--advertise`.
+///
+/// That option needs special care. Its released field in `Common` holds only an IP address, but the
+/// option also takes a name, `auto` and a port.
 pub(super) fn parse_node<A: Parser>(
     args: impl IntoIterator<Item = OsString>,
     parts: fn(&mut A) -> (&mut Common, &mut NodeOptions),
 ) -> Result<A, ExitReason> {
     const ID: &str = "advertise";
+
     let args: Vec<OsString> = args.into_iter().collect();
     let command = super::help::arranged(command::<A>(), &args)
         .mut_args(|arg| if arg.get_id() == ID { arg.value_parser(Advertise::parse) } else { arg });
+
     parse_with::<A, _>(command, args, |matches| {
+        // The value is taken out first, because the derived code would expect an IP address.
         let given: Option<Advertise> = matches.remove_one(ID);
         let mut options = A::from_arg_matches_mut(matches)?;
+
         let (common, node) = parts(&mut options);
         common.advertise = given.as_ref().and_then(Advertise::ip);
         node.advertise = given.unwrap_or_else(|| common.advertised());
@@ -125,32 +138,34 @@ pub(super) fn parse_node<A: Parser>(
     })
 }
 
+/// Matches `args` against `command`, and lets `read` build the result from the matches.
 fn parse_with<A: Parser, T>(
     command: Command,
     args: impl IntoIterator<Item = OsString>,
     read: impl FnOnce(&mut ArgMatches) -> Result<T, clap::Error>,
 ) -> Result<T, ExitReason> {
     let mut command = command.long_version(LONG_VERSION.as_str());
-    let args = command.try_get_matches_from_mut(args).and_then(|mut matches| read(&mut matches));
-    args.map_err(|error| told::<A>(error.format(&mut command)))
+    let parsed = command.try_get_matches_from_mut(args).and_then(|mut matches| read(&mut matches));
+    parsed.map_err(|error| of_clap_error::<A>(error.format(&mut command)))
 }
 
-/// Converts a clap error into either help output or a usage error.
-pub(super) fn told<A: Parser>(error: clap::Error) -> ExitReason {
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitReason::Help(error),
-        _ => {
-            let name = A::command().get_name().to_owned();
-            let mut what = condensed(&error.to_string());
-            if error.kind() == ErrorKind::MissingRequiredArgument
-                && name == "peer"
-                && what.contains("CONFIG")
-            {
-                what.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
-            }
-            ExitReason::Usage(format!("{what}; see {name} -h (all options: --help)"))
-        }
+/// Converts a clap error into either help output or a usage error of one line.
+pub(super) fn of_clap_error<A: Parser>(error: clap::Error) -> ExitReason {
+    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+        return ExitReason::Help(error);
     }
+
+    let program = A::command().get_name().to_owned();
+    let mut text = condensed(&error.to_string());
+
+    // clap names only CONFIG as missing, although `--peers` would do as well.
+    let lacks_config =
+        error.kind() == ErrorKind::MissingRequiredArgument && text.contains("CONFIG");
+    if lacks_config && program == "peer" {
+        text.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
+    }
+
+    ExitReason::Usage(format!("{text}; see {program} -h (all options: --help)"))
 }
 
 /// Shortens clap's message to one line: what is wrong, and the tips.
@@ -162,16 +177,19 @@ fn condensed(message: &str) -> String {
         if part.starts_with("tip: to pass ") {
             continue;
         }
+
+        // The rest of the message is the usage and a pointer to the help.
         if part.starts_with("Usage:") || part.starts_with("For more information") {
             break;
         }
+
         let part = part.strip_prefix("error: ").unwrap_or(part);
-        let (joint, part) = match part.strip_prefix("tip: ") {
+        let (separator, part) = match part.strip_prefix("tip: ") {
             Some(tip) => ("; ", tip),
             None => (" ", part),
         };
         if !line.is_empty() && !part.is_empty() {
-            line.push_str(joint);
+            line.push_str(separator);
         }
         line.push_str(part);
     }

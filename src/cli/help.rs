@@ -44,43 +44,73 @@ Usage: seed <IP> <PORT> <CONFIG> [OPTIONS]
   --help               All options
 ";
 
-/// The groups of options, in their order.
-const GROUPS: [(&str, &str); 9] = [
-    ("Joining", "peers network advertise tag max-members max-members-per-source force-new-network"),
-    ("Security", "key-file generate-key print-identity insecure unsigned-gossip"),
-    ("Data and log", "data-dir ephemeral drain-timeout log-file log-level"),
-    (
-        "HTTP and console",
-        "http http-token-file http-allow-origin http-allow-host console attach json",
-    ),
-    ("Gossip", "gossip-count gossip-interval sync-interval history delivery-wait fanout"),
-    ("Store", "causal-wait max-store-bytes max-key-bytes"),
-    ("Failure detection", "ping-interval suspect-timeout probe-timeout"),
-    ("Overlay", "links max-links exponent"),
-    ("Maelstrom", "maelstrom batch workload"),
-];
-
-fn group_of(arg: &Arg) -> Option<&'static str> {
-    let has_it = |names: &str| names.split(' ').any(|name| Some(name) == arg.get_long());
-    GROUPS.iter().find(|(_, names)| has_it(names)).map(|(group, _)| *group)
+/// Options that `--help` shows under one heading.
+struct Group {
+    heading: &'static str,
+    /// Their long names in order, with a space between them.
+    options: &'static str,
 }
 
-/// Gives a node's command the help that these arguments request.
-pub(super) fn arranged(command: Command, args: &[OsString]) -> Command {
+/// The groups of options, in their order.
+const GROUPS: [Group; 9] = [
+    Group {
+        heading: "Joining",
+        options: "peers network advertise tag max-members max-members-per-source force-new-network",
+    },
+    Group {
+        heading: "Security",
+        options: "key-file generate-key print-identity insecure unsigned-gossip",
+    },
+    Group {
+        heading: "Data and log",
+        options: "data-dir ephemeral drain-timeout log-file log-level",
+    },
+    Group {
+        heading: "HTTP and console",
+        options: "http http-token-file http-allow-origin http-allow-host console attach json",
+    },
+    Group {
+        heading: "Gossip",
+        options: "gossip-count gossip-interval sync-interval history delivery-wait fanout",
+    },
+    Group { heading: "Store", options: "causal-wait max-store-bytes max-key-bytes" },
+    Group { heading: "Failure detection", options: "ping-interval suspect-timeout probe-timeout" },
+    Group { heading: "Overlay", options: "links max-links exponent" },
+    Group { heading: "Maelstrom", options: "maelstrom batch workload" },
+];
+
+/// The heading under which an option is shown.
+fn group_of(arg: &Arg) -> Option<&'static str> {
+    let long = arg.get_long()?;
+    let group = GROUPS.iter().find(|group| group.options.split(' ').any(|name| name == long))?;
+    Some(group.heading)
+}
+
+/// Gives a node's command the help that these arguments request: one screen for `-h`, and otherwise
+/// all options in their groups.
+pub(super) fn arranged(mut command: Command, args: &[OsString]) -> Command {
     if args.iter().any(|arg| arg == "-h") {
         let text = if command.get_name() == "seed" { SEED } else { PEER };
         return command.override_help(text);
     }
-    // clap shows the groups in the order of their first options, and `mut_arg` moves an option to the end.
-    let names = GROUPS.iter().flat_map(|(_, names)| names.split(' '));
-    let option = |name| command.get_arguments().find(|arg| arg.get_long() == Some(name));
-    let ids: Vec<clap::Id> = names.filter_map(option).map(|arg| arg.get_id().clone()).collect();
-    ids.into_iter().enumerate().fold(command, |command, (place, id)| {
-        command.mut_arg(id, |arg| {
+
+    // Each program has only some of the options in the groups.
+    let ids: Vec<clap::Id> = GROUPS
+        .iter()
+        .flat_map(|group| group.options.split(' '))
+        .filter_map(|name| command.get_arguments().find(|arg| arg.get_long() == Some(name)))
+        .map(|arg| arg.get_id().clone())
+        .collect();
+
+    // clap shows the groups in the order of their first options, and `mut_arg` moves an option to
+    // the end.
+    for (place, id) in ids.into_iter().enumerate() {
+        command = command.mut_arg(id, |arg| {
             let group = group_of(&arg);
             arg.help_heading(group).display_order(place)
-        })
-    })
+        });
+    }
+    command
 }
 
 #[cfg(test)]

@@ -18,31 +18,34 @@ fn is_host(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || text.eq_ignore_ascii_case("localhost")
 }
 
+/// Splits `IP:PORT` or `localhost:PORT` into its host and its port. None for any other text.
 fn split_port(text: &str) -> Option<(&str, &str)> {
     let (host, port) = text.rsplit_once(':')?;
-    (text.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost"))
-        .then_some((host, port))
+    let is_address = text.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost");
+    is_address.then_some((host, port))
 }
 
-/// The position of the first argument that belongs to no option of `command`. It may be behind the last one.
+/// The position of the first argument that belongs to no option of `command`. If there is none, the
+/// position is behind the last argument.
 fn first_positional(args: &[OsString], command: &Command) -> usize {
-    let takes_next = |word: &str| {
-        let option =
-            command.get_arguments().find(|known| known.get_long() == word.strip_prefix("--"));
-        option.is_some_and(|known| {
-            known.get_action().takes_values() && !known.is_require_equals_set()
-        })
-    };
     let mut at = 1;
-    while let Some(word) =
-        args.get(at).and_then(|arg| arg.to_str()).filter(|arg| arg.starts_with("--"))
+    while let Some(word) = args.get(at).and_then(|arg| arg.to_str())
+        && let Some(option) = word.strip_prefix("--")
     {
-        at += 1 + usize::from(takes_next(word));
+        at += if takes_next_word(command, option) { 2 } else { 1 };
     }
     at
 }
 
-/// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of `command`.
+/// Whether the option with this long name has its value in the next argument.
+fn takes_next_word(command: &Command, name: &str) -> bool {
+    let option = command.get_arguments().find(|option| option.get_long() == Some(name));
+    option
+        .is_some_and(|option| option.get_action().takes_values() && !option.is_require_equals_set())
+}
+
+/// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of
+/// `command`.
 pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
     let at = first_positional(args, command);
     if let Some((host, port)) = args.get(at).and_then(|arg| split_port(arg.to_str()?)) {
@@ -51,20 +54,24 @@ pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
     }
 }
 
-/// Replaces `--peers A B` by `--peers A,B`. If no other argument is the peer's own address, the last of them is.
+/// Replaces `--peers A B` by `--peers A,B`.
+///
+/// If no other argument is the peer's own address, the last address after `--peers` is. It then
+/// stays an argument of its own.
 pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
-    let is_address = |arg: &OsString| {
-        arg.to_str().is_some_and(|text| Addr::listed(text.trim_end_matches(',')).is_ok())
-    };
-    let Some(first) = args.iter().position(|arg| arg == "--peers").map(|at| at + 1) else { return };
-    let mut further = args.iter().skip(first + 1).take_while(|arg| is_address(arg)).count();
+    let Some(option) = args.iter().position(|arg| arg == "--peers") else { return };
+    let first = option + 1;
+    let mut further = args.iter().skip(first + 1).take_while(|arg| is_peer_address(arg)).count();
+
     if further > 0 {
-        let mut others = args.clone();
-        others.drain(first + 1..=first + further);
-        if first_positional(&others, command) >= others.len() {
+        let mut other_args = args.clone();
+        other_args.drain(first + 1..=first + further);
+        let has_own_address = first_positional(&other_args, command) < other_args.len();
+        if !has_own_address {
             further -= 1;
         }
     }
+
     for _ in 0..further {
         let next = args.remove(first + 1);
         let parts = [&args[first], &next]
@@ -73,20 +80,35 @@ pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
     }
 }
 
-/// Replaces `--port PORT` by the arguments `127.0.0.1 PORT`.
+/// Whether an argument is `IP:PORT` or `NAME:PORT`. A comma may follow.
+fn is_peer_address(arg: &OsString) -> bool {
+    arg.to_str().is_some_and(|text| Addr::listed(text.trim_end_matches(',')).is_ok())
+}
+
+/// Replaces `--port PORT` or `--port=PORT` by the first two arguments `127.0.0.1 PORT`.
 pub(super) fn expand_port_option(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
-    let joined = |arg: &OsString| Some(arg.to_str()?.strip_prefix("--port=")?.into());
-    let Some(at) = args.iter().position(|arg| arg == "--port" || joined(arg).is_some()) else {
+    let Some(at) = args.iter().position(|arg| arg == "--port" || joined_port(arg).is_some()) else {
         return Ok(());
     };
     if begins_with_ip(args) {
         return Err(ExitReason::usage("--port stands for IP and PORT; leave out one or the other"));
     }
+
     let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
-    let port = joined(&args.remove(at)).or_else(|| has_value.then(|| args.remove(at)));
-    let port = port.ok_or_else(|| ExitReason::usage("--port needs a number, as in --port 9001"))?;
+    let option = args.remove(at);
+    let port = match joined_port(&option) {
+        Some(port) => port,
+        None if has_value => args.remove(at),
+        None => return Err(ExitReason::usage("--port needs a number, as in --port 9001")),
+    };
+
     args.splice(1..1, ["127.0.0.1".into(), port]);
     Ok(())
+}
+
+/// The value in an argument `--port=PORT`.
+fn joined_port(arg: &OsString) -> Option<OsString> {
+    Some(arg.to_str()?.strip_prefix("--port=")?.into())
 }
 
 #[cfg(test)]
