@@ -1,8 +1,9 @@
 //! Gives freed memory back to the system while a node runs (docs/design/load.md).
 //!
-//! A trim makes a system call for each hole in the heap, also for those that it has given back before. So it runs only
-//! after the *slack* has changed: the resident memory less the bytes in use. Neither figure would do alone. A delete leaves
-//! the resident memory as it is, and a burst between two checks leaves the bytes in use as they were.
+//! A *trim* gives the free memory back. It makes a system call for each hole in the heap, also for
+//! holes that it has given back before. So it runs only after the *slack* has changed: the resident
+//! memory less the bytes in use. Neither figure would do alone. A delete leaves the resident memory
+//! as it is, and a burst between two checks leaves the bytes in use as they were.
 
 use std::sync::OnceLock;
 use std::thread;
@@ -15,13 +16,17 @@ use crate::os;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// Greatest pause between two checks.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// The pause after a check with a trim, as a multiple of its duration. Other threads may wait for the allocator meanwhile.
+/// The pause after a check with a trim, as a multiple of its duration. Other threads may wait for
+/// the allocator meanwhile.
 const PAUSE_FACTOR: u32 = 100;
-/// The part of the resident memory by which the slack has to change. A trim of a larger heap takes longer.
+/// Divisor of the resident memory: the slack has to change by more than that part before the next
+/// trim. A trim of a larger heap takes longer.
 const CHANGED_PART: u64 = 64;
-/// Number of parts of a pause, after each of which it may end early while clients hold much memory.
+/// Number of parts of a pause. While clients hold much memory, the pause may end early after each
+/// part.
 const PAUSE_PARTS: u32 = 10;
-/// The part by which the resident memory has to grow for that.
+/// Divisor of the resident memory: a pause ends early if the process has grown by more than that
+/// part.
 const GROWN_PART: u64 = 8;
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;
@@ -44,6 +49,7 @@ pub fn give_memory_back_with(allocator: Allocator) {
     let _ = ALLOCATOR.set(allocator);
 }
 
+/// The memory of this process at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     resident: u64,
@@ -57,6 +63,7 @@ impl Usage {
         Some(Self { resident: os::resident_bytes()?, in_use: (allocator.bytes_in_use)() })
     }
 
+    /// The resident bytes that are not in use, modulo 4 GiB.
     fn slack(self) -> u32 {
         (self.resident as u32).wrapping_sub(self.in_use)
     }
@@ -68,14 +75,17 @@ impl Usage {
     }
 }
 
-/// Trims, unless the usage is known to be as it was after the last trim. Returns whether it has trimmed.
+/// Trims, unless the usage is known to be as it was after the last trim. Returns whether it has
+/// trimmed.
 fn trim_if_changed(
     after_trim: &mut Option<Usage>,
     measure: impl Fn() -> Option<Usage>,
     trim: impl FnOnce(),
 ) -> bool {
-    let is_due =
-        measure().zip(*after_trim).is_none_or(|(usage, earlier)| usage.differs_from(earlier));
+    let is_due = match (measure(), *after_trim) {
+        (Some(usage), Some(earlier)) => usage.differs_from(earlier),
+        _ => true,
+    };
     if is_due {
         trim();
         *after_trim = measure();
@@ -83,15 +93,21 @@ fn trim_if_changed(
     is_due
 }
 
-/// The pause after a check. It doubles while nothing changes: a check in each second would be a quarter of an idle peer's work.
+/// The pause after a check. `trim_took` is None if the check needed no trim.
 fn next_pause(last: Duration, trim_took: Option<Duration>) -> Duration {
-    trim_took.map_or(last * 2, |took| took * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)
+    let pause = match trim_took {
+        Some(took) => took * PAUSE_FACTOR,
+        // A check in each second would be a quarter of an idle peer's work.
+        None => last * 2,
+    };
+    pause.clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
-/// Waits for `pause`, or until the process `has_grown`. That is checked one `step` after this thread was unparked.
+/// Waits for `pause`, or until the process `has_grown`. That is checked one `step` after the HTTP
+/// server has unparked this thread, which it does while clients hold much memory.
 ///
-/// Each thread keeps what it has freed for itself. So within one pause, the buffers of one crowd of clients would add to
-/// those of the crowd before.
+/// The early end is needed because each thread keeps the memory that it has freed for itself. So
+/// within one pause, the buffers of one crowd of clients would add to those of the crowd before.
 fn rest(pause: Duration, step: Duration, mut has_grown: impl FnMut() -> bool) {
     let began = Instant::now();
     loop {
@@ -99,6 +115,7 @@ fn rest(pause: Duration, step: Duration, mut has_grown: impl FnMut() -> bool) {
         if began.elapsed() >= pause {
             return;
         }
+
         thread::sleep(step);
         if has_grown() {
             return;
@@ -106,23 +123,31 @@ fn rest(pause: Duration, step: Duration, mut has_grown: impl FnMut() -> bool) {
     }
 }
 
-/// Starts a thread that checks the memory again and again. Without the thread the process only stays larger.
+/// Starts the thread that gives memory back, if the program has named its allocator.
 pub(super) fn start() {
     let Some(allocator) = ALLOCATOR.get() else { return };
-    let _ =
-        thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK).spawn(move || {
-            wake_under_load(thread::current());
-            let (mut pause, mut after_trim) = (MIN_PAUSE, None);
-            loop {
-                let most =
-                    after_trim.map(|Usage { resident, .. }| resident + resident / GROWN_PART);
-                rest(pause, pause / PAUSE_PARTS, || os::resident_bytes() > most);
-                let began = Instant::now();
-                let has_trimmed =
-                    trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
-                pause = next_pause(pause, has_trimmed.then(|| began.elapsed()));
-            }
-        });
+    let builder = thread::Builder::new().name("free-memory".to_owned()).stack_size(STACK);
+
+    // Without the thread the process only stays larger, so a failure is ignored.
+    let _ = builder.spawn(move || check_for_ever(allocator));
+}
+
+/// Checks the memory after each pause, and trims it if the slack has changed.
+fn check_for_ever(allocator: &Allocator) {
+    wake_under_load(thread::current());
+
+    let mut pause = MIN_PAUSE;
+    let mut after_trim: Option<Usage> = None;
+    loop {
+        // Before the first trim there is no limit, and any measured size counts as growth.
+        let limit = after_trim.map(|usage| usage.resident + usage.resident / GROWN_PART);
+        rest(pause, pause / PAUSE_PARTS, || os::resident_bytes() > limit);
+
+        let began = Instant::now();
+        let has_trimmed =
+            trim_if_changed(&mut after_trim, || Usage::measure(allocator), allocator.trim);
+        pause = next_pause(pause, has_trimmed.then(|| began.elapsed()));
+    }
 }
 
 #[cfg(test)]
@@ -133,7 +158,8 @@ mod tests {
 
     #[test]
     fn memory_is_trimmed_once_after_each_change() {
-        // The resident MiB, those in use, and whether a trim is due. A trim leaves a slack of 100 MiB.
+        // The resident MiB, those in use, and whether a trim is due. A trim leaves a slack of 100
+        // MiB.
         let steps = [
             ("the start", 900, 800, true),
             ("an idle peer", 900, 800, false),

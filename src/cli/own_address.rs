@@ -1,6 +1,7 @@
 //! Finds the IP address for `--advertise NAME` and `--advertise auto`.
 //!
-//! Members are known by IP address, so a peer whose machine loses that address starts again with another.
+//! Members are known by IP address, so a peer whose machine loses that address starts again with
+//! another.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,8 +21,8 @@ use crate::proto::machine::event::Severity;
 
 /// Pause before the next attempt. No event reports a new DNS record or route.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Time after which a name that does not exist is a mistake. A container's name may appear just after
-/// its start.
+/// Time after which a name that does not exist is a mistake. A container's name may appear just
+/// after its start.
 const UNKNOWN_NAME_TIME: Duration = Duration::from_secs(3);
 /// Interval at which a running peer checks that its machine still has its address.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,76 +31,106 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// An address that only a default route leads to (RFC 5737). No packet is sent to it.
 const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
 
-/// Whether the others reach this node over IPv6, as far as that can be known before its port is bound.
+/// Whether the others reach this node over IPv6, as far as that can be known before its port is
+/// bound.
 pub(super) fn needs_ipv6(advertise: &Advertise, contacts: &[Addr]) -> bool {
     if let Some(ip) = advertise.ip() {
         return ip.is_ipv6();
     }
-    let are_all_ipv6 = |ips: Vec<IpAddr>| !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6);
-    let listed = contacts.iter().filter_map(Addr::socket).map(|at| at.ip());
-    are_all_ipv6(listed.collect()) || are_all_ipv6(interfaces::addresses())
+
+    let contact_ips: Vec<IpAddr> =
+        contacts.iter().filter_map(Addr::socket).map(|at| at.ip()).collect();
+    are_all_ipv6(&contact_ips) || are_all_ipv6(&interfaces::addresses())
 }
 
-/// Returns the address to which others connect, and waits while there is none. `contacts` are the seeds,
-/// or the peers in the settings.
+/// Whether there are addresses, and none of them is IPv4.
+fn are_all_ipv6(ips: &[IpAddr]) -> bool {
+    !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6)
+}
+
+/// Returns the address to which others connect, as `--advertise` describes it. It waits while there
+/// is none, because a DNS record or a route may still appear. `contacts` are the seeds, or the
+/// peers in the settings.
+///
+/// # Errors
+///
+/// If the advertised name still has no address after [`UNKNOWN_NAME_TIME`], and waiting is unlikely
+/// to help.
 pub(super) async fn find(
     advertise: &Advertise,
     listen: SocketAddr,
     contacts: &[Addr],
     startup: &Startup,
 ) -> Result<Addr, ExitReason> {
-    let (start, port) = (Instant::now(), advertise.address(listen).port());
+    const WAITING: &str = "waiting for an address to advertise";
+
+    let began = Instant::now();
+    let port = advertise.address(listen).port();
     let mut is_logged = false;
     loop {
-        let found = match &advertise.host {
+        // An attempt that succeeds returns. Any other one gives the reason for the wait.
+        let why = match &advertise.host {
             Host::Ip(_) => return Ok(advertise.address(listen)),
-            Host::Auto if !listen.ip().is_unspecified() => Ok(listen.ip()),
-            Host::Auto => of_routes(listen.ip(), port, contacts).await.ok_or_else(|| {
-                let may_need_ipv6 = listen.is_ipv4() && contacts.iter().any(|to| to.socket().is_none_or(|at| at.is_ipv6()));
-                let family = if may_need_ipv6 { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
-                format!("no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise")
-            }),
+            Host::Auto if !listen.ip().is_unspecified() => return Ok((listen.ip(), port).into()),
+            Host::Auto => match of_routes(listen.ip(), port, contacts).await {
+                Some(ip) => return Ok((ip, port).into()),
+                None => no_route_reason(listen, contacts),
+            },
             Host::Name(name) => {
-                // A seed that CONFIG lists by this name is dialled by it, and waits for it without a limit.
-                let is_listed = Addr::named(name, port).is_ok_and(|named| contacts.contains(&named));
-                match of_name(name, listen.ip()).await {
+                // A seed that CONFIG lists by this name is dialled by that name. So it waits for
+                // the name without a limit.
+                let is_listed =
+                    Addr::named(name, port).is_ok_and(|named| contacts.contains(&named));
+                let error = match of_name(name, listen.ip()).await {
                     Ok(ip) => {
                         if ip.is_loopback() && listen.ip().is_unspecified() && !is_listed {
                             warn_of_loopback(name, ip, startup);
                         }
-                        Ok(ip)
+                        return Ok((ip, port).into());
                     }
-                    Err(error) => {
-                        let why = format!("--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto");
-                        let may_come = is_listed || os::is_lookup_temporary(&error);
-                        if !may_come && start.elapsed() >= UNKNOWN_NAME_TIME {
-                            return Err(ExitReason::usage(why));
-                        }
-                        Err(why)
-                    }
+                    Err(error) => error,
+                };
+
+                let why = format!(
+                    "--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto"
+                );
+                let may_appear = is_listed || os::is_lookup_temporary(&error);
+                if !may_appear && began.elapsed() >= UNKNOWN_NAME_TIME {
+                    return Err(ExitReason::usage(why));
                 }
+                why
             }
         };
-        match found {
-            Ok(ip) => return Ok((ip, port).into()),
-            Err(why) if !std::mem::replace(&mut is_logged, true) => {
-                const WHAT: &str = "waiting for an address to advertise";
-                startup.show_wait(&format!("{WHAT}: {why}"));
-                startup.log.note(Severity::Warn, WHAT, vec![("reason", why)]);
-            }
-            Err(_) => {}
+
+        if !is_logged {
+            is_logged = true;
+            startup.show_wait(&format!("{WAITING}: {why}"));
+            startup.log.note(Severity::Warn, WAITING, vec![("reason", why)]);
         }
         sleep(LOOK_AGAIN).await;
     }
 }
 
+/// The reason why `--advertise auto` has found no address, with advice.
+fn no_route_reason(listen: SocketAddr, contacts: &[Addr]) -> String {
+    // A contact that is a name may have only an IPv6 address too.
+    let may_need_ipv6 =
+        listen.is_ipv4() && contacts.iter().any(|to| to.socket().is_none_or(|at| at.is_ipv6()));
+    let family = if may_need_ipv6 { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
+    format!(
+        "no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise"
+    )
+}
+
 /// Whether `me` was looked up, and is an address that this machine may lose.
 pub(super) fn may_change(advertise: &Advertise, listen: SocketAddr, me: Addr) -> bool {
     let is_own = !me.ip().is_loopback() && interfaces::is_own((me.ip(), me.port()).into());
-    advertise.ip().is_none() && listen.ip().is_unspecified() && is_own
+    let was_looked_up = advertise.ip().is_none() && listen.ip().is_unspecified();
+    was_looked_up && is_own
 }
 
-/// Waits until the address `me` no longer works on this machine, and has another one to advertise.
+/// Waits until the address `me` no longer works on this machine, and the machine has another one to
+/// advertise. Returns that address.
 pub(super) async fn changed(
     advertise: &Advertise,
     listen: SocketAddr,
@@ -108,19 +139,26 @@ pub(super) async fn changed(
 ) -> Addr {
     loop {
         sleep(CHECK_INTERVAL).await;
+        if is_of_machine(me.ip()) {
+            continue;
+        }
+
         let found = match &advertise.host {
-            _ if is_of_machine(me.ip()) => None,
             Host::Name(name) => of_name(name, listen.ip()).await.ok(),
             Host::Auto | Host::Ip(_) => of_routes(listen.ip(), me.port(), contacts).await,
         };
-        if let Some(ip) = found.filter(|ip| is_of_machine(*ip)) {
+
+        // A lookup may give an address that this machine does not use, such as the old one.
+        if let Some(ip) = found
+            && is_of_machine(ip)
+        {
             return (ip, me.port()).into();
         }
     }
 }
 
-/// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours after its network has
-/// got another prefix.
+/// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours
+/// after its network has got another prefix.
 fn is_of_machine(ip: IpAddr) -> bool {
     let is_deprecated = os::ipv6_addresses().iter().any(|own| own.ip == ip && own.is_deprecated);
     !ip.is_loopback() && !is_deprecated && is_on_interface(ip)
@@ -139,22 +177,31 @@ fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {
 
 /// Whether a process that listens on `listen` can be reached at an address of this kind.
 fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
-    (ip.is_ipv4() || listen.is_ipv6()) && !ip.is_unspecified() && !ip.is_multicast()
+    let is_family_served = ip.is_ipv4() || listen.is_ipv6();
+    is_family_served && !ip.is_unspecified() && !ip.is_multicast()
 }
 
-/// Resolves a name. One name may stand for several containers, so an address of this machine comes first.
+/// Resolves a name to the address that this process should advertise.
 async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
     let found = lookup_host((name, ANYWHERE.port())).await?;
-    let found = found.filter(|at| is_usable(at.ip().to_canonical(), listen));
-    let best =
-        found.min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
-    let unusable = || {
-        io::Error::other(format!("it has none for a listener on {listen}, which takes only IPv4"))
-    };
-    best.map(|at| at.ip().to_canonical()).ok_or_else(unusable)
+    let usable = found.filter(|at| is_usable(at.ip().to_canonical(), listen));
+
+    // The address of the listener comes first, and loopback last. One name may stand for several
+    // containers, so among the others an address of this machine comes first.
+    let best = usable
+        .min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
+    match best {
+        Some(at) => Ok(at.ip().to_canonical()),
+        None => Err(io::Error::other(format!(
+            "it has none for a listener on {listen}, which takes only IPv4"
+        ))),
+    }
 }
 
+/// Chooses the address for `--advertise auto`: the one from which this machine reaches `contacts`.
+/// `port` is the advertised port. None if no address can be chosen yet.
 async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAddr> {
+    // Names that are not resolved in time are left out.
     let mut targets: Vec<SocketAddr> = contacts.iter().filter_map(Addr::socket).collect();
     let mut unresolved = contacts.len() - targets.len();
     let resolve = async {
@@ -166,59 +213,80 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
         }
     };
     let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
-    // A list that names this process has the address to use.
-    let (own, others): (Vec<_>, Vec<_>) =
+
+    // A contact that is this process itself has the address to use, so it comes first.
+    let (itself, others): (Vec<_>, Vec<_>) =
         targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
     let routed: Vec<_> = others.iter().filter_map(|to| source_for(*to)).collect();
-    let reaches_all = unresolved == 0 && routed.len() == others.len();
-    let sources = own.iter().map(SocketAddr::ip).chain(routed).collect();
-    let own = interfaces::addresses();
-    let chosen =
-        Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)?;
-    let in_use = os::ipv6_addresses().into_iter().filter(|own| !own.is_deprecated);
-    Some(lasting(chosen, &in_use.map(|own| (own.ip, own.is_temporary)).collect::<Vec<_>>()))
+    let routes = Routes {
+        reaches_all: unresolved == 0 && routed.len() == others.len(),
+        sources: itself.iter().map(SocketAddr::ip).chain(routed).collect(),
+        own: interfaces::addresses(),
+        default: source_for(ANYWHERE),
+    };
+    let chosen = routes.choose(listen)?;
+
+    // A temporary IPv6 address ends within days, so a lasting one of its subnet replaces it.
+    let in_use: Vec<OwnIpv6> = os::ipv6_addresses()
+        .into_iter()
+        .filter(|own| !own.is_deprecated)
+        .map(|own| OwnIpv6 { ip: own.ip, is_temporary: own.is_temporary })
+        .collect();
+    Some(lasting(chosen, &in_use))
 }
 
-/// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its subnet.
-/// `all` has each address of this machine, and whether it is temporary.
-fn lasting(ip: IpAddr, all: &[(Ipv6Addr, bool)]) -> IpAddr {
+/// An IPv6 address that this machine uses.
+struct OwnIpv6 {
+    ip: Ipv6Addr,
+    is_temporary: bool,
+}
+
+/// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its
+/// subnet. Any other address stays. `all` has each IPv6 address of this machine.
+fn lasting(ip: IpAddr, all: &[OwnIpv6]) -> IpAddr {
     let IpAddr::V6(chosen) = ip else { return ip };
-    let is_beside = |other: &Ipv6Addr| other.to_bits() >> 64 == chosen.to_bits() >> 64;
-    let other = all.iter().find(|(other, is_temporary)| !is_temporary && is_beside(other));
-    let is_temporary = all.contains(&(chosen, true));
-    match other {
-        Some((lasting, _)) if is_temporary => (*lasting).into(),
-        _ => ip,
+    let is_temporary = all.iter().any(|own| own.ip == chosen && own.is_temporary);
+    if !is_temporary {
+        return ip;
     }
+
+    let subnet = chosen.to_bits() >> 64;
+    let lasting = all.iter().find(|own| !own.is_temporary && own.ip.to_bits() >> 64 == subnet);
+    lasting.map_or(ip, |own| own.ip.into())
 }
 
 /// The addresses from which this machine connects.
 struct Routes {
-    /// Those of the routes to the listed nodes.
+    /// The source addresses of the routes to the listed nodes.
     sources: Vec<IpAddr>,
     /// Whether each listed node has an address and a route.
     reaches_all: bool,
-    /// Those of the interfaces.
+    /// The addresses of the interfaces.
     own: Vec<IpAddr>,
-    /// That of the default route.
+    /// The source address of the default route.
     default: Option<IpAddr>,
 }
 
 impl Routes {
-    /// Prefers the route to another node. While that may still come, as during a boot, no other address is
-    /// chosen, unless the machine has a default route and no second address.
+    /// Chooses the address to advertise. None means that the caller has to wait for a route.
     fn choose(mut self, listen: IpAddr) -> Option<IpAddr> {
         self.sources.retain(|ip| is_usable(*ip, listen));
         self.own.retain(|ip| is_usable(*ip, listen));
-        let only = if self.own.len() == 1 { self.own.first() } else { None };
-        let otherwise = if self.reaches_all {
-            self.default.as_ref().or(only).or(self.sources.first())
-        } else if self.default.is_some() {
-            only
-        } else {
-            None
-        };
-        self.sources.iter().find(|ip| !ip.is_loopback()).or(otherwise).copied()
+
+        // The route to another machine is the best choice.
+        if let Some(source) = self.sources.iter().find(|ip| !ip.is_loopback()) {
+            return Some(*source);
+        }
+
+        // If each listed node has a route, no better one will come. Loopback is the last resort.
+        let only_address = if self.own.len() == 1 { self.own.first().copied() } else { None };
+        if self.reaches_all {
+            return self.default.or(only_address).or(self.sources.first().copied());
+        }
+
+        // A route may still come, as during a boot with only the bridge of Docker up. So no address
+        // is chosen, unless the machine has a default route and no second address.
+        if self.default.is_some() { only_address } else { None }
     }
 }
 
@@ -231,8 +299,10 @@ mod tests {
         let ip = |text: &str| text.parse::<Ipv6Addr>().unwrap();
         let all = [("fe80::1", false), ("fd01::1", false), ("fd00::a", true), ("fd00::1", false)];
         let all = [&all[..], &[("fd00::2", false), ("fd02::a", true)]].concat();
-        let all: Vec<_> =
-            all.into_iter().map(|(text, is_temporary)| (ip(text), is_temporary)).collect();
+        let all: Vec<_> = all
+            .into_iter()
+            .map(|(text, is_temporary)| OwnIpv6 { ip: ip(text), is_temporary })
+            .collect();
         for (chosen, expected) in
             [("fd00::a", "fd00::1"), ("fd00::2", "fd00::2"), ("fd02::a", "fd02::a")]
         {

@@ -6,17 +6,19 @@ use super::exit_reason::ExitReason;
 
 /// Stack size of each thread in bytes. It is small, because one host often runs dozens of nodes.
 const STACK: usize = 512 * 1024;
-/// Maximum number of threads for work that blocks. They start on demand. A frozen volume holds one for each small
-/// file, and lookups of names still need theirs.
+/// Maximum number of threads for work that blocks. They start on demand. A frozen volume blocks one
+/// thread for each small file, and lookups of names still need threads then.
 const MAX_BLOCKING: usize = 8;
 
-/// A runtime that ends without waiting for its blocked threads, also if it is dropped within another one.
+/// A runtime that ends without waiting for its blocked threads, also if it is dropped within
+/// another runtime.
 pub(super) struct Threads {
     handle: Handle,
     runtime: Option<Runtime>,
 }
 
 impl Threads {
+    /// Starts a runtime with `workers` threads of this name.
     pub fn start(name: &str, workers: usize) -> Result<Self, ExitReason> {
         let runtime = Builder::new_multi_thread()
             .thread_name(name)
