@@ -14,27 +14,35 @@ use crate::console::{self, AnyCommand, Command, Failure, Style};
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
 
+/// Runs `peer --attach`. The command in `args` decides which of three syntaxes parses them.
 pub(super) fn run(args: Vec<OsString>) -> Result<(), ExitReason> {
     match AttachSyntax::of(&args) {
-        AttachSyntax::Console => attached(&parse(args)?).map_err(ExitReason::of_failure),
+        AttachSyntax::Console => run_console(&parse(args)?).map_err(ExitReason::of_failure),
         AttachSyntax::Lock => {
             let lock: LockArgs = parse(args.clone())?;
             lock::run(&lock, &args, || client_of(&lock.attach, lock.http_token_file.as_deref()))
         }
         AttachSyntax::Fleet => {
-            let has_command = args.iter().any(|arg| arg == "--")
-                || !args.iter().any(|arg| arg == "on" || arg == "answer");
-            let fleet: FleetArgs = parse(args).map_err(|error| match error {
-                ExitReason::Usage(text) if !has_command => {
-                    ExitReason::Usage(format!("{text}; the command to run follows --"))
-                }
-                error => error,
-            })?;
+            let fleet = parse_fleet(args)?;
             let address = fleet.attach.as_deref().unwrap_or_default();
             let client = client_of(address, fleet.http_token_file.as_deref()).map(with_fence);
             handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
         }
     }
+}
+
+/// Parses a command with options of its own. If `on` or `answer` lacks its `--`, the error points
+/// that out.
+fn parse_fleet(args: Vec<OsString>) -> Result<FleetArgs, ExitReason> {
+    let needs_command = args.iter().any(|arg| arg == "on" || arg == "answer");
+    let lacks_command = needs_command && !args.iter().any(|arg| arg == "--");
+
+    parse(args).map_err(|error| match error {
+        ExitReason::Usage(text) if lacks_command => {
+            ExitReason::Usage(format!("{text}; the command to run follows --"))
+        }
+        error => error,
+    })
 }
 
 /// The client for `peer --attach`.
@@ -45,25 +53,31 @@ fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
 }
 
-/// Lets the requests to the store depend on the locks under which this process runs. `lock` names its grants itself.
+/// Lets the requests to the store depend on the locks under which this process runs. `lock` names
+/// its grants itself.
 fn with_fence(client: Client) -> Client {
-    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
-    // A fence without its token stays a fence, so the peer refuses each request to the store.
-    match variable(CLAIM_FENCE) {
-        name if name.is_empty() => client,
-        name => client.fenced(&name, &variable(CLAIM_TOKEN), &variable(CLAIM_OUTER)),
+    let name = lock::variable(CLAIM_FENCE);
+    if name.is_empty() {
+        return client;
     }
+
+    // A fence without its token stays a fence, so the peer refuses each request to the store.
+    client.fenced(&name, &lock::variable(CLAIM_TOKEN), &lock::variable(CLAIM_OUTER))
 }
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
 /// starts no part of a node, so a single command takes a few milliseconds.
-fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
-    let (ConsoleArgs { args, wait, .. }, command) = (console, one_command::command_of(console)?);
+fn run_console(console: &ConsoleArgs) -> Result<(), Failure> {
+    let args = &console.args;
+    let command = one_command::command_of(console)?;
     let mut client = with_fence(client_of(&args.attach, args.http_token_file.as_deref())?);
     let style = if args.json { Style::Json } else { Style::People };
-    let running = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).enable_all().build().map_err(running)?;
+
+    let io_failure = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).enable_all().build().map_err(io_failure)?;
+
+    // A command in the arguments runs once. Without one, there is a prompt.
     if let Command::Get(key) = &command
         && console.raw
     {
@@ -74,12 +88,13 @@ fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
             (Command::Put(key, value), Some(ttl)) => AnyCommand::PutFor(key, value, ttl),
             (command, _) => AnyCommand::Basic(command),
         };
-        return runtime.block_on(one_command::run(client, &command, style, *wait));
+        return runtime.block_on(one_command::run(client, &command, style, console.wait));
     }
+
     // Check `/health` first, so that an unreachable process is reported before the prompt appears.
     let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));
     match health {
-        Ok(_) => console::attached(runtime.handle().clone(), client, style).map_err(running),
+        Ok(_) => console::attached(runtime.handle().clone(), client, style).map_err(io_failure),
         Err(error) => Err(Failure::from(&error)),
     }
 }

@@ -1,12 +1,13 @@
-//! `peer --attach ADDR lock NAME -- COMMAND...`: a command that runs while its peer holds a name
-//! (docs/reference/console.md).
+//! `peer --attach ADDR lock NAME -- COMMAND...`: a command that runs while its peer holds the lock
+//! with that name (docs/reference/console.md).
 //!
-//! The guard (`supervisor`) holds the name over one connection. It and its parent each end the command and
-//! its children if the other one is killed. The command inherits the connection, so the name is not released
-//! while it runs even if both are killed.
+//! The user's process starts a second one, the *guard* (`supervisor`). The guard holds the lock
+//! over one HTTP connection, and runs the command. The guard and its parent each end the command
+//! and its children if the other one is killed. The command inherits the connection, so the lock is
+//! not released while the command runs, even if both are killed.
 
 use std::ffi::OsString;
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpStream};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -31,42 +32,51 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
 use crate::proto::message::claims::LEASES;
 
-/// Time in which the children of a command that has ended may finish, such as a `gzip` of its output.
+/// Time in which the children of a command that has ended may finish, such as a `gzip` of its
+/// output.
 const LINGER: Duration = Duration::from_secs(1);
-/// Time for the release of a name that may be lost. The peer may hang.
+/// Time for the release of a lock that may be lost. It is short, because the peer may hang.
 const LAST_RELEASE: Duration = Duration::from_millis(500);
-/// Time for the answer to the request of [`try_store`]. The peer holds it back while a member is silent.
+/// Time for the answer to the request of [`HeldLock::try_store`]. The peer holds that answer back
+/// while a member is silent.
 const FIRST_REFUSAL: Duration = Duration::from_millis(500);
 /// Longest time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
-/// Shares of the lease that are left when the command gets SIGTERM, and SIGKILL. With working seeds
+/// The command gets SIGTERM when only the lease divided by this number is left. With working seeds
 /// more than two thirds are left.
 const TERMINATE_SHARE: u32 = 4;
+/// The same for SIGKILL.
 const KILL_SHARE: u32 = 8;
+/// The bounds that a peer sets for a lease, and for a time to live.
+const SHORTEST_LEASE: Duration = LEASES.0;
+const LONGEST_LEASE: Duration = LEASES.1;
 /// Factor by which this machine's clock may be faster than the peer's.
 const MAX_DRIFT: f64 = 1.05;
 /// Time in which the peer has to answer a request that needs no seed.
 const ANSWER: Duration = Duration::from_secs(5);
 /// Interval of the checks that the peer runs, while a claim takes longer than `--wait`.
 const HEALTH_CHECK: Duration = Duration::from_secs(1);
-/// Longest time by which a claim may exceed `--wait`, unless it waits for data. A peer at the greatest distance from its
-/// seeds needs up to 26 s for the grant, and as long to confirm it.
+/// Longest time by which a claim may exceed `--wait`, unless it waits for data. A peer at the
+/// greatest distance from its seeds needs up to 26 s for the grant, and as long to confirm it.
 const LATE_ANSWER: Duration = Duration::from_secs(60);
 /// The start of the error with which a peer of an earlier release refuses a parameter.
 const UNKNOWN_PARAMETER: &str = "unknown query parameter";
-/// Words in the peer's errors: about a claim that waits for data, and about one that waits no longer.
+/// Words in the peer's error about a claim that waits for the writes of the last holders.
 const WAITS_FOR_DATA: &str = "waits for data";
+/// The start of the peer's error about a claim that no longer waits for those writes.
 const LACKS_DATA: &str = "this peer may lack writes";
+/// This program's words for that case. The name of the lock follows.
 const LACKS_WHAT: &str = "the peer may lack what was written by the last holders of";
-/// The way on after `--require-data` has refused a run, if waiting does not help.
+/// Advice after `--require-data` has refused a run, if waiting does not help.
 const GIVE_UP: &str = "run lock once without --require-data to give those writes up";
-/// The way on for a process that has only inherited the variables of a lock.
+/// Advice for a process that has only inherited the variables of a lock.
 const LEAVE_FENCE: &str =
     "unset RUMORMILL_CLAIM_FENCE if this process is no part of that lock's work";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 ///
-/// Only the guard makes the `client`, because the token may come from a pipe, which can be read once.
+/// Only the guard makes the `client`, because the token may come from a pipe, which can be read
+/// once.
 pub(super) fn run(
     args: &LockArgs,
     words: &[OsString],
@@ -76,32 +86,42 @@ pub(super) fn run(
         match args.guard_of {
             None => wait_for_guard(words).await,
             Some(parent) => {
-                let this = Guard::new(parent)?;
-                guard(args, this, client().map_err(ExitReason::of_failure)?).await
+                let guard = Guard::new(parent)?;
+                let client = client().map_err(ExitReason::of_failure)?;
+                run_as_guard(args, guard, client).await
             }
         }
     })
 }
 
-/// Starts the guard, passes signals on to it, and returns its exit code.
+/// The part of the process that the user has started: starts the guard, passes SIGINT and SIGTERM
+/// on to it, and returns its exit code. `words` are the arguments of this process.
 async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
-    let (mut interrupts, mut is_interrupted) = (Interrupts::new()?, false);
-    let (mut terminate, mut child) =
-        (SignalListener::new(Signal::Terminate)?, SignalListener::new(Signal::ChildEnded)?);
+    let mut interrupts = Interrupts::new()?;
+    let mut terminate = SignalListener::new(Signal::Terminate)?;
+    let mut child_ended = SignalListener::new(Signal::ChildEnded)?;
+
+    // The guard is this program again, with the same arguments and `--guard-of`.
     let mut command = guard_command()?;
     command.arg(format!("--guard-of={}", std::process::id())).args(words.iter().skip(1));
     let mut guard = start_guard(&mut command, true)?;
+
+    let mut is_interrupted = false;
     loop {
         guard.reap();
-        // A guard that was killed has left the command behind.
-        if let Some(code) = guard.code
-            && !(guard.was_killed && guard.signal_all(Signal::Kill))
-        {
-            if is_interrupted && code == INTERRUPTED {
-                interrupts.end_process();
+        if let Some(code) = guard.code {
+            // A guard that was killed has left the command behind. This process kills all that is
+            // left, and waits until nothing runs.
+            let has_leftovers = guard.was_killed && guard.signal_all(Signal::Kill);
+            if !has_leftovers {
+                // A shell leaves its loop only if this process ends by SIGINT too.
+                if is_interrupted && code == INTERRUPTED {
+                    interrupts.end_process();
+                }
+                return Ok(code);
             }
-            return Ok(code);
         }
+
         tokio::select! {
             biased;
             Some(interrupt) = interrupts.recv() => {
@@ -109,186 +129,59 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
                 guard.signal_child(interrupt);
             }
             _ = terminate.recv() => guard.signal_child(Signal::Terminate),
-            _ = child.recv() => {}
+            _ = child_ended.recv() => {}
             () = sleep(if guard.was_killed { CHECK } else { RARE_CHECK }) => {}
         }
     }
 }
 
-/// Makes one request to the store under the grant and the `outer` locks. Returns the status if that is refused soon.
-async fn try_store(
-    client: &mut Client,
-    name: &str,
-    outer: &[OuterLock],
-    grant: &mut GrantStream,
-) -> Option<u16> {
-    let mut path = format!("/kvs/-?claim={}&token={}", encoded(name), grant.token);
-    if !outer.is_empty() {
-        path += &format!("&outer={}", encoded(&text_of(outer)));
-    }
-    let mut request = pin!(timeout(FIRST_REFUSAL, client.ask("GET", &path, &Value::Null)));
-    while grant.loss.is_none() {
-        tokio::select! {
-            answer = &mut request => return answer.ok()?.err()?.status(),
-            () = grant.follow() => {}
-        }
-    }
-    None
-}
-
-/// The fenced locks under which this process runs.
-fn outer_locks() -> Result<Vec<OuterLock>, ExitReason> {
-    let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
-    let garbled = |name| {
-        ExitReason::running(format!(
-            "the command was not run, because {name} is {:?}; pass it on as lock has set it, or {LEAVE_FENCE}",
-            variable(name)
-        ))
-    };
-    let (name, outer, mut locks) = (variable(CLAIM_FENCE), variable(CLAIM_OUTER), Vec::new());
-    if name.is_empty() {
-        return Ok(locks);
-    }
-    if !outer.is_empty() {
-        locks = serde_json::from_str(&outer).map_err(|_| garbled(CLAIM_OUTER))?;
-    }
-    let token = variable(CLAIM_TOKEN).parse().map_err(|_| garbled(CLAIM_TOKEN))?;
-    locks.push(OuterLock {
-        name: name.into(),
-        token,
-        keeps_children: variable(CLAIM_KEEPS_CHILDREN) == "true",
-    });
-    Ok(locks)
-}
-
-/// The value of [`CLAIM_OUTER`] for these locks.
-fn text_of(locks: &[OuterLock]) -> String {
-    let entry = |OuterLock { name, token, keeps_children }: &OuterLock| match keeps_children {
-        true => json!([name, token, true]),
-        false => json!([name, token]),
-    };
-    if locks.is_empty() {
-        String::new()
-    } else {
-        locks.iter().map(entry).collect::<Value>().to_string()
-    }
-}
-
-/// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
-async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
+/// The part of the guard: takes the lock, runs the command, and gives the lock up. Returns the
+/// command's exit code.
+///
+/// # Errors
+///
+/// If the command was not run, or was ended because the lock is lost.
+async fn run_as_guard(
+    args: &LockArgs,
+    mut guard: Guard,
+    mut client: Client,
+) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
     let mut outer = outer_locks()?;
-    let hangs = until_silent(client.clone(), &path, args.wait);
-    let (mut grant, socket, is_outdated) = tokio::select! {
-        granted = take(args, &path, &mut client) => granted?,
-        () = hangs => {
+
+    // The wait for the lock also ends if the peer hangs, at a signal, and with the parent.
+    let peer_hangs = until_silent(client.clone(), &path, args.wait);
+    let mut lock = tokio::select! {
+        taken = HeldLock::take(args, &path, &mut client) => taken?,
+        () = peer_hangs => {
             let text = format!("cannot lock {:?}: the peer does not answer", args.name);
             return Err(ExitReason::running(text));
         }
         code = guard.cancelled() => return Ok(code),
     };
-    let token = grant.token;
-    let was_lost = grant.last_holder == "lost";
-    let ask = async |client: &mut Client, method, query: &str, work: Work| {
-        let path = format!("{path}?{query}token={token}");
-        let is_finished = work == Work::Finished || work == Work::NotBegun && !was_lost;
-        let unused = (work == Work::NotBegun).then(|| format!("{path}&used=false"));
-        // Release 0.1.3 knows only `finished`, and earlier ones know no last holder.
-        for path in unused.into_iter().chain([format!("{path}&finished={is_finished}")]) {
-            match client.ask(method, &path, &Value::Null).await {
-                Err(error) if is_unknown_parameter(&error) => {}
-                answer => return answer,
-            }
-        }
-        client.ask(method, &path, &Value::Null).await
-    };
-    // A peer of release 0.1.3 gives a claim that requires the data an incomplete grant all the same.
-    let obstacle = if is_outdated {
-        Some("the handler's state has changed during the wait for")
-    } else {
-        (args.require_data && grant.is_incomplete).then_some(LACKS_WHAT)
-    };
-    if let Some(obstacle) = obstacle {
-        let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", Work::NotBegun)).await;
-        return Err(ExitReason::running(format!(
-            "the command was not run, because {obstacle} {:?}",
-            args.name
-        )));
-    }
-    if !outer.is_empty() {
-        match try_store(&mut client, &args.name, &outer, &mut grant).await {
-            // A peer of release 0.1.6 knows no lock that keeps children.
-            Some(400) => outer.iter_mut().for_each(|lock| lock.keeps_children = false),
-            Some(412) => {
-                let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", Work::NotBegun)).await;
-                let names: Vec<String> =
-                    outer.iter().map(|lock| format!("{:?}", lock.name)).collect();
-                return Err(ExitReason::running(format!(
-                    "the command was not run, because it is inside the lock {}, and the grant is over or of another network; {LEAVE_FENCE}",
-                    names.join(" and ")
-                )));
-            }
-            _ => {}
-        }
-    }
-    // A lock inside a fenced one is fenced too.
+
+    // Each of these checks releases the lock if it fails.
+    lock.check_input_and_data().await?;
+    lock.check_outer_locks(&mut outer).await?;
+
+    // A fenced command can use the store only while its grant lasts. A lock inside a fenced one is
+    // fenced too.
     let is_fenced = args.fenced || !outer.is_empty();
-    if grant.is_incomplete && !args.unordered {
-        let (name, lacks) = (&args.name, "the peer may lack what the last holders of");
-        let then = match is_fenced {
-            true => "the store refuses the command meanwhile",
-            false => "this run gives up those writes that no member has",
-        };
-        warn("peer", &format!("{lacks} {name:?} wrote; {then}; --require-data runs nothing then"));
-        if is_fenced {
-            // Otherwise a command that ends before its first request would give the missing writes up. The request
-            // counts once it has arrived.
-            try_store(&mut client, name, &[], &mut grant).await;
-        }
+    if lock.grant.is_incomplete && !args.unordered {
+        lock.accept_incomplete_grant(is_fenced).await;
     }
-    guard.parent.pass_on(&socket)?;
-    let (linger, ends_leftovers) =
-        if args.keep_children { (job::LINGER, false) } else { (LINGER, true) };
-    let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
-    let fence = if is_fenced { args.name.clone() } else { String::new() };
-    // A lock inside the command is a part of a run that has begun.
-    let check = input_check::variable();
-    let mut variables = vec![
-        (CLAIM_TOKEN, token.to_string()),
-        (CLAIM_FENCE, fence),
-        (CLAIM_OUTER, text_of(&outer)),
-        (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
-        (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
-        (&check, String::new()),
-    ];
-    // A program of release 0.1.6 warns of this variable, so it is set only if needed.
-    if is_fenced && args.keep_children || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
-        variables.push((CLAIM_KEEPS_CHILDREN, args.keep_children.to_string()));
-    }
+
+    // The command inherits the connection, so the lock stays taken even if the guard is killed.
+    guard.parent.pass_on(&lock.socket)?;
+    let check_variable = input_check::variable();
+    let variables = lock.command_variables(&outer, is_fenced, &check_variable);
     let End { code, was_revoked, work } =
-        guard.run(&args.command, &variables, &rules, &mut grant).await;
-    // A time to live keeps the name without this process, but only for as long as a lease.
-    let at_least = if work == Work::NotBegun { Duration::ZERO } else { args.at_least };
-    let (clock, kept_until) = (grant.clock, grant.since + at_least);
-    let rest = || kept_until.since(clock.now());
-    while rest() > LEASES.1 && grant.loss.is_none() {
-        tokio::select! {
-            () = grant.follow() => {}
-            _ = guard.signalled() => break,
-        }
-    }
-    if grant.loss.is_none() && !rest().is_zero() {
-        let ttl = rest().clamp(LEASES.0, LEASES.1).as_millis() + 1;
-        let ttl = ttl.min(LEASES.1.as_millis());
-        if let Err(error) = ask(&mut client, "PUT", &format!("ttl={ttl}ms&"), work).await {
-            warn("peer", &format!("{:?} is not kept for --at-least: {error}", args.name));
-        }
-    } else if rest().is_zero() {
-        let limit = grant.loss.map_or(ANSWER, |_| LAST_RELEASE);
-        let _ = timeout(limit, ask(&mut client, "DELETE", "", work)).await;
-    }
-    let _ = socket.shutdown(Shutdown::Both);
-    match grant.loss {
+        guard.run(&args.command, &variables, &rules_of(args), &mut lock.grant).await;
+
+    lock.release_or_keep(&mut guard, work).await;
+    let _ = lock.socket.shutdown(Shutdown::Both);
+
+    match lock.grant.loss {
         Some(why) if was_revoked => Err(ExitReason::running(format!(
             "the command was ended, because {:?} is lost: {why}",
             args.name
@@ -297,24 +190,334 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     }
 }
 
-/// Ends if the peer hangs once `wait` is over. A peer that runs ends the claim itself, after a time that
-/// follows its distance to the seeds. [`LATE_ANSWER`] covers a proxy that holds the claim back.
-async fn until_silent(mut client: Client, path: &str, wait: Duration) {
-    sleep(wait).await;
-    let mut halves = 0;
-    while halves < 2 {
-        let is_silent = async {
-            loop {
-                sleep(HEALTH_CHECK).await;
-                let health = client.ask("GET", "/health", &Value::Null);
-                if timeout(ANSWER - HEALTH_CHECK, health).await.is_err() {
-                    break;
-                }
+/// How the guard treats a command under a lock.
+fn rules_of(args: &LockArgs) -> Rules {
+    Rules {
+        grace: GRACE,
+        passes_signals: true,
+        linger: if args.keep_children { job::LINGER } else { LINGER },
+        ends_leftovers: !args.keep_children,
+    }
+}
+
+/// A lock that the peer has granted to this guard.
+struct HeldLock<'a> {
+    /// A second handle of the connection over which the grant's events arrive.
+    socket: TcpStream,
+    grant: GrantStream,
+    /// Whether a handler has started this process for a state that has changed during the wait.
+    is_input_outdated: bool,
+    args: &'a LockArgs,
+    /// The lock's path in the HTTP API.
+    path: &'a str,
+    client: &'a mut Client,
+}
+
+impl<'a> HeldLock<'a> {
+    /// Claims the lock at `path`, and waits for its grant.
+    ///
+    /// # Errors
+    ///
+    /// If the peer refuses the claim, or the lock is lost at once.
+    async fn take(
+        args: &'a LockArgs,
+        path: &'a str,
+        client: &'a mut Client,
+    ) -> Result<Self, ExitReason> {
+        let granted = request_grant(args, path, client).await;
+        let (events, socket) = granted.map_err(|error| refusal(args, &error))?;
+
+        // The first event has the fencing token.
+        let mut grant = GrantStream::new(events, args.lease());
+        while grant.token == 0 && grant.loss.is_none() {
+            grant.follow().await;
+        }
+
+        // If a handler has started this process, its state may have changed during the wait. The
+        // grant's events are read while the handler checks that.
+        let mut check = pin!(input_check::is_outdated());
+        let is_input_outdated = loop {
+            tokio::select! {
+                is_outdated = &mut check => break is_outdated,
+                () = grant.follow() => {}
             }
         };
-        if timeout(LATE_ANSWER / 2, is_silent).await.is_ok() {
+
+        // This process may have been stopped while the grant waited in its socket. So the peer has
+        // to confirm that the grant is still the present one.
+        if grant.loss.is_none() {
+            let holder = client.ask("GET", path, &Value::Null).await;
+            if holder.map_err(|error| refusal(args, &error))?["token"] == grant.token {
+                return Ok(Self { socket, grant, is_input_outdated, args, path, client });
+            }
+        }
+        Err(ExitReason::running(format!(
+            "{:?} was lost before the command began; try again",
+            args.name
+        )))
+    }
+
+    /// Releases the lock and fails if the command's input is outdated, or if `--require-data` is
+    /// not met.
+    async fn check_input_and_data(&mut self) -> Result<(), ExitReason> {
+        let obstacle = if self.is_input_outdated {
+            "the handler's state has changed during the wait for"
+        } else if self.args.require_data && self.grant.is_incomplete {
+            // A peer of release 0.1.3 gives a claim that requires the data an incomplete grant all
+            // the same.
+            LACKS_WHAT
+        } else {
+            return Ok(());
+        };
+
+        self.release(Work::NotBegun, ANSWER).await;
+        Err(ExitReason::running(format!(
+            "the command was not run, because {obstacle} {:?}",
+            self.args.name
+        )))
+    }
+
+    /// Tries the store under the `outer` locks, inside whose commands this process runs. Releases
+    /// this lock and fails if one of their grants is over.
+    async fn check_outer_locks(&mut self, outer: &mut [OuterLock]) -> Result<(), ExitReason> {
+        if outer.is_empty() {
+            return Ok(());
+        }
+
+        match self.try_store(outer).await {
+            // A peer of release 0.1.6 knows no lock that keeps children, so that flag is dropped.
+            Some(400) => {
+                for lock in outer {
+                    lock.keeps_children = false;
+                }
+                Ok(())
+            }
+            Some(412) => {
+                self.release(Work::NotBegun, ANSWER).await;
+                let names: Vec<String> =
+                    outer.iter().map(|lock| format!("{:?}", lock.name)).collect();
+                Err(ExitReason::running(format!(
+                    "the command was not run, because it is inside the lock {}, and the grant is over or of another network; {LEAVE_FENCE}",
+                    names.join(" and ")
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Prepares a run although the peer may lack writes of the last holders, and warns of that.
+    async fn accept_incomplete_grant(&mut self, is_fenced: bool) {
+        let name = &self.args.name;
+        let lacks = "the peer may lack what the last holders of";
+        let consequence = if is_fenced {
+            "the store refuses the command meanwhile"
+        } else {
+            "this run gives up those writes that no member has"
+        };
+        warn(
+            "peer",
+            &format!("{lacks} {name:?} wrote; {consequence}; --require-data runs nothing then"),
+        );
+
+        // The store has to refuse one request first. Otherwise a fenced command that ends before
+        // its first request would give the missing writes up. The request counts once it has
+        // arrived.
+        if is_fenced {
+            self.try_store(&[]).await;
+        }
+    }
+
+    /// Makes one request to the store under the grant and the `outer` locks. Returns the HTTP
+    /// status if the request is refused soon. None after a success, without an answer, or if the
+    /// lock is lost.
+    async fn try_store(&mut self, outer: &[OuterLock]) -> Option<u16> {
+        let mut path =
+            format!("/kvs/-?claim={}&token={}", encoded(&self.args.name), self.grant.token);
+        if !outer.is_empty() {
+            path += &format!("&outer={}", encoded(&text_of(outer)));
+        }
+
+        let mut request = pin!(timeout(FIRST_REFUSAL, self.client.ask("GET", &path, &Value::Null)));
+        while self.grant.loss.is_none() {
+            tokio::select! {
+                answer = &mut request => {
+                    let Ok(Err(error)) = answer else { return None };
+                    return error.status();
+                }
+                () = self.grant.follow() => {}
+            }
+        }
+        None
+    }
+
+    /// The environment variables that describe the grant to the command. `check_variable` is the
+    /// name of the one with a handler's address.
+    fn command_variables<'name>(
+        &self,
+        outer: &[OuterLock],
+        is_fenced: bool,
+        check_variable: &'name str,
+    ) -> Vec<(&'name str, String)> {
+        let fence = if is_fenced { self.args.name.clone() } else { String::new() };
+        let mut variables = vec![
+            (CLAIM_TOKEN, self.grant.token.to_string()),
+            (CLAIM_FENCE, fence),
+            (CLAIM_OUTER, text_of(outer)),
+            (CLAIM_LAST_HOLDER, self.grant.last_holder.clone()),
+            (CLAIM_INCOMPLETE, self.grant.is_incomplete.to_string()),
+            // A lock inside the command is a part of a run that has begun, so it does not check the
+            // handler's state again.
+            (check_variable, String::new()),
+        ];
+
+        // A program of release 0.1.6 warns of this variable. So it is set only if it is needed, or
+        // to replace the value of an outer lock.
+        let is_needed = is_fenced && self.args.keep_children;
+        if is_needed || std::env::var_os(CLAIM_KEEPS_CHILDREN).is_some() {
+            variables.push((CLAIM_KEEPS_CHILDREN, self.args.keep_children.to_string()));
+        }
+        variables
+    }
+
+    /// Releases the lock after the command has ended. If a part of `--at-least` is left, the peer
+    /// keeps the lock for that time instead.
+    async fn release_or_keep(&mut self, guard: &mut Guard, work: Work) {
+        let at_least = if work == Work::NotBegun { Duration::ZERO } else { self.args.at_least };
+        let kept_until = self.grant.since + at_least;
+        let clock = self.grant.clock;
+        let time_left = || kept_until.since(clock.now());
+
+        // A time to live keeps the lock without this process, but only for as long as the longest
+        // lease. This process holds the lock until the rest is that short, or until a signal.
+        while time_left() > LONGEST_LEASE && self.grant.loss.is_none() {
+            tokio::select! {
+                () = self.grant.follow() => {}
+                _ = guard.signalled() => break,
+            }
+        }
+
+        if self.grant.loss.is_none() && !time_left().is_zero() {
+            // The time to live is rounded up to whole milliseconds.
+            let ttl = time_left().clamp(SHORTEST_LEASE, LONGEST_LEASE).as_millis() + 1;
+            let ttl = ttl.min(LONGEST_LEASE.as_millis());
+            if let Err(error) = self.report_work("PUT", &format!("ttl={ttl}ms&"), work).await {
+                warn("peer", &format!("{:?} is not kept for --at-least: {error}", self.args.name));
+            }
+        } else if time_left().is_zero() {
+            // A lock may be lost because its peer hangs, so its release gets less time.
+            let limit = if self.grant.loss.is_some() { LAST_RELEASE } else { ANSWER };
+            self.release(work, limit).await;
+        }
+    }
+
+    /// Requests the release of the lock, and waits at most for `limit`. A failure is ignored.
+    async fn release(&mut self, work: Work, limit: Duration) {
+        let _ = timeout(limit, self.report_work("DELETE", "", work)).await;
+    }
+
+    /// Sends a request about the grant: a release (`DELETE`) or a time to live (`PUT`). `query` is
+    /// empty, or has further parameters and a final `&`.
+    ///
+    /// The request includes the state of the `work`, from which the next holder learns whether this
+    /// one has released or lost the lock. Older peers refuse parameters that they do not know, so
+    /// the forms are tried from the newest to the oldest.
+    async fn report_work(
+        &mut self,
+        method: &str,
+        query: &str,
+        work: Work,
+    ) -> Result<Value, ClientError> {
+        let path = format!("{}?{query}token={}", self.path, self.grant.token);
+
+        // With `used=false` the next holder learns of the last holder what this one has learnt.
+        if work == Work::NotBegun {
+            let answer = self.client.ask(method, &format!("{path}&used=false"), &Value::Null).await;
+            if !answer.as_ref().is_err_and(is_unknown_parameter) {
+                return answer;
+            }
+        }
+
+        // Release 0.1.3 knows only `finished`. Work that has not begun passes a loss on.
+        let is_finished = match work {
+            Work::Finished => true,
+            Work::Unfinished => false,
+            Work::NotBegun => self.grant.last_holder != "lost",
+        };
+        let answer =
+            self.client.ask(method, &format!("{path}&finished={is_finished}"), &Value::Null).await;
+        if !answer.as_ref().is_err_and(is_unknown_parameter) {
+            return answer;
+        }
+
+        // Earlier releases know no last holder.
+        self.client.ask(method, &path, &Value::Null).await
+    }
+}
+
+/// The fenced locks inside whose commands this process runs, the outermost first. The `lock` around
+/// this one has passed them in environment variables.
+fn outer_locks() -> Result<Vec<OuterLock>, ExitReason> {
+    let name = variable(CLAIM_FENCE);
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    // One variable lists the locks further out.
+    let further_out = variable(CLAIM_OUTER);
+    let mut locks = Vec::new();
+    if !further_out.is_empty() {
+        locks = serde_json::from_str(&further_out).map_err(|_| garbled(CLAIM_OUTER))?;
+    }
+
+    // The nearest lock has a variable for each of its fields.
+    let token = variable(CLAIM_TOKEN).parse().map_err(|_| garbled(CLAIM_TOKEN))?;
+    let keeps_children = variable(CLAIM_KEEPS_CHILDREN) == "true";
+    locks.push(OuterLock { name: name.into(), token, keeps_children });
+    Ok(locks)
+}
+
+/// The value of an environment variable. Empty if it is not set.
+pub(super) fn variable(name: &str) -> String {
+    std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// The error for a variable of an outer lock that cannot be parsed.
+fn garbled(name: &str) -> ExitReason {
+    ExitReason::running(format!(
+        "the command was not run, because {name} is {:?}; pass it on as lock has set it, or {LEAVE_FENCE}",
+        variable(name)
+    ))
+}
+
+/// The value of [`CLAIM_OUTER`] for these locks, such as `[["job",17]]`. Empty without locks.
+fn text_of(locks: &[OuterLock]) -> String {
+    if locks.is_empty() {
+        return String::new();
+    }
+
+    let entries = locks.iter().map(|OuterLock { name, token, keeps_children }| {
+        if *keeps_children { json!([name, token, true]) } else { json!([name, token]) }
+    });
+    entries.collect::<Value>().to_string()
+}
+
+/// Returns when the guard should stop waiting for the answer to its claim at `path`.
+///
+/// A peer that runs ends the claim itself, some time after `wait` that follows its distance to the
+/// seeds. So once `wait` is over, this returns only if the peer hangs, or after [`LATE_ANSWER`].
+/// That limit covers a proxy that holds the claim back.
+async fn until_silent(mut client: Client, path: &str, wait: Duration) {
+    sleep(wait).await;
+
+    // The limit is counted in two halves, and the claim's state is read after each.
+    let mut halves = 0;
+    while halves < 2 {
+        let hangs = timeout(LATE_ANSWER / 2, until_health_is_silent(&mut client)).await.is_ok();
+        if hangs {
             return;
         }
+
+        // A wait for the writes of the last holders does not count, so the limit begins anew.
         let holder = timeout(ANSWER, client.ask("GET", path, &Value::Null)).await;
         let waits_for_data =
             matches!(holder, Ok(Err(error)) if error.to_string().contains(WAITS_FOR_DATA));
@@ -322,149 +525,192 @@ async fn until_silent(mut client: Client, path: &str, wait: Duration) {
     }
 }
 
+/// Requests `/health` again and again. Returns when the peer does not answer in time.
+async fn until_health_is_silent(client: &mut Client) {
+    loop {
+        sleep(HEALTH_CHECK).await;
+        let health = client.ask("GET", "/health", &Value::Null);
+        if timeout(ANSWER - HEALTH_CHECK, health).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether a peer of an earlier release has refused a request for a parameter that it does not
+/// know.
 fn is_unknown_parameter(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { status: 400, reason } if reason.starts_with(UNKNOWN_PARAMETER))
 }
 
-/// The parameters that say how the claim waits for the writes of the last holders.
+/// The parameters that set how the claim waits for the writes of the last holders.
 fn data_parameters(args: &LockArgs) -> String {
-    let flags = [(args.unordered, "&unordered=true"), (args.require_data, "&require-data=true")];
-    let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
-    flags.chain(args.data_wait.map(|limit| format!("&data-wait={}ms", limit.as_millis()))).collect()
+    let mut parameters = String::new();
+    if args.unordered {
+        parameters += "&unordered=true";
+    }
+    if args.require_data {
+        parameters += "&require-data=true";
+    }
+    if let Some(limit) = args.data_wait {
+        parameters += &format!("&data-wait={}ms", limit.as_millis());
+    }
+    parameters
 }
 
-/// Waits for the name. Also returns whether the input from a handler is outdated by then.
-async fn take(
+/// Sends the claim, in a form that the peer knows. Returns the events of the grant, and a second
+/// handle of their socket.
+async fn request_grant(
     args: &LockArgs,
     path: &str,
     client: &mut Client,
-) -> Result<(GrantStream, std::net::TcpStream, bool), ExitReason> {
-    let refused = |error: ClientError| {
-        let Failure { text, is_mistake } = Failure::from(&error);
-        if let Some((_, missing)) =
-            text.strip_prefix(LACKS_DATA).and_then(|rest| rest.split_once(": "))
-        {
-            let advice = match args.require_data {
-                true if missing.contains(MissingWrites::WRITERS_BACK) => GIVE_UP.to_owned(),
-                true => format!("try again once that member is back, or {GIVE_UP}"),
-                false => "a longer --data-wait waits for it".to_owned(),
-            };
-            let text = format!(
-                "the command was not run, because {LACKS_WHAT} {:?}: {missing}; {advice}",
-                args.name
-            );
-            return ExitReason::running(text);
-        }
-        let is_held = error.status() == Some(409) && !text.contains("no seeds");
-        let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
-        let text = format!("cannot lock {:?}: {text}{advice}", args.name);
-        match args.conflict_exit_code {
-            // cron would send a mail for each line.
-            0 if is_held => ExitReason::Code(0),
-            code if is_held => {
-                warn("peer", &text);
-                ExitReason::Code(code)
-            }
-            _ => ExitReason::of_failure(Failure { text, is_mistake }),
-        }
-    };
-    let (wait, lease) = (args.wait.as_millis(), args.lease().as_millis());
+) -> Result<(Events, TcpStream), ClientError> {
+    let wait = args.wait.as_millis();
+    let lease = args.lease().as_millis();
     let request = |hold| format!("{path}?hold={hold}&wait={wait}ms&lease={lease}ms");
+
+    // With `hold=lease` the lock outlasts a closed connection, because a proxy closes connections
+    // too. A peer of an earlier release does not know the parameters about data.
     let mut granted = client.put_for_events(&(request("lease") + &data_parameters(args))).await;
     if granted.as_ref().is_err_and(is_unknown_parameter) {
         granted = client.put_for_events(&request("lease")).await;
     }
-    // A peer of an earlier release frees the name when the connection closes.
+
+    // A peer of an earlier release frees the lock when the connection closes.
     if granted.as_ref().is_err_and(|error| error.to_string() == "hold can only be connection") {
         granted = client.put_for_events(&request("connection")).await;
     }
-    let (events, socket) = granted.map_err(refused)?;
-    let mut grant = GrantStream::new(events, args.lease());
-    while grant.token == 0 && grant.loss.is_none() {
-        grant.follow().await;
-    }
-    let mut check = pin!(input_check::is_outdated());
-    let is_outdated = loop {
-        tokio::select! {
-            is_outdated = &mut check => break is_outdated,
-            () = grant.follow() => {}
-        }
-    };
-    // This process may have been stopped while the grant waited in its socket.
-    if grant.loss.is_some()
-        || client.ask("GET", path, &Value::Null).await.map_err(refused)?["token"] != grant.token
-    {
-        return Err(ExitReason::running(format!(
-            "{:?} was lost before the command began; try again",
-            args.name
-        )));
-    }
-    Ok((grant, socket, is_outdated))
+    granted
 }
 
-/// The claim, as its stream of events shows it.
+/// Converts the error of a claim into the message and the exit code of `lock`. If another claim
+/// holds the lock, it prints that message itself, and returns `--conflict-exit-code`.
+fn refusal(args: &LockArgs, error: &ClientError) -> ExitReason {
+    let Failure { text, is_mistake } = Failure::from(error);
+
+    // The peer has stopped waiting for the writes of the last holders, and names what is missing.
+    if let Some(rest) = text.strip_prefix(LACKS_DATA)
+        && let Some((_, missing)) = rest.split_once(": ")
+    {
+        let advice = advice_on_missing_writes(args, missing);
+        return ExitReason::running(format!(
+            "the command was not run, because {LACKS_WHAT} {:?}: {missing}; {advice}",
+            args.name
+        ));
+    }
+
+    // The status 409 also refuses a claim in a network without seeds.
+    let is_held = error.status() == Some(409) && !text.contains("no seeds");
+    let advice = if is_held && args.wait.is_zero() { "; --wait waits for it" } else { "" };
+    let text = format!("cannot lock {:?}: {text}{advice}", args.name);
+    if !is_held {
+        return ExitReason::of_failure(Failure { text, is_mistake });
+    }
+
+    // With the exit code 0 nothing is printed, because cron would send a mail for each line.
+    if args.conflict_exit_code != 0 {
+        warn("peer", &text);
+    }
+    ExitReason::Code(args.conflict_exit_code)
+}
+
+/// The user's next step after a claim has failed for lack of writes. `missing` is the peer's
+/// description of them.
+fn advice_on_missing_writes(args: &LockArgs, missing: &str) -> String {
+    if !args.require_data {
+        "a longer --data-wait waits for it".to_owned()
+    } else if missing.contains(MissingWrites::WRITERS_BACK) {
+        GIVE_UP.to_owned()
+    } else {
+        format!("try again once that member is back, or {GIVE_UP}")
+    }
+}
+
+/// A grant, as the peer's stream of events shows it. Each event reports how long the lease lasts.
 struct GrantStream {
     /// None once the stream has ended.
     events: Option<Events>,
     clock: Clock,
     lease: Duration,
-    /// 0 before the first event.
+    /// The fencing token. 0 before the first event.
     token: u64,
     /// The field `last_holder` of the first event.
     last_holder: String,
+    /// Whether the peer may lack writes of the last holders.
     is_incomplete: bool,
     /// Time of the first event.
     since: Time,
-    /// The latest time at which the last event can have been sent, and its `held_ms`.
-    sent: Option<(Time, Duration)>,
+    last_event: Option<EventTimes>,
+    /// The end of the lease, by `clock`.
     valid_until: Time,
-    /// Why the name is lost.
+    /// Why the lock is lost. None while it is held.
     loss: Option<&'static str>,
+}
+
+/// The time of an event, by this machine's clock and by the peer's.
+#[derive(Clone, Copy)]
+struct EventTimes {
+    /// The latest time at which the event can have been sent.
+    sent: Time,
+    /// Its field `held_ms`: how long the peer had held the lock then.
+    held: Duration,
 }
 
 impl GrantStream {
     fn new(events: Events, lease: Duration) -> Self {
-        let (clock, never) = (Clock::start(), Time::default());
         Self {
             events: Some(events),
-            clock,
+            clock: Clock::start(),
             lease,
             token: 0,
             last_holder: String::new(),
             is_incomplete: false,
-            since: never,
-            sent: None,
-            valid_until: never,
+            since: Time::default(),
+            last_event: None,
+            valid_until: Time::default(),
             loss: None,
         }
     }
 
+    /// Takes the new end of the lease from an event. The first event also describes the grant. An
+    /// event without a token and times is ignored.
     fn apply(&mut self, event: &Event) {
         let data: Value = serde_json::from_str(&event.data).unwrap_or_default();
-        let (Some(token), Some(left), Some(held)) =
-            (data["token"].as_u64(), data["left_ms"].as_u64(), data["held_ms"].as_u64())
-        else {
-            return;
-        };
-        let (now, held) = (self.clock.now(), Duration::from_millis(held));
-        // An event that has waited in a buffer is older than it seems. The one before it shows that.
-        let after = |(sent, before): (Time, Duration)| {
-            sent + (held.saturating_sub(before) + Duration::from_millis(1)).mul_f64(MAX_DRIFT)
-        };
-        let sent = self.sent.map_or(now, after).min(now);
-        if self.sent.replace((sent, held)).is_none() {
-            (self.token, self.since) = (token, now);
+        let Some(token) = data["token"].as_u64() else { return };
+        let Some(left) = data["left_ms"].as_u64().map(Duration::from_millis) else { return };
+        let Some(held) = data["held_ms"].as_u64().map(Duration::from_millis) else { return };
+        let now = self.clock.now();
+
+        if self.last_event.is_none() {
+            self.token = token;
+            self.since = now;
             self.last_holder = data["last_holder"].as_str().unwrap_or("unknown").to_owned();
             self.is_incomplete = data["incomplete"] == true;
         }
-        self.valid_until = sent + Duration::from_millis(left);
+
+        // The time that is left counts from the sending of the event, and not from its arrival.
+        let sent = self.latest_sending_time(now, held);
+        self.last_event = Some(EventTimes { sent, held });
+        self.valid_until = sent + left;
+
         if event.kind == "lost" {
             self.loss.get_or_insert("the peer has lost or released it");
         }
     }
+
+    /// The latest time at which the peer can have sent an event that arrives `now`.
+    ///
+    /// An event that has waited in a buffer is older than it seems. The event before it shows that:
+    /// the difference of their `held` is the time that has passed between them at the peer.
+    fn latest_sending_time(&self, now: Time, held: Duration) -> Time {
+        let Some(last) = self.last_event else { return now };
+        let gap = held.saturating_sub(last.held) + Duration::from_millis(1);
+        (last.sent + gap.mul_f64(MAX_DRIFT)).min(now)
+    }
 }
 
 impl Permit for GrantStream {
+    /// Counts the lock as lost shortly before its lease ends, so that the command has ended before
+    /// another claim gets the lock.
     fn check(&mut self) -> Option<Signal> {
         let left = self.valid_until.since(self.clock.now());
         if left <= self.lease / TERMINATE_SHARE {
@@ -472,8 +718,9 @@ impl Permit for GrantStream {
                 "its lease was not renewed; are the peer and a quorum of seeds running?",
             );
         }
-        self.loss
-            .map(|_| if left <= self.lease / KILL_SHARE { Signal::Kill } else { Signal::Terminate })
+
+        let signal = if left <= self.lease / KILL_SHARE { Signal::Kill } else { Signal::Terminate };
+        self.loss.is_some().then_some(signal)
     }
 
     /// Waits for the next event, and applies it.
