@@ -1,12 +1,12 @@
-//! One run of a handler's or an answerer's command, under a guard of its own (`supervisor`). The event's
-//! data arrives on stdin and in variables, and no shell reads it.
+//! One run of a handler's or an answerer's command, under a guard of its own (`supervisor`). The
+//! event's data arrives on stdin and in variables, and no shell reads it.
 
 use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Take};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::{sleep, timeout};
 
@@ -19,37 +19,46 @@ use crate::os::{Descendants, Signal, SignalListener, is_runnable, start_guard};
 pub(super) const GUARD_FLAG: &str = "--guard-job";
 /// Time between SIGTERM and SIGKILL for the command of a handler that is stopped.
 const GRACE: Duration = Duration::from_secs(10);
-/// Time in which a stop still reaches the background processes of a command that has ended. Ctrl-C may
-/// end the command before its guard learns of it.
+/// Time in which a stop still reaches the background processes of a command that has ended. Ctrl-C
+/// may end the command before its guard learns of it.
 pub(super) const LINGER: Duration = Duration::from_millis(100);
 /// Time for reading the rest of the output, if a background process keeps the pipe open.
 const LAST_OUTPUT: Duration = Duration::from_millis(50);
 
-/// The kind of an event, and its details: the ends of the variables' names, and their values.
+/// The event for which a command runs, as its environment variables describe it.
 pub(super) struct Event<'a> {
+    /// The value of `RUMORMILL_EVENT`.
     pub kind: &'a str,
+    /// Further variables by name and value. The name `KEY` stands for `RUMORMILL_EVENT_KEY`.
     pub details: &'a [(&'a str, &'a str)],
 }
 
 /// A running command. If it is dropped, the command and its children are ended.
 pub(super) struct Job {
     guard: Descendants,
+    /// Whether the command's output is read, as the answer to a query.
     captures: bool,
 }
 
 impl Job {
-    /// Starts the command. The output of a job that `captures` it is of no use once the job is dropped, so
-    /// that job is killed.
+    /// Starts the command under a guard. With `captures` its output is read.
     pub fn start(program: &Program, event: &Event<'_>, captures: bool) -> io::Result<Self> {
-        let (mut command, grace) = (guard_command()?, if captures { 0 } else { GRACE.as_secs() });
+        // Captured output is of no use once the job is dropped, so such a job is killed at once.
+        let grace = if captures { 0 } else { GRACE.as_secs() };
+        let mut command = guard_command()?;
         command.args([GUARD_FLAG, &std::process::id().to_string(), &grace.to_string()]);
-        command.args(&program.words).env(EVENT_VARIABLE, event.kind).stdin(Stdio::piped());
+        command.args(&program.words);
+
+        command.env(EVENT_VARIABLE, event.kind);
         for (name, value) in event.details {
             command.env(format!("{EVENT_VARIABLE}_{name}"), value);
         }
+
+        command.stdin(Stdio::piped());
         if captures {
             command.stdout(Stdio::piped());
         }
+
         let guard = start_guard(&mut command, false).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot start the command: {error}"))
         })?;
@@ -64,14 +73,12 @@ impl Job {
     pub async fn finish(mut self, input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
         let stdin = self.guard.stdin.take().map(ChildStdin::from_std).transpose()?;
         let stdout = self.guard.stdout.take().map(ChildStdout::from_std).transpose()?;
-        let (mut stdout, mut output) = (stdout.map(|pipe| pipe.take(limit as u64 + 1)), Vec::new());
-        let mut read = async |output: &mut Vec<u8>| {
-            if let Some(stdout) = &mut stdout {
-                while stdout.read_buf(output).await? > 0 {}
-            }
-            let too_long = || io::Error::other(format!("its output is longer than {limit} bytes"));
-            if output.len() > limit { Err(too_long()) } else { Ok(()) }
-        };
+        // One byte beyond the limit shows that the output is too long.
+        let mut stdout = stdout.map(|pipe| pipe.take(limit as u64 + 1));
+        let mut output = Vec::new();
+
+        // The input is written and the output is read while the command runs. The writing closes
+        // stdin when it is done, and never ends the wait.
         let write = async {
             if let Some(mut stdin) = stdin {
                 // A command need not read its input.
@@ -81,16 +88,21 @@ impl Job {
         };
         let code = tokio::select! {
             code = self.ended() => code?,
-            Err(error) = read(&mut output) => return Err(error),
+            Err(error) = read_output(&mut stdout, &mut output, limit) => return Err(error),
             never = write => never,
         };
-        timeout(LAST_OUTPUT, read(&mut output)).await.unwrap_or(Ok(()))?;
+
+        // A background process may keep the pipe open, so the rest is read only for a moment.
+        let read_rest = read_output(&mut stdout, &mut output, limit);
+        timeout(LAST_OUTPUT, read_rest).await.unwrap_or(Ok(()))?;
+
         match code {
             0 => Ok(output),
             _ => Err(io::Error::other(format!("the command has failed (exit status: {code})"))),
         }
     }
 
+    /// Waits until the guard has ended. Returns its exit code, which is that of the command.
     async fn ended(&mut self) -> io::Result<u8> {
         let mut children = SignalListener::new(Signal::ChildEnded)?;
         loop {
@@ -112,8 +124,9 @@ impl Drop for Job {
         if self.guard.code.is_none() {
             self.guard.signal_child(Signal::Terminate);
         }
-        // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without it,
-        // the next handler's first run could overlap this one.
+
+        // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without
+        // it, the next handler's first run could overlap this one.
         while !self.captures && self.guard.code.is_none() {
             std::thread::sleep(CHECK);
             self.guard.reap();
@@ -121,12 +134,30 @@ impl Drop for Job {
     }
 }
 
-/// Runs a handler's command to its end. The error says why it has failed.
+/// Appends to `output` all that the command writes, if its `stdout` is captured. Fails if that
+/// makes more than `limit` bytes.
+async fn read_output(
+    stdout: &mut Option<Take<ChildStdout>>,
+    output: &mut Vec<u8>,
+    limit: usize,
+) -> io::Result<()> {
+    if let Some(stdout) = stdout {
+        while stdout.read_buf(output).await? > 0 {}
+    }
+
+    if output.len() > limit {
+        return Err(io::Error::other(format!("its output is longer than {limit} bytes")));
+    }
+    Ok(())
+}
+
+/// Runs a handler's command to its end. The error has the reason why it has failed.
 pub(super) async fn run(program: &Program, event: &Event<'_>, input: &[u8]) -> io::Result<()> {
     Job::start(program, event, false)?.finish(input, 0).await.map(drop)
 }
 
-/// Runs the guard of a job. `args` follow [`GUARD_FLAG`].
+/// Runs this process as the guard of a job. `args` follow [`GUARD_FLAG`]: the parent's process id,
+/// the seconds between SIGTERM and SIGKILL, and the command.
 pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let number = |index: usize| args.get(index)?.to_str()?.parse::<i32>().ok();
     let (Some(parent), Some(grace), Some(words)) = (number(0), number(1), args.get(2..)) else {
@@ -134,25 +165,37 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
             "{GUARD_FLAG} is only for handlers; see peer --help"
         )));
     };
+
     let rules = Rules {
         grace: Duration::from_secs(grace.unsigned_abs().into()),
         passes_signals: false,
         linger: LINGER,
         ends_leftovers: false,
     };
-    exit_with(async { Ok(Guard::new(parent)?.run(words, &[], &rules, &mut ()).await.code) })
+    exit_with(async {
+        let mut guard = Guard::new(parent)?;
+        let end = guard.run(words, &[], &rules, &mut ()).await;
+        Ok(end.code)
+    })
 }
 
 /// Refuses a program that does not exist, before the first event would show it.
 pub(super) fn check(program: &Program) -> Result<(), ExitReason> {
     let Some(name) = program.words.first().map(std::path::Path::new) else { return Ok(()) };
-    let is_found = match std::env::var_os("PATH") {
-        _ if name.components().count() > 1 => is_runnable(name),
-        Some(dirs) => std::env::split_paths(&dirs).any(|dir| is_runnable(&dir.join(name))),
-        None => true,
+
+    // Only a bare name is searched in PATH. Without PATH the program is assumed to exist.
+    let is_found = if name.components().count() > 1 {
+        is_runnable(name)
+    } else if let Some(dirs) = std::env::var_os("PATH") {
+        std::env::split_paths(&dirs).any(|dir| is_runnable(&dir.join(name)))
+    } else {
+        true
     };
-    let what = || {
-        format!("cannot run {}: no executable file; check its path and its mode", name.display())
-    };
-    if is_found { Ok(()) } else { Err(ExitReason::usage(what())) }
+    if is_found {
+        return Ok(());
+    }
+
+    let text =
+        format!("cannot run {}: no executable file; check its path and its mode", name.display());
+    Err(ExitReason::usage(text))
 }

@@ -1,9 +1,9 @@
 //! Runs every command of an operator: under a lock, for a handler, or for a query
 //! (docs/reference/console.md).
 //!
-//! The process that the user has started never runs a command itself. It starts a second process, the
-//! *guard*, whose only child is the command. So the guard knows all that the command has started, and
-//! outlives a `kill -9` of the first process to end it.
+//! The process that the user has started never runs a command itself. It starts a second process,
+//! the *guard*, whose only child is the command. So the guard knows all that the command has
+//! started, and outlives a `kill -9` of the first process to end it.
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -14,7 +14,10 @@ use tokio::time::sleep;
 
 use super::exit_reason::{ExitReason, warn};
 use crate::clock::Clock;
-use crate::os::{GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener, has_terminal};
+use crate::os::{
+    Descendants, GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener, has_terminal,
+};
+use crate::proto::base::time::Time;
 use crate::proto::machine::claims::Work;
 
 /// Interval at which a guard checks its deadlines and its parent. A timer would not count the time
@@ -27,6 +30,9 @@ pub(super) const RARE_CHECK: Duration =
 const HUNG_UP: u8 = 129;
 pub(super) const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
+/// The exit codes by which a shell reports a command that cannot be run, and one that is not found.
+const NOT_RUNNABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
 const LEFTOVERS_ENDED: &str =
     "ending the processes that the command has left behind; --keep-children lets them go on";
 
@@ -38,7 +44,7 @@ pub(super) struct Rules {
     pub passes_signals: bool,
     /// Time in which the processes that the command leaves behind may end by themselves.
     pub linger: Duration,
-    /// Whether they are ended after that time. Otherwise they go on.
+    /// Whether those processes are ended after that time. Otherwise they go on.
     pub ends_leftovers: bool,
 }
 
@@ -49,51 +55,56 @@ pub(super) trait Permit {
         None
     }
 
-    /// Waits for news of the permit. Cancel safe.
+    /// Waits for the next update of the permit, and applies it. Cancel safe.
     async fn follow(&mut self) {
         std::future::pending().await
     }
 }
 
+/// The permit of a command that needs none. It never runs out.
 impl Permit for () {}
 
 /// How a command has ended.
 pub(super) struct End {
-    /// As a shell reports it.
+    /// The exit code, as a shell reports it.
     pub code: u8,
     /// Whether the permit ran out while the command ran.
     pub was_revoked: bool,
+    /// Whether the command has finished its work, was cut short, or has not begun.
     pub work: Work,
 }
 
-/// The guard's side.
+/// The state of a guard process: its parent, and its signal handlers.
 pub(super) struct Guard {
     pub parent: GuardedParent,
-    listeners: [SignalListener; 5],
+    terminate: SignalListener,
+    terminate_all: SignalListener,
+    interrupt: SignalListener,
+    terminal_interrupt: SignalListener,
+    child_ended: SignalListener,
 }
 
 impl Guard {
+    /// Installs the signal handlers. `parent` is the id of the process that has started this guard.
     pub fn new(parent: i32) -> io::Result<Self> {
-        let listen = SignalListener::new;
-        let listeners = [
-            listen(Signal::Terminate)?,
-            listen(Signal::TerminateAll)?,
-            SignalListener::unless_ignored(Signal::Interrupt)?,
-            listen(Signal::TerminalInterrupt)?,
-            listen(Signal::ChildEnded)?,
-        ];
-        Ok(Self { listeners, parent: GuardedParent::new(parent)? })
+        Ok(Self {
+            terminate: SignalListener::new(Signal::Terminate)?,
+            terminate_all: SignalListener::new(Signal::TerminateAll)?,
+            interrupt: SignalListener::unless_ignored(Signal::Interrupt)?,
+            terminal_interrupt: SignalListener::new(Signal::TerminalInterrupt)?,
+            child_ended: SignalListener::new(Signal::ChildEnded)?,
+            parent: GuardedParent::new(parent)?,
+        })
     }
 
     /// Waits for a signal of the parent. None if a child has ended, or it is time for a check.
     async fn next_signal(&mut self, check: Duration) -> Option<Signal> {
-        let [terminate, all, interrupt, key, child] = &mut self.listeners;
         tokio::select! {
-            _ = terminate.recv() => Some(Signal::Terminate),
-            _ = all.recv() => Some(Signal::TerminateAll),
-            _ = interrupt.recv() => Some(Signal::Interrupt),
-            _ = key.recv() => Some(Signal::TerminalInterrupt),
-            _ = child.recv() => None,
+            _ = self.terminate.recv() => Some(Signal::Terminate),
+            _ = self.terminate_all.recv() => Some(Signal::TerminateAll),
+            _ = self.interrupt.recv() => Some(Signal::Interrupt),
+            _ = self.terminal_interrupt.recv() => Some(Signal::TerminalInterrupt),
+            _ = self.child_ended.recv() => None,
             () = sleep(check) => None,
         }
     }
@@ -119,8 +130,9 @@ impl Guard {
         }
     }
 
-    /// Runs a command to its end. It is ended with all its processes if the permit runs out, or if the
-    /// parent is killed.
+    /// Runs a command to its end. `words` are its program and arguments, and `variables` are added
+    /// to its environment. The command is ended with all its processes if the permit runs out, or
+    /// if the parent is killed.
     pub async fn run(
         &mut self,
         words: &[OsString],
@@ -134,66 +146,155 @@ impl Guard {
         };
         let mut command = Command::new(program);
         command.args(arguments).envs(variables.iter().cloned());
-        // Only a terminal needs the command in the parent's process group. Elsewhere the end of the command
-        // could orphan that group, and the system would send it SIGHUP if one of its processes is stopped.
-        let mut running = match self.parent.spawn(&mut command, has_terminal()) {
-            Ok(running) => running,
+
+        // Only a terminal needs the command in the parent's process group. Elsewhere the end of the
+        // command could orphan that group, and the system would send it SIGHUP if one of its
+        // processes is stopped.
+        match self.parent.spawn(&mut command, has_terminal()) {
+            Ok(processes) => self.supervise(Run::new(processes), rules, permit).await,
             Err(error) => {
                 warn("peer", &format!("cannot run {}: {error}", program.display()));
-                let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
-                return End { code, was_revoked: false, work: Work::NotBegun };
+                let code =
+                    if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE };
+                End { code, was_revoked: false, work: Work::NotBegun }
             }
-        };
-        let (clock, mut is_stopped, mut was_revoked) = (Clock::start(), false, false);
-        let (mut linger_until, mut kill_at, mut are_all_told) = (None, None, false);
-        // Whether the command was told to end while it ran: by this guard, or by a signal that was passed on.
-        let (mut was_ended, mut was_signalled) = (false, false);
-        while running.reap() {
-            let (now, due) = (clock.now(), permit.check());
-            let has_lingered = running.code.is_some()
-                && (running.was_killed || *linger_until.get_or_insert(now + rules.linger) <= now);
-            let must_end = is_stopped || due.is_some() || self.parent.has_ended();
-            if kill_at.is_none() && (must_end || has_lingered) {
-                if !(must_end || rules.ends_leftovers || running.was_killed) {
+        }
+    }
+
+    /// Watches a running command until it and its processes have ended, or until the rules let the
+    /// remaining processes go on.
+    ///
+    /// Ending the processes has two steps: SIGTERM, and SIGKILL after the grace time. The permit
+    /// can demand SIGKILL earlier.
+    async fn supervise(&mut self, mut run: Run, rules: &Rules, permit: &mut impl Permit) -> End {
+        let clock = Clock::start();
+        while run.processes.reap() {
+            let now = clock.now();
+            let due_signal = permit.check();
+            let has_lingered = run.has_lingered(now, rules.linger);
+            let must_end = run.is_stop_requested || due_signal.is_some() || self.parent.has_ended();
+
+            let is_ending = run.kill_at.is_some();
+            if !is_ending && (must_end || has_lingered) {
+                // The command has ended by itself, and has left processes behind.
+                let has_only_leftovers = !must_end && !run.processes.was_killed;
+                if has_only_leftovers && !rules.ends_leftovers {
                     break;
                 }
-                if !(must_end || running.was_killed || are_all_told) {
+                if has_only_leftovers && !run.has_terminated_all {
                     warn("peer", LEFTOVERS_ENDED);
                 }
-                was_revoked = due.is_some() && running.code.is_none();
-                was_ended |= running.code.is_none();
-                kill_at = Some(now + rules.grace);
-                if !std::mem::replace(&mut are_all_told, true) {
-                    running.signal_all(Signal::Terminate);
-                }
+
+                run.was_revoked = due_signal.is_some() && run.is_command_running();
+                run.kill_at = Some(now + rules.grace);
+                run.terminate_all();
             }
-            if kill_at.is_some_and(|at| at <= now) || due == Some(Signal::Kill) {
-                running.signal_all(Signal::Kill);
+
+            let is_grace_over = run.kill_at.is_some_and(|at| at <= now);
+            if is_grace_over || due_signal == Some(Signal::Kill) {
+                run.processes.signal_all(Signal::Kill);
             }
+
             tokio::select! {
                 () = permit.follow() => {}
-                signal = self.next_signal(CHECK) => match signal {
-                    // The outer guard sets the time until SIGKILL.
-                    Some(Signal::TerminateAll) => if !std::mem::replace(&mut are_all_told, true) {
-                        was_ended |= running.code.is_none();
-                        running.signal_all(Signal::Terminate);
-                    },
-                    Some(signal) if rules.passes_signals => {
-                        was_signalled |= running.code.is_none();
-                        running.signal_child(signal);
-                    }
-                    signal => is_stopped |= signal.is_some(),
+                signal = self.next_signal(CHECK) => if let Some(signal) = signal {
+                    run.signal_received(signal, rules);
                 },
             }
         }
-        let code = running.code.unwrap_or(1);
-        // A command may catch a signal that is passed on, and finish its work.
-        let is_cut_short = was_ended || running.was_killed || was_signalled && code != 0;
-        End {
-            code,
-            was_revoked,
-            work: if is_cut_short { Work::Unfinished } else { Work::Finished },
+
+        run.end()
+    }
+}
+
+/// One run of a command: its processes, and what the guard has done to them.
+struct Run {
+    /// The command, and all that it has started.
+    processes: Descendants,
+    /// Whether the guard has got a signal that ends all processes.
+    is_stop_requested: bool,
+    /// The time until which the processes that the command has left behind may end by themselves.
+    linger_until: Option<Time>,
+    /// The time for SIGKILL. None until the guard has decided to end the processes.
+    kill_at: Option<Time>,
+    /// Whether all processes have got SIGTERM.
+    has_terminated_all: bool,
+    /// Whether the command still ran when all processes got SIGTERM.
+    was_terminated: bool,
+    /// Whether the guard has passed a signal on to the command while that ran.
+    was_signalled: bool,
+    /// Whether the permit ran out while the command ran.
+    was_revoked: bool,
+}
+
+impl Run {
+    fn new(processes: Descendants) -> Self {
+        Self {
+            processes,
+            is_stop_requested: false,
+            linger_until: None,
+            kill_at: None,
+            has_terminated_all: false,
+            was_terminated: false,
+            was_signalled: false,
+            was_revoked: false,
         }
+    }
+
+    fn is_command_running(&self) -> bool {
+        self.processes.code.is_none()
+    }
+
+    /// Whether the command has ended, and its other processes have had the time `linger` to end
+    /// too. That time begins with the first call after the command's end. A command that a signal
+    /// has ended gets no such time.
+    fn has_lingered(&mut self, now: Time, linger: Duration) -> bool {
+        if self.is_command_running() {
+            return false;
+        }
+        if self.processes.was_killed {
+            return true;
+        }
+
+        let linger_until = *self.linger_until.get_or_insert(now + linger);
+        linger_until <= now
+    }
+
+    /// Sends SIGTERM to all processes, unless they have got it already.
+    fn terminate_all(&mut self) {
+        if self.has_terminated_all {
+            return;
+        }
+
+        self.has_terminated_all = true;
+        self.was_terminated = self.is_command_running();
+        self.processes.signal_all(Signal::Terminate);
+    }
+
+    /// Handles a signal that the guard has got.
+    fn signal_received(&mut self, signal: Signal, rules: &Rules) {
+        if signal == Signal::TerminateAll {
+            // This is the request of an outer guard, which also sets the time until SIGKILL.
+            self.terminate_all();
+        } else if rules.passes_signals {
+            self.was_signalled |= self.is_command_running();
+            self.processes.signal_child(signal);
+        } else {
+            self.is_stop_requested = true;
+        }
+    }
+
+    /// How the command has ended.
+    fn end(&self) -> End {
+        let code = self.processes.code.unwrap_or(1);
+
+        // A command may catch a signal that is passed on, and finish its work.
+        let has_failed_after_signal = self.was_signalled && code != 0;
+        let is_cut_short =
+            self.was_terminated || self.processes.was_killed || has_failed_after_signal;
+
+        let work = if is_cut_short { Work::Unfinished } else { Work::Finished };
+        End { code, was_revoked: self.was_revoked, work }
     }
 }
 
@@ -202,7 +303,8 @@ pub(super) fn guard_command() -> io::Result<Command> {
     crate::os::own_program().map(Command::new)
 }
 
-/// Runs one side on a runtime of its own, and makes its result the exit code.
+/// Runs the work of a guard or of its parent on a runtime of its own, and makes its result the exit
+/// code.
 pub(super) fn exit_with(
     side: impl Future<Output = Result<u8, ExitReason>>,
 ) -> Result<(), ExitReason> {
