@@ -1,8 +1,8 @@
 //! The state that `on members` or `on key` follows, as its stream has shown it.
 //!
-//! Behind a balancer a read may reach another peer than the stream does. That peer may lag, and the stream
-//! would not show when it catches up. So the members come from the stream itself, and a read of the key
-//! carries the stream's metadata.
+//! Behind a balancer a read may reach another peer than the stream does. That peer may lag, and the
+//! stream would not show when it catches up. So the members come from the stream itself, and a read
+//! of the key carries the stream's metadata.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::exit_reason::ExitReason;
-use super::feed::{Feed, text_of};
+use super::feed::{Feed, FeedEvent, text_of};
 use crate::client::{Client, ClientError, encoded};
 use crate::config::fleet_args::Filter;
 use crate::console::fleet::parameters_of;
@@ -36,17 +36,20 @@ pub(super) struct Streamed {
 pub(super) struct State {
     /// The part whose change calls for a run. None if there is no such key.
     pub essence: Option<String>,
+    /// The text that the command gets on stdin.
     pub input: String,
     /// The line for stderr, if the key has several values.
     pub conflict: Option<String>,
 }
 
 impl Streamed {
-    /// Applies an event of the stream of members.
+    /// Applies an event of the stream of members. It has either the whole list, or one member.
     fn apply(&mut self, filter: &Filter, mut event: Value) {
         if let Some(Value::Array(list)) = event.get_mut("members").map(Value::take) {
             self.members.clear();
-            list.into_iter().for_each(|member| self.set(filter, member));
+            for member in list {
+                self.set(filter, member);
+            }
         } else {
             self.set(filter, event.clone());
         }
@@ -54,55 +57,73 @@ impl Streamed {
     }
 
     /// Lists a member or removes it, as `GET /members` would.
-    fn set(&mut self, Filter { tags }: &Filter, mut member: Value) {
+    fn set(&mut self, filter: &Filter, mut member: Value) {
         let Ok(address) = text_of(&member, "address").parse::<SocketAddr>() else { return };
+
+        // Former members are listed only without a filter.
         let is_listed = match text_of(&member, "status") {
             "" => false,
-            "left" | "dead" => tags.is_empty(),
-            _ => tags.iter().all(|(name, value)| member["tags"][name] == *value),
+            "left" | "dead" => filter.tags.is_empty(),
+            _ => filter.tags.iter().all(|(name, value)| member["tags"][name] == *value),
         };
-        member.as_object_mut().map(|fields| fields.remove("change"));
-        match is_listed {
-            true => self.members.insert(address.into(), member),
-            false => self.members.remove(&address.into()),
-        };
+        if !is_listed {
+            self.members.remove(&address.into());
+            return;
+        }
+
+        // The kind of the change belongs to the event, and not to the member.
+        if let Some(fields) = member.as_object_mut() {
+            fields.remove("change");
+        }
+        self.members.insert(address.into(), member);
     }
 }
 
 impl Subject<'_> {
-    /// Reads the stream, and passes on each event that may have changed the state.
+    /// Reads the peer's stream, and applies to `streamed` each event that may have changed the
+    /// state. That wakes the handler. Returns only with an error that waiting will not end.
     pub async fn follow(
         &self,
         client: Client,
         streamed: watch::Sender<Streamed>,
     ) -> Result<(), ExitReason> {
-        let (path, what) = match self {
-            Self::Members(filter) => {
-                (format!("/members?watch=true{}", parameters_of(filter)), "members".to_owned())
-            }
-            Self::Key(key) => (
-                format!("/kvs?watch=true&initial=true&prefix={}", encoded(key)),
-                format!("key {key}"),
-            ),
-        };
-        let mut feed = Feed::new(client, path, format!("following the {what}"));
+        let mut feed = self.feed(client);
         loop {
-            let (kind, event) = feed.next().await?;
+            let FeedEvent { kind, data: event } = feed.next().await?;
+
+            // The kind `missed` reports a gap in the stream.
             match (self, kind.as_str()) {
-                // A list follows each gap.
+                // The whole list of members follows each gap.
                 (Self::Members(_), "missed") => {}
                 (Self::Members(filter), _) => {
                     streamed.send_modify(|state| state.apply(filter, event))
                 }
-                // Only `synced` has metadata that covers the changes in the gap.
+                // Only the event `synced` of a new stream has metadata that covers the changes in
+                // the gap.
                 (Self::Key(_), "missed") => feed.begin_anew(),
+                // The stream also has the longer keys that begin with this one.
                 (Self::Key(key), "") if event["key"] != **key => {}
                 (Self::Key(_), _) => streamed.send_modify(|state| state.last = event),
             }
         }
     }
 
-    /// Reads a state that is no older than the stream's.
+    /// The stream of the changes of this subject.
+    fn feed(&self, client: Client) -> Feed {
+        match self {
+            Self::Members(filter) => {
+                let path = format!("/members?watch=true{}", parameters_of(filter));
+                Feed::new(client, path, "following the members".to_owned())
+            }
+            Self::Key(key) => {
+                let path = format!("/kvs?watch=true&initial=true&prefix={}", encoded(key));
+                Feed::new(client, path, format!("following the key {key}"))
+            }
+        }
+    }
+
+    /// Reads a state that is no older than the stream's. That needs care, because behind a balancer
+    /// the read may reach a peer that lags.
     pub async fn read(
         &self,
         client: &mut Client,
@@ -114,16 +135,22 @@ impl Subject<'_> {
                 let path = format!("/members?watch=false{}", parameters_of(filter));
                 let answer = client.ask("GET", &path, &Value::Null).await?;
                 let mut list = answer.as_object().cloned().unwrap_or_default();
+
+                // The members come from the stream, and only their change calls for a run.
                 let members: Value = streamed.borrow().members.values().cloned().collect();
                 let essence = Some(members.to_string());
                 list.insert("members".to_owned(), members);
                 Ok(State { essence, input: format!("{}\n", Value::from(list)), conflict: None })
             }
             Self::Key(key) => {
+                // With this metadata a peer answers only once it has the writes that the stream has
+                // shown.
                 client.learn(&streamed.borrow().last["causal-metadata"]);
                 let versions = versions_of(key, client).await;
+
+                // Writes that an earlier stream or answer has shown may be lost for good. So after
+                // a refusal the client stops demanding them.
                 if versions.as_ref().is_err_and(|error| error.status() == Some(503)) {
-                    // Writes that an earlier stream or answer has shown may be lost for good.
                     client.forget();
                 }
                 Ok(latest(key, &versions?.unwrap_or_default()))
@@ -132,21 +159,28 @@ impl Subject<'_> {
     }
 }
 
+/// Reads the versions of a key. None only if a peer that is ready has no such key.
 async fn versions_of(key: &str, client: &mut Client) -> Result<Option<Value>, ClientError> {
     if let Some(versions) = client.versions(key).await? {
         return Ok(Some(versions));
     }
+
     // A peer that is not ready may only lack the data of the others.
     client.ask("GET", "/ready", &Value::Null).await?;
     client.versions(key).await
 }
 
-/// Takes the first version, as every reader does. It is the one that was written last.
+/// The state of a key with these versions. It takes the first version, as every reader does. That
+/// is the one that was written last.
 fn latest(key: &str, versions: &Value) -> State {
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-    let chosen = versions.first().map(|version| &version["value"]);
-    let among_siblings = if versions.len() > 1 { chosen } else { None };
-    let conflict = among_siblings.map(|chosen| {
+    let Some(first) = versions.first() else {
+        return State { essence: None, input: String::new(), conflict: None };
+    };
+    let chosen = &first["value"];
+
+    let has_siblings = versions.len() > 1;
+    let conflict = has_siblings.then(|| {
         let short = |value: &Value| format!("{:.60}", value.to_string());
         let all: Vec<String> = versions.iter().map(|version| short(&version["value"])).collect();
         format!(
@@ -156,9 +190,10 @@ fn latest(key: &str, versions: &Value) -> State {
             short(chosen)
         )
     });
-    let essence =
-        chosen.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-    State { input: essence.clone().unwrap_or_default(), essence, conflict }
+
+    // The command gets a string as plain text, and any other value as JSON.
+    let input = chosen.as_str().map_or_else(|| chosen.to_string(), str::to_owned);
+    State { essence: Some(input.clone()), input, conflict }
 }
 
 #[cfg(test)]

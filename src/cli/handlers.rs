@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::backup;
 use super::exit_reason::{ExitReason, warn};
-use super::feed::{Feed, text_of};
+use super::feed::{Feed, FeedEvent, text_of};
 use super::followed_state::Subject;
 use super::job::{self, Event, Job};
 use super::one_command;
@@ -28,55 +28,60 @@ use crate::task::Tasks;
 /// Maximum number of commands that answer queries at the same time. Further queries wait.
 const MAX_ANSWERING: usize = 32;
 
-/// Runs the command in the arguments.
+/// Runs the command in the arguments of `peer --attach`. Handlers (`on`, `answer`) run until a
+/// signal stops them, and all other commands run once.
 pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let style = if args.json { Style::Json } else { Style::People };
+
     runtime.block_on(async {
-        let (subject, run) = match &args.command {
-            ShellCommand::On(Trigger::Members { filter, run }) => (Subject::Members(filter), run),
-            ShellCommand::On(Trigger::Key { key, run }) => (Subject::Key(key), run),
+        match &args.command {
+            ShellCommand::On(Trigger::Members { filter, run }) => {
+                let subject = Subject::Members(filter);
+                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+            }
+            ShellCommand::On(Trigger::Key { key, run }) => {
+                let subject = Subject::Key(key);
+                until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+            }
             ShellCommand::On(Trigger::Topic { topic, program }) => {
-                return until_stopped(program, on_topic(client, topic, program)).await;
+                until_stopped(program, on_topic(client, topic, program)).await
             }
             ShellCommand::Answer { query, program } => {
-                return until_stopped(program, answer(client, query, program)).await;
+                until_stopped(program, answer(client, query, program)).await
             }
-            ShellCommand::Export => {
-                return backup::export(client).await.map_err(ExitReason::of_failure);
-            }
+            ShellCommand::Export => backup::export(client).await.map_err(ExitReason::of_failure),
             ShellCommand::Import { file } => {
-                return backup::import(client, file.as_deref(), style)
-                    .await
-                    .map_err(ExitReason::of_failure);
+                backup::import(client, file.as_deref(), style).await.map_err(ExitReason::of_failure)
             }
             ShellCommand::GiveUp { all } => {
-                return give_up::run(client, *all, style).await.map_err(ExitReason::of_failure);
+                give_up::run(client, *all, style).await.map_err(ExitReason::of_failure)
             }
             ShellCommand::Once(FleetCommand::Publish { lines: true, topic, order, .. }) => {
                 let done = publish_lines::run(client, topic.as_deref(), *order, style).await;
-                return done.map_err(ExitReason::of_failure);
+                done.map_err(ExitReason::of_failure)
             }
             ShellCommand::Once(command) => {
-                let (wait, command) = (command.wait(), AnyCommand::Fleet(command.clone()));
-                let done = one_command::run(client, &command, style, wait).await;
-                return done.map_err(ExitReason::of_failure);
+                let wait = command.wait();
+                let command = AnyCommand::Fleet(command.clone());
+                one_command::run(client, &command, style, wait)
+                    .await
+                    .map_err(ExitReason::of_failure)
             }
-        };
-        until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
+        }
     })
 }
 
-/// Runs a handler until SIGINT or SIGTERM. Dropping it ends its running commands.
+/// Runs a handler until SIGINT or SIGTERM. The handler is then dropped, which ends its running
+/// commands. Fails at once if its `program` does not exist.
 async fn until_stopped(
     program: &Program,
     handler: impl Future<Output = Result<(), ExitReason>>,
 ) -> Result<(), ExitReason> {
     job::check(program)?;
-    let (mut interrupt, mut terminate) = (
-        SignalListener::unless_ignored(Signal::Interrupt)?,
-        SignalListener::new(Signal::Terminate)?,
-    );
+    let mut interrupt = SignalListener::unless_ignored(Signal::Interrupt)?;
+    let mut terminate = SignalListener::new(Signal::Terminate)?;
+
     // As process 1 of a container, a handler gets the orphans of its commands.
     let mut children = SignalListener::new(Signal::ChildEnded)?;
     let collect = async {
@@ -84,6 +89,7 @@ async fn until_stopped(
             collect_children();
         }
     };
+
     tokio::select! {
         ended = handler => ended,
         () = collect => Ok(()),
@@ -92,66 +98,89 @@ async fn until_stopped(
     }
 }
 
-/// The ids of the messages that a handler has run, for as long as a restarted peer may fetch them again.
+/// The ids of the messages that a handler has run, for as long as a restarted peer may fetch them
+/// again.
 #[derive(Default)]
 struct Handled {
     ids: HashSet<Arc<str>>,
-    by_age: VecDeque<(Instant, Arc<str>)>,
+    by_age: VecDeque<HandledMessage>,
+}
+
+struct HandledMessage {
+    id: Arc<str>,
+    at: Instant,
 }
 
 impl Handled {
-    /// Returns whether the id is new.
+    /// Adds the id of a message. Returns whether it is new.
     fn insert(&mut self, id: &str) -> bool {
-        while let Some((_, old)) =
-            self.by_age.front().filter(|(at, _)| at.elapsed() > MAX_AGE + AGE_ERROR)
+        // No peer keeps older messages, so they cannot arrive again.
+        while let Some(oldest) = self.by_age.front()
+            && oldest.at.elapsed() > MAX_AGE + AGE_ERROR
         {
-            self.ids.remove(old);
+            self.ids.remove(&oldest.id);
             self.by_age.pop_front();
         }
+
         let id = Arc::from(id);
         let is_new = self.ids.insert(Arc::clone(&id));
-        self.by_age.extend(is_new.then(|| (Instant::now(), id)));
+        if is_new {
+            self.by_age.push_back(HandledMessage { id, at: Instant::now() });
+        }
         is_new
     }
 }
 
-/// Runs the command for each message. Messages that arrive meanwhile wait at the peer.
+/// `on topic`: runs the command for each message with this topic, one run at a time. Messages that
+/// arrive meanwhile wait at the peer.
 async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), ExitReason> {
     let path = format!("/gossip?watch=true&repeats=true&topic={}", encoded(topic));
     let mut feed = Feed::new(client, path, format!("following the topic {topic}"));
     let mut handled = Handled::default();
     loop {
-        let (kind, message) = feed.next().await?;
+        // Only an event without a kind is a message.
+        let FeedEvent { kind, data: message } = feed.next().await?;
         if kind == "missed" {
-            let text = match message["missed"].as_u64() {
-                Some(count) => format!(
-                    "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
-                ),
-                None => "messages may be lost: the peer has restarted, or another one answers"
-                    .to_owned(),
-            };
-            warn("peer", &text);
+            warn_of_missed(&message);
         }
-        if !kind.is_empty() || !handled.insert(text_of(&message, "id")) {
+        if !kind.is_empty() {
             continue;
         }
-        let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
-        let payload = binary.as_deref().unwrap_or(text_of(&message, "message").as_bytes());
-        let details = [
-            ("TOPIC", "topic"),
-            ("ID", "id"),
-            ("ORIGIN", "origin"),
-            ("PUBLISHED", "published"),
-            ("REASON", "reason"),
-        ];
-        let details = details.map(|(variable, field)| (variable, text_of(&message, field)));
-        let details = [&details[..], &[incomplete(&message)]].concat();
-        if let Err(error) =
-            job::run(program, &Event { kind: "message", details: &details }, payload).await
-        {
+
+        // A peer that has restarted may fetch and send a message again.
+        let is_new = handled.insert(text_of(&message, "id"));
+        if is_new && let Err(error) = run_for_message(program, &message).await {
             warn("peer", &error.to_string());
         }
     }
+}
+
+/// Warns of a gap in the stream of messages. The event has their number, if the peer knows it.
+fn warn_of_missed(event: &Value) {
+    let text = match event["missed"].as_u64() {
+        Some(count) => format!(
+            "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
+        ),
+        None => "messages may be lost: the peer has restarted, or another one answers".to_owned(),
+    };
+    warn("peer", &text);
+}
+
+/// Runs the command with the payload of a message on stdin, and its other fields in variables.
+async fn run_for_message(program: &Program, message: &Value) -> std::io::Result<()> {
+    // A payload that is not text arrives in base64.
+    let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
+    let payload = binary.as_deref().unwrap_or(text_of(message, "message").as_bytes());
+
+    let details = [
+        ("TOPIC", text_of(message, "topic")),
+        ("ID", text_of(message, "id")),
+        ("ORIGIN", text_of(message, "origin")),
+        ("PUBLISHED", text_of(message, "published")),
+        ("REASON", text_of(message, "reason")),
+        incomplete(message),
+    ];
+    job::run(program, &Event { kind: "message", details: &details }, payload).await
 }
 
 /// The detail that shows whether earlier writes or messages of an event's sender are missing.
@@ -159,70 +188,93 @@ fn incomplete(event: &Value) -> (&'static str, &'static str) {
     ("INCOMPLETE", if event["incomplete"] == true { "true" } else { "false" })
 }
 
-/// Answers each query with the output of the command.
+/// `answer`: answers each query of this name with the output of the command. Each query has a task
+/// of its own, and up to [`MAX_ANSWERING`] commands run at the same time.
 async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
-    let (mut running, places) = (Tasks::new(), Arc::new(Semaphore::new(MAX_ANSWERING)));
+    let mut running = Tasks::new();
+    let places = Arc::new(Semaphore::new(MAX_ANSWERING));
     let refused = Arc::new(Notify::new());
     loop {
-        let (kind, query) = tokio::select! {
+        let FeedEvent { kind, data: query } = tokio::select! {
             event = feed.next() => event?,
-            // A balancer has moved this client to another peer than that of its stream.
+            // The peer did not know the query of an answer. So a balancer has moved this client to
+            // another peer than that of its stream, and a new stream follows it there.
             () = refused.notified() => {
                 feed.begin_anew();
                 continue;
             }
         };
+
+        // Only an event without a kind is a query.
         if !kind.is_empty() {
             continue;
         }
+
+        let answerer = Answerer {
+            program: program.clone(),
+            query_name: name.to_owned(),
+            places: Arc::clone(&places),
+        };
         running.forget_ended();
-        let (program, name, places) = (program.clone(), name.to_owned(), Arc::clone(&places));
-        running.spawn(answer_one(
-            client.clone(),
-            query,
-            Arc::clone(&refused),
-            move |query| async move {
-                let _place = places.acquire().await;
-                let details = [
-                    ("QUERY", name.as_str()),
-                    ("ORIGIN", text_of(&query, "from")),
-                    incomplete(&query),
-                ];
-                let job = Job::start(&program, &Event { kind: "query", details: &details }, true)?;
-                job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
-            },
-        ));
+        running.spawn(answer_one(client.clone(), query, Arc::clone(&refused), answerer));
     }
 }
 
+/// The command that answers a query.
+struct Answerer {
+    program: Program,
+    query_name: String,
+    /// Has a permit for each command that may run at the same time.
+    places: Arc<Semaphore>,
+}
+
+impl Answerer {
+    /// Waits for a place, and runs the command with the text of the query. Returns its output.
+    async fn run(self, query: Value) -> std::io::Result<Vec<u8>> {
+        let _place = self.places.acquire().await;
+
+        let details = [
+            ("QUERY", self.query_name.as_str()),
+            ("ORIGIN", text_of(&query, "from")),
+            incomplete(&query),
+        ];
+        let job = Job::start(&self.program, &Event { kind: "query", details: &details }, true)?;
+        job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
+    }
+}
+
+/// Runs the command for one query, and sends its output or its error to the peer. A command that
+/// outlasts the query's time is killed, and nothing is sent.
+///
 /// Notifies `refused` if the peer does not know the query although its time is not over.
-async fn answer_one<F>(
-    mut client: Client,
-    query: Value,
-    refused: Arc<Notify>,
-    run: impl FnOnce(Value) -> F,
-) where
-    F: Future<Output = std::io::Result<Vec<u8>>>,
-{
-    let left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
+async fn answer_one(mut client: Client, query: Value, refused: Arc<Notify>, answerer: Answerer) {
+    let time_left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
     let began = Instant::now();
     let path = format!("/answers/{}", encoded(text_of(&query, "id")));
-    let mut body = match timeout(left, run(query)).await {
+
+    let mut body = match timeout(time_left, answerer.run(query)).await {
         Ok(Ok(output)) => json!({ "answer": String::from_utf8_lossy(&output) }),
         Ok(Err(error)) => json!({ "error": error.to_string() }),
         Err(_) => return warn("peer", "the command was killed, because the query's time is over"),
     };
+
+    // The escapes of JSON can make an output too long that was within the limit.
     if body.to_string().len() > MAX_PAYLOAD {
         body = json!({ "error": format!("its output is longer than {MAX_PAYLOAD} bytes as JSON") });
     }
     if let Some(error) = body["error"].as_str() {
         warn("peer", &format!("no answer: {error}"));
     }
+
     if let Err(error) = client.ask("PUT", &path, &body).await {
         warn("peer", &format!("an answer was not sent: {error}"));
-        if error.status() == Some(404) && began.elapsed() < left / 2 {
+
+        // The query cannot have expired this early. So the answer has reached another peer than the
+        // query came from, as behind a balancer.
+        let is_unknown = error.status() == Some(404);
+        if is_unknown && began.elapsed() < time_left / 2 {
             refused.notify_one();
         }
     }

@@ -1,8 +1,8 @@
 //! `on members` and `on key`: handlers that bring a machine to the present state
 //! (docs/reference/console.md).
 //!
-//! An event only calls for a run. Each run gets the whole state, so no order of events and no gap in them
-//! can leave a machine behind.
+//! An event only calls for a run. Each run gets the whole state, so no order of events and no gap
+//! in them can leave a machine behind.
 
 use std::time::Duration;
 
@@ -38,50 +38,85 @@ pub(super) async fn follow(
     }
 }
 
+/// Runs the command whenever the state differs from that of the last run, and repeats a failed run
+/// after a growing pause. `changes` wakes this loop at each event of the stream. Returns only with
+/// an error that waiting will not end.
 async fn converge(
     mut client: Client,
     subject: &Subject<'_>,
     run: &StateRun,
     mut changes: watch::Receiver<Streamed>,
 ) -> Result<(), ExitReason> {
-    let (mut last, mut retry_at, mut failures): (Option<State>, Option<Instant>, _) =
-        (None, None, 0);
+    let mut last_state: Option<State> = None;
+    let mut retry_at: Option<Instant> = None;
+    let mut repeats = 0;
     loop {
+        // Wait for a change, or for the repetition of a failed run. The first run needs no quiet
+        // period.
         tokio::select! {
-            _ = changes.changed() => if let Some(period) = run.quiet_period && last.is_some() {
-                let quiet = async { while timeout(period, changes.changed()).await.is_ok() {} };
-                let _ = timeout(period * MAX_QUIET_PERIODS, quiet).await;
+            _ = changes.changed() => if let Some(period) = run.quiet_period && last_state.is_some() {
+                wait_for_quiet(&mut changes, period).await;
             },
             () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
         }
-        let state = loop {
-            changes.mark_unchanged();
-            match subject.read(&mut client, &changes).await {
-                Ok(state) => break state,
-                Err(error) => fail_if_lasting(&error)?,
-            }
-            sleep(RETRY).await;
-        };
+
+        let state = read_state(&mut client, subject, &mut changes).await?;
         if let Some(conflict) = state.conflict.as_ref()
-            && last.as_ref() != Some(&state)
+            && last_state.as_ref() != Some(&state)
         {
             warn("peer", conflict);
         }
-        // A failed run may have done half of its work, so an earlier success does not count after it.
-        let is_same = last.as_ref().is_some_and(|last| last.essence == state.essence);
-        let state = last.insert(state);
-        if is_same && retry_at.is_none_or(|at| Instant::now() < at) {
+
+        // The same state needs no run, unless the last run has failed and its pause is over. A
+        // failed run may have done half of its work, so an earlier success does not count after it.
+        let is_same = last_state.as_ref().is_some_and(|last| last.essence == state.essence);
+        let state = last_state.insert(state);
+        let is_retry_due = retry_at.is_some_and(|at| at <= Instant::now());
+        if is_same && !is_retry_due {
             continue;
         }
-        failures = if is_same { failures + 1 } else { 0 };
-        retry_at = run_once(&mut client, subject, run, state, &changes).await.err().map(|error| {
-            let pause = PAUSES.after(failures);
-            warn("peer", &format!("{error}; it runs again in {pause:?}"));
-            Instant::now() + pause
-        });
+
+        // The pause grows with each repetition, and begins anew for a new state.
+        repeats = if is_same { repeats + 1 } else { 0 };
+        retry_at = match run_once(&mut client, subject, run, state, &changes).await {
+            Ok(()) => None,
+            Err(error) => {
+                let pause = PAUSES.after(repeats);
+                warn("peer", &format!("{error}; it runs again in {pause:?}"));
+                Some(Instant::now() + pause)
+            }
+        };
     }
 }
 
+/// Waits until nothing has changed for `period`, but at most for [`MAX_QUIET_PERIODS`] of them.
+async fn wait_for_quiet(changes: &mut watch::Receiver<Streamed>, period: Duration) {
+    let quiet = async { while timeout(period, changes.changed()).await.is_ok() {} };
+    let _ = timeout(period * MAX_QUIET_PERIODS, quiet).await;
+}
+
+/// Reads the present state. It waits for a peer that is not running or not ready.
+async fn read_state(
+    client: &mut Client,
+    subject: &Subject<'_>,
+    changes: &mut watch::Receiver<Streamed>,
+) -> Result<State, ExitReason> {
+    loop {
+        // This read covers all changes so far, so they call for no further run.
+        changes.mark_unchanged();
+        match subject.read(client, changes).await {
+            Ok(state) => return Ok(state),
+            Err(error) => fail_if_lasting(&error)?,
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Runs the command once, with `state` on its stdin.
+///
+/// A `lock` inside the command may wait for a long time. Once it has its grant, it checks with this
+/// handler whether `state` is still the present one (`input_check`). If it is not, the run counts
+/// as failed.
 async fn run_once(
     client: &mut Client,
     subject: &Subject<'_>,
@@ -89,27 +124,33 @@ async fn run_once(
     state: &State,
     changes: &watch::Receiver<Streamed>,
 ) -> std::io::Result<()> {
+    // The command's environment gets the kind of the event, and the member or the key.
     let change = changes.borrow().last.clone();
-    let (kind, detail) = match subject {
-        Subject::Members(_) => {
-            (change["change"].as_str().unwrap_or("list"), ("MEMBER", text_of(&change, "address")))
-        }
-        Subject::Key(key) => {
-            (if state.essence.is_some() { "value" } else { "absent" }, ("KEY", *key))
-        }
+    let kind = match subject {
+        Subject::Members(_) => change["change"].as_str().unwrap_or("list"),
+        Subject::Key(_) if state.essence.is_some() => "value",
+        Subject::Key(_) => "absent",
+    };
+    let detail = match subject {
+        Subject::Members(_) => ("MEMBER", text_of(&change, "address")),
+        Subject::Key(key) => ("KEY", *key),
     };
     let input = state.input.as_bytes();
+
+    // On a machine without loopback the command runs without the check.
     let Some(check) = InputCheck::start().await else {
         return job::run(&run.program, &Event { kind, details: &[detail] }, input).await;
     };
     let address = check.address()?;
     let event = Event { kind, details: &[detail, (input_check::DETAIL, &address)] };
+
     let mut was_outdated = false;
-    let answer = async {
+    let answer_checks = async {
         loop {
+            // A state that cannot be read counts as changed.
             let is_outdated = async {
-                let now = subject.read(client, changes).await;
-                !now.is_ok_and(|now| now.essence == state.essence)
+                let present = subject.read(client, changes).await;
+                !present.is_ok_and(|present| present.essence == state.essence)
             };
             match check.answer(is_outdated).await {
                 Ok(is_outdated) => was_outdated |= is_outdated,
@@ -119,8 +160,10 @@ async fn run_once(
     };
     tokio::select! {
         ended = job::run(&run.program, &event, input) => ended?,
-        () = answer => {}
+        () = answer_checks => {}
     }
-    // A shell around `lock` may hide its exit code.
+
+    // The command may have succeeded all the same, because a shell around `lock` may hide its exit
+    // code.
     if was_outdated { Err(std::io::Error::other("its input was outdated")) } else { Ok(()) }
 }
