@@ -14,9 +14,11 @@ use crate::json::printable;
 
 const EMPTY: &str = "the export is empty, as after an export that has failed; use a whole copy, which has a first and a last line even for an empty store";
 
-/// The input of an import. The peer accepts a body without lines, so this side has to notice one.
+/// The input of an import. The peer accepts a body without lines, so this side has to notice an
+/// empty input.
 struct Input {
     file: Box<dyn Read + Send>,
+    /// Whether a `{` has been read, with which each line of an export begins.
     has_object: Arc<AtomicBool>,
 }
 
@@ -33,47 +35,58 @@ pub(super) async fn export(mut client: Client) -> Result<(), Failure> {
     client.export(&mut io::stdout()).await.map_err(|error| failure_of(&error))
 }
 
-/// Imports a file, or stdin. Names each line that was left out.
+/// Imports an export from a file, or from stdin. Prints the number of keys written, and names each
+/// line that was left out. Fails if the input is empty, or the peer reports an error.
 pub(super) async fn import(
     mut client: Client,
     file: Option<&Path>,
     style: Style,
 ) -> Result<(), Failure> {
-    let file: Box<dyn Read + Send> = match file.filter(|path| *path != Path::new("-")) {
-        None => Box::new(io::stdin()),
-        Some(path) => {
-            let file = File::open(path).and_then(|file| match file.metadata()?.is_dir() {
-                true => Err(io::ErrorKind::IsADirectory.into()),
-                false => Ok(file),
-            });
-            let unreadable = |error| {
-                Failure::mistake(format!("cannot read {path:?}: {error}; name a file of export"))
-            };
-            Box::new(file.map_err(unreadable)?)
-        }
-    };
     let has_object = Arc::new(AtomicBool::new(false));
-    let input = Input { file, has_object: Arc::clone(&has_object) };
+    let input = Input { file: open(file)?, has_object: Arc::clone(&has_object) };
+
+    // An import may take long, so it fails only if the peer stops answering probes.
     let probed = client.clone();
     let import = async { client.import(input).await.map_err(|error| failure_of(&error)) };
     let answer = unless_silent(probed, import).await?;
-    if !has_object.load(Ordering::Relaxed) && answer["error"].is_null() {
+
+    // The peer accepts an empty input, which an export that has failed leaves behind.
+    let is_empty = !has_object.load(Ordering::Relaxed);
+    if is_empty && answer["error"].is_null() {
         return Err(Failure { text: EMPTY.to_owned(), is_mistake: false });
     }
+
     let expired =
         answer.get("expired").map(|count| format!(" expired={count}")).unwrap_or_default();
     let _ = match style {
         Style::People => writeln!(io::stdout(), "imported written={}{expired}", answer["written"]),
         _ => writeln!(io::stdout(), "{}", printable(&answer.to_string())),
     };
-    // The error names the first one.
+
+    // The answer's error names the first refused line, so only the others get a warning.
     for refused in answer["refused"].as_array().into_iter().flatten().skip(1) {
-        warn(
-            "peer",
-            &format!("line {}: {}", refused["line"], refused["error"].as_str().unwrap_or_default()),
-        );
+        let reason = refused["error"].as_str().unwrap_or_default();
+        warn("peer", &format!("line {}: {reason}", refused["line"]));
     }
-    answer["error"]
-        .as_str()
-        .map_or(Ok(()), |text| Err(Failure { text: text.to_owned(), is_mistake: false }))
+
+    match answer["error"].as_str() {
+        Some(text) => Err(Failure { text: text.to_owned(), is_mistake: false }),
+        None => Ok(()),
+    }
+}
+
+/// Opens the file to import. No file, or `-`, stands for stdin.
+fn open(file: Option<&Path>) -> Result<Box<dyn Read + Send>, Failure> {
+    let Some(path) = file.filter(|path| *path != Path::new("-")) else {
+        return Ok(Box::new(io::stdin()));
+    };
+    let unreadable = |error: io::Error| {
+        Failure::mistake(format!("cannot read {path:?}: {error}; name a file of export"))
+    };
+
+    let file = File::open(path).map_err(unreadable)?;
+    if file.metadata().map_err(unreadable)?.is_dir() {
+        return Err(unreadable(io::ErrorKind::IsADirectory.into()));
+    }
+    Ok(Box::new(file))
 }

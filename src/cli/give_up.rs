@@ -10,11 +10,13 @@ use crate::console::{Failure, Style};
 
 /// Gives up the lost writes of all locks, or of the one under which this command runs.
 pub(super) async fn run(mut client: Client, all: bool, style: Style) -> Result<(), Failure> {
-    let unnamed = "give-up needs a lock: run it inside lock --fenced, or add --all for all locks";
+    let no_lock = "give-up needs a lock: run it inside lock --fenced, or add --all for all locks";
     let query = if all { Some("all=true") } else { client.fence() };
-    let path = format!("/lost-writes?{}", query.ok_or_else(|| Failure::mistake(unnamed))?);
+    let path = format!("/lost-writes?{}", query.ok_or_else(|| Failure::mistake(no_lock))?);
+
     let answer = client.ask("DELETE", &path, &Value::Null).await;
     let answer = answer.map_err(|error| failure_of(&error))?;
+
     let _ = match style {
         Style::People => writeln!(io::stdout(), "given up"),
         _ => writeln!(io::stdout(), "{answer}"),

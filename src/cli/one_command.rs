@@ -1,4 +1,5 @@
-//! One command of `peer --attach`. After a write or a message it says whether another peer has that.
+//! One command of `peer --attach`. After a write or a message it checks whether another peer has
+//! that.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -14,9 +15,10 @@ use crate::console::{self, AnyCommand, Command, Failure, Style};
 use crate::proto::kv::value::{MAX_VALUE, ValueError};
 use crate::task::Tasks;
 
-/// Pause between two rounds of questions to the neighbours.
+/// Pause between two rounds of requests to the neighbours.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Longest time for a round. The neighbours are then listed again, because a silent one may be replaced.
+/// Longest time for a round. The neighbours are then listed again, because a silent one may be
+/// replaced.
 const ROUND: Duration = Duration::from_secs(2);
 /// Maximum number of neighbours that are asked in one round.
 const MAX_ASKED: usize = 16;
@@ -32,16 +34,22 @@ enum Sent {
     Write(Value),
 }
 
-/// Reads a value from stdin. A text keeps each byte, and JSON may begin with a byte order mark.
+/// Reads the value for `put KEY -` from stdin. A text keeps each byte. From JSON a byte order mark
+/// is removed.
 fn input(is_text: bool) -> Result<String, Failure> {
     const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-    let (mut bytes, limit) = (Vec::new(), BYTE_ORDER_MARK.len() + MAX_VALUE + 1);
+
+    // One byte beyond the longest input shows that the value is too long.
+    let limit = BYTE_ORDER_MARK.len() + MAX_VALUE + 1;
+    let mut bytes = Vec::new();
     let read = io::stdin().take(limit as u64).read_to_end(&mut bytes);
     read.map_err(|error| Failure::mistake(format!("cannot read the value: {error}")))?;
+
     let bytes = match bytes.strip_prefix(BYTE_ORDER_MARK) {
         Some(json) if !is_text => json,
         _ => &bytes,
     };
+
     // The length comes first, because the limit may have cut a character in two.
     if bytes.len() > MAX_VALUE {
         return Err(Failure::mistake(ValueError::TooLong.to_string()));
@@ -55,34 +63,38 @@ fn input(is_text: bool) -> Result<String, Failure> {
     Ok(text.to_owned())
 }
 
-/// The command that the arguments give, with its options.
-pub(super) fn command_of(
-    ConsoleArgs { args, text, raw, ttl, .. }: &ConsoleArgs,
-) -> Result<Command, Failure> {
-    let (mut words, mut warning) = (args.command.clone(), None);
+/// Parses the command in the arguments of `peer --attach`, and refuses options that do not go with
+/// it.
+pub(super) fn command_of(console: &ConsoleArgs) -> Result<Command, Failure> {
+    let args = &console.args;
+
+    // The value of `put` may be several words, or `-` for stdin. It becomes one word of JSON.
+    let mut words = args.command.clone();
+    let mut warning = None;
     if let [put, key, value @ ..] = &args.command[..]
         && put == "put"
         && !value.is_empty()
     {
-        let value = if value == ["-"] { input(*text)? } else { value.join(" ") };
-        let json = if *text { Value::from(value).to_string() } else { value };
+        let value = if value == ["-"] { input(console.text)? } else { value.join(" ") };
+        let json = if console.text { Value::from(value).to_string() } else { value };
+        // The store changes the spelling of a number such as 1.10, and the user is warned of that.
         warning = console::respelling(&format!("put key {json}"));
         words = vec![put.clone(), key.clone(), json];
     }
+
     let command = Command::of_words(&words).map_err(Failure::mistake)?;
     if let Some(text) = &warning {
         warn("peer", text);
     }
+
+    let is_get = matches!(command, Command::Get(_));
+    let is_put = matches!(command, Command::Put(..));
     match command {
         Command::Get(key) if args.versions => Ok(Command::Versions(key)),
         _ if args.versions => Err(Failure::mistake("--versions goes only with get KEY")),
-        command if *raw && !matches!(command, Command::Get(_)) => {
-            Err(Failure::mistake("--raw goes only with get KEY"))
-        }
-        command if *text && !matches!(command, Command::Put(..)) => {
-            Err(Failure::mistake("--text goes only with put"))
-        }
-        command if ttl.is_some() && !matches!(command, Command::Put(..)) => {
+        _ if console.raw && !is_get => Err(Failure::mistake("--raw goes only with get KEY")),
+        _ if console.text && !is_put => Err(Failure::mistake("--text goes only with put")),
+        _ if console.ttl.is_some() && !is_put => {
             Err(Failure::mistake("--ttl goes only with put and tag set"))
         }
         command => Ok(command),
@@ -98,6 +110,8 @@ pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failu
     if let Some(warning) = console::about_siblings(&found["siblings"]) {
         warn("peer", &warning);
     }
+
+    // A reader that has closed the pipe is no failure.
     let text = found["value"].as_str().map_or_else(|| found["value"].to_string(), str::to_owned);
     match io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -107,7 +121,8 @@ pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failu
     }
 }
 
-/// Runs the command and prints its answer. With `wait` it fails unless another peer has the result in time.
+/// Runs the command and prints its answer. With `wait` it fails unless another peer has the result
+/// in time.
 pub(super) async fn run(
     client: Client,
     command: &AnyCommand,
@@ -117,6 +132,9 @@ pub(super) async fn run(
     console::unless_silent(client.clone(), run_and_confirm(client, command, style, wait)).await
 }
 
+/// Runs the command and prints its answer. After a write or a message it checks that this spreads:
+/// with `wait` another peer has to have it within that time, and otherwise a peer without
+/// neighbours only causes a warning.
 async fn run_and_confirm(
     mut client: Client,
     command: &AnyCommand,
@@ -134,36 +152,65 @@ async fn run_and_confirm(
     if wait.is_some() && !is_write && !is_message {
         return Err(Failure::mistake("--wait goes only with put, delete, publish and lock"));
     }
+
+    // For a write the peer itself can wait until there is a second copy.
     if let Some(wait) = wait
         && is_write
     {
         match console::run_any(&mut client.clone().copies(2, wait), command, style).await {
-            // A peer of release 0.1.1 has written nothing. Its neighbours are asked instead.
+            // A peer of release 0.1.1 cannot, and has written nothing. The write is repeated, and
+            // its neighbours are checked instead.
             Err(failure) if failure.text.contains(UNKNOWN_COPIES) => {}
             result => return result.map(drop),
         }
     }
+
     let answer = console::run_any(&mut client, command, style).await?;
     let sent = match answer["id"].as_str() {
         Some(id) if is_message => Sent::Message(id.to_owned()),
         _ if is_write => Sent::Write(client.metadata().clone()),
         _ => return Ok(()),
     };
-    let Some(wait) = wait else {
-        if timeout(ROUND, neighbours(&mut client)).await == Ok(Some(Vec::new())) {
-            warn(
-                "peer",
-                "no other peer has it yet, because this peer has no neighbour; --wait DUR waits for one",
-            );
+
+    match wait {
+        Some(wait) => wait_until_elsewhere(&mut client, &sent, wait).await,
+        None => {
+            warn_if_alone(&mut client).await;
+            Ok(())
         }
-        return Ok(());
-    };
+    }
+}
+
+/// Warns if the peer reports that it has no neighbour.
+async fn warn_if_alone(client: &mut Client) {
+    if let Ok(Some(neighbours)) = timeout(ROUND, neighbours(client)).await
+        && neighbours.is_empty()
+    {
+        warn(
+            "peer",
+            "no other peer has it yet, because this peer has no neighbour; --wait DUR waits for one",
+        );
+    }
+}
+
+/// Checks the peer's neighbours in rounds, until one has the write or the message. Fails after
+/// `wait`.
+async fn wait_until_elsewhere(
+    client: &mut Client,
+    sent: &Sent,
+    wait: Duration,
+) -> Result<(), Failure> {
     let confirmed = async {
-        while !timeout(ROUND, is_elsewhere(&mut client, &sent)).await.unwrap_or(Ok(false))? {
+        loop {
+            // A round that takes too long counts as one without a confirmation.
+            let round = timeout(ROUND, is_elsewhere(client, sent)).await;
+            if round.unwrap_or(Ok(false))? {
+                return Ok(());
+            }
             sleep(PAUSE).await;
         }
-        Ok(())
     };
+
     timeout(wait, confirmed).await.unwrap_or_else(|_| {
         let text = format!(
             "no other peer has it after {wait:?}; it is not taken back, and spreads once this peer reaches others"
@@ -172,20 +219,23 @@ async fn run_and_confirm(
     })
 }
 
-/// None if the peer does not answer. A peer has links before it knows its members.
+/// The addresses of the peer's neighbours. None if the peer does not answer. They are taken from
+/// its links, because a peer has links before it knows its members.
 async fn neighbours(client: &mut Client) -> Option<Vec<String>> {
     let answer = client.ask("GET", "/links", &Value::Null).await.ok()?;
     let links = answer["links"].as_array()?.iter();
     links.map(|link| link["address"].as_str().map(str::to_owned)).collect()
 }
 
-/// Whether a neighbour says that it has the write or the message.
+/// Whether a neighbour reports that it has the write or the message. Only a request that the peer
+/// refuses as a mistake is an error.
 async fn is_elsewhere(client: &mut Client, sent: &Sent) -> Result<bool, Failure> {
-    let mut asking = Tasks::new();
-    for neighbour in neighbours(client).await.into_iter().flatten().take(MAX_ASKED) {
-        asking.spawn(has(client.clone(), neighbour, sent.clone()));
+    let mut requests = Tasks::new();
+    for neighbour in neighbours(client).await.unwrap_or_default().into_iter().take(MAX_ASKED) {
+        requests.spawn(neighbour_has(client.clone(), neighbour, sent.clone()));
     }
-    while let Some(Ok(answer)) = asking.join_next().await {
+
+    while let Some(Ok(answer)) = requests.join_next().await {
         match answer {
             Ok(true) => return Ok(true),
             Err(error) if error.status() == Some(400) => return Err(failure_of(&error)),
@@ -195,20 +245,33 @@ async fn is_elsewhere(client: &mut Client, sent: &Sent) -> Result<bool, Failure>
     Ok(false)
 }
 
-async fn has(mut client: Client, neighbour: String, sent: Sent) -> Result<bool, ClientError> {
+/// Whether one neighbour has the write or the message. The peer passes the request on to it.
+async fn neighbour_has(
+    mut client: Client,
+    neighbour: String,
+    sent: Sent,
+) -> Result<bool, ClientError> {
     let neighbour = crate::client::encoded(&neighbour);
     match sent {
         Sent::Message(id) => {
             let path = format!("/gossip/{id}/spread?member={neighbour}");
-            Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
+            let spread = client.ask("GET", &path, &Value::Null).await?;
+            Ok(spread["arrivals"].get(0).is_some())
         }
-        Sent::Write(seen) => {
-            let answer = client.ask("GET", &format!("/view/{neighbour}"), &Value::Null).await?;
-            // A name may end with the mark of a single write or of a floor.
-            let theirs =
-                |name: &str| answer["causal-metadata"][name.split(['#', '^']).next()?].as_u64();
-            let mut writes = seen.as_object().into_iter().flatten();
-            Ok(writes.all(|(name, count)| theirs(name) >= count.as_u64()))
+        Sent::Write(metadata) => {
+            let view = client.ask("GET", &format!("/view/{neighbour}"), &Value::Null).await?;
+
+            // The metadata counts the writes of each replica. The neighbour needs at least as many.
+            let mut entries = metadata.as_object().into_iter().flatten();
+            Ok(entries
+                .all(|(name, count)| count_in(&view["causal-metadata"], name) >= count.as_u64()))
         }
     }
+}
+
+/// The number of writes that a neighbour's `metadata` has of the replica in the entry `name`.
+fn count_in(metadata: &Value, name: &str) -> Option<u64> {
+    // A name may end with the mark of a single write or of a floor.
+    let replica = name.split(['#', '^']).next()?;
+    metadata[replica].as_u64()
 }
