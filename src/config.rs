@@ -2,7 +2,7 @@
 //! (docs/reference/programs.md).
 //!
 //! Every mistake that can be found before a node starts is found here. It is reported in one line
-//! that says what is wrong and what to do, and the program ends with exit code 2.
+//! that names the mistake and its fix, and the program ends with exit code 2.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -97,6 +97,7 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
     Ok(network_of(name, &read_listed(path)?))
 }
 
+/// As [`read_seeds`], without the line numbers.
 pub(crate) fn read_listed(path: &Path) -> Result<Vec<Listed>, ConfigError> {
     Ok(read_seeds(path)?.iter().map(|seed| (seed.address, seed.identity)).collect())
 }
@@ -113,9 +114,9 @@ pub fn read_again(path: &Path) -> Result<ConfiguredSeeds, ConfigError> {
 
 /// Returns when a file was written, in Unix milliseconds. 0 if the system does not record that.
 pub fn written(path: &Path) -> u64 {
-    let modified = path.metadata().and_then(|file| file.modified()).ok();
-    let since = modified.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    since.and_then(|since| u64::try_from(since.as_millis()).ok()).unwrap_or_default()
+    let Ok(modified) = path.metadata().and_then(|file| file.modified()) else { return 0 };
+    let Ok(since_epoch) = modified.duration_since(SystemTime::UNIX_EPOCH) else { return 0 };
+    u64::try_from(since_epoch.as_millis()).unwrap_or_default()
 }
 
 /// Reads the listed seeds in order.
@@ -125,30 +126,37 @@ pub fn written(path: &Path) -> u64 {
 /// See [`ConfigError`]. Each names the file and, where there is one, the line.
 pub fn read_seeds(path: &Path) -> Result<Vec<ListedSeed>, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
+
+    // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(unreadable)?;
     file.take(MAX_CONFIG + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_CONFIG) {
         return Err(ConfigError::TooLong { path: path.to_owned() });
     }
+
     parse_seeds(path, &secret_files::text_of(&bytes).map_err(unreadable)?)
 }
 
-/// Parses the seeds in `text`, in order. Errors name `path`.
+/// Parses the seeds in `text`, in order. Each line has one seed, and `#` starts a comment. Errors
+/// name `path`.
 ///
 /// # Errors
 ///
 /// As [`read_seeds`].
 pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigError> {
     let mut seeds = Vec::new();
+    // The number of the line on which each seed was listed, to report a duplicate.
     let mut first_lines = HashMap::new();
     let mut last_line = 1;
+
     for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         last_line = line;
         let entry = text.split('#').next().unwrap_or_default().trim();
         if entry.is_empty() {
             continue;
         }
+
         let (seed, identity) = parse_seed(entry).map_err(|why| ConfigError::BadLine {
             path: path.to_owned(),
             line,
@@ -160,12 +168,14 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
         }
         seeds.push(ListedSeed { address: seed, identity, line });
     }
+
     if seeds.is_empty() {
         return Err(ConfigError::NoSeed { path: path.to_owned(), line: last_line });
     }
     Ok(seeds)
 }
 
+/// Quotes a faulty line for an error, and shortens it to [`SHOWN_TEXT`] characters.
 fn shown(text: &str) -> String {
     match text.char_indices().nth(SHOWN_TEXT) {
         Some((end, _)) => format!("{:?}...", text.get(..end).unwrap_or_default()),

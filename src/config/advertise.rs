@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::values;
 use crate::proto::base::address::Addr;
 
+/// The host part of `--advertise`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     Ip(IpAddr),
@@ -14,6 +15,7 @@ pub(crate) enum Host {
     Auto,
 }
 
+/// The address to which others connect, as the user has described it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Advertise {
     pub host: Host,
@@ -33,19 +35,25 @@ impl Advertise {
         const HOW: &str =
             "write an IP, a host name or auto, and :PORT if others connect to another port";
         let text = text.trim();
+
+        // A whole IP address comes first, because the colons of IPv6 introduce no port.
         if let Ok(ip) = values::ip(text) {
             return Ok(ip.into());
         }
+
         let (host, port) = match text.rsplit_once(':') {
             None => (text, None),
-            Some((host, port)) => {
-                let port = port.parse().ok().filter(|port| *port != 0);
-                (host, Some(port.ok_or(format!("it has no port from 1 to 65535; {HOW}"))?))
-            }
+            Some((host, port)) => match port.parse() {
+                Ok(0) | Err(_) => return Err(format!("it has no port from 1 to 65535; {HOW}")),
+                Ok(port) => (host, Some(port)),
+            },
         };
+
+        // `:PORT` stands for `auto:PORT`. A name is checked with an arbitrary port.
+        let is_auto = host == "auto" || (host.is_empty() && port.is_some());
         let host = match values::ip(host) {
             Ok(ip) => Host::Ip(ip),
-            Err(_) if host == "auto" || (host.is_empty() && port.is_some()) => Host::Auto,
+            Err(_) if is_auto => Host::Auto,
             Err(_) if Addr::named(host, 1).is_ok() => Host::Name(host.to_owned()),
             Err(_) => return Err(format!("not an IP address or a host name; {HOW}")),
         };
@@ -57,8 +65,8 @@ impl Advertise {
         if let Host::Ip(ip) = self.host { Some(ip) } else { None }
     }
 
-    /// The address of a process that listens at `listen`. Its IP is that of `listen` until the real one
-    /// is looked up.
+    /// The address of a process that listens at `listen`. Its IP is that of `listen` until the real
+    /// one is looked up.
     pub fn address(&self, listen: SocketAddr) -> Addr {
         (self.ip().unwrap_or(listen.ip()), self.port.unwrap_or(listen.port())).into()
     }

@@ -1,5 +1,6 @@
-//! The options of `seed`, `peer` and `peer --attach`, and the checks between them. The doc comment of an option is
-//! its help text. These types are released, so a new option is a field in `options`.
+//! The options of `seed`, `peer` and `peer --attach`, and the checks between them. The doc comment
+//! of an option is its help text. These types are released, so a new option is a field in
+//! `options`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -157,9 +158,10 @@ pub struct Common {
     #[arg(long, env = "RUMORMILL_NETWORK", value_name = "NAME", default_value = DEFAULT_NETWORK, value_parser = values::network)]
     pub network: String,
 
-    /// Address to which others connect, when IP is 0.0.0.0 or :: or a port is forwarded. HOST is an IP,
-    /// a name, or auto for this machine's address on the way to the other nodes
-    // This field is released as an IP address, so the programs take the value out with another parser.
+    /// Address to which others connect, when IP is 0.0.0.0 or :: or a port is forwarded. HOST is an
+    /// IP, a name, or auto for this machine's address on the way to the other nodes
+    // This field is released as an IP address, so the programs take the value out with another
+    // parser.
     #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "HOST[:PORT]", value_parser = values::ip)]
     pub advertise: Option<IpAddr>,
 
@@ -187,7 +189,8 @@ pub struct Common {
     )]
     pub http_allow_origin: Vec<Origin>,
 
-    /// Time limit for a liveness probe. The default grows with the round trip of a long link, and any other value is fixed
+    /// Time limit for a liveness probe. The default grows with the round trip of a long link, and
+    /// any other value is fixed
     #[arg(long, env = "RUMORMILL_PROBE_TIMEOUT", value_name = "DUR", default_value = "1s", allow_hyphen_values = true, value_parser = values::duration)]
     pub probe_timeout: Duration,
 }
@@ -236,32 +239,51 @@ impl Common {
     /// `--ephemeral`. The directory is named after the listen IP, because the advertised address
     /// may change with each start.
     pub fn state_dir(&self, program: &str, port: u16) -> Option<PathBuf> {
-        let dir = |ip: IpAddr| self.data_dir.join(os::file_name(&format!("{program}-{ip}-{port}")));
-        // Earlier builds named the directory after the advertised IP. Fall back to it if it exists.
-        let former = self.advertise.map(dir).filter(|dir| dir.is_dir());
-        let (dir, ephemeral) = (dir(self.ip), self.ephemeral);
-        (!ephemeral).then(|| if dir.is_dir() { dir } else { former.unwrap_or(dir) })
+        if self.ephemeral {
+            return None;
+        }
+
+        let dir_of =
+            |ip: IpAddr| self.data_dir.join(os::file_name(&format!("{program}-{ip}-{port}")));
+        let dir = dir_of(self.ip);
+
+        // Earlier builds named the directory after the advertised IP. Fall back to it if only that
+        // one exists.
+        match self.advertise.map(dir_of) {
+            Some(former) if former.is_dir() && !dir.is_dir() => Some(former),
+            _ => Some(dir),
+        }
     }
 
-    /// Returns what the fields advertise.
+    /// Returns the address that these fields advertise: the IP of `--advertise`, or else the listen
+    /// IP.
     pub(crate) fn advertised(&self) -> Advertise {
         self.advertise.unwrap_or(self.ip).into()
     }
 
-    /// Checks the options of both programs.
+    /// Refuses options that would leave a port open to other hosts by accident, or that advertise
+    /// an address which nobody can reach.
     fn check(&self, advertise: &Advertise) -> Result<(), ArgsError> {
-        if !self.ip.is_loopback() && !self.insecure && self.key_file.is_none() {
+        // Beyond loopback, links need a key and HTTP needs a token, unless `--insecure` is given.
+        let may_expose_links = self.insecure || self.key_file.is_some();
+        if !self.ip.is_loopback() && !may_expose_links {
             return Err(ArgsError::Insecure(self.ip));
         }
-        let may_be_open = self.insecure || self.http_token_file.is_some();
-        if let Some(http) = self.http.filter(|http| !http.ip().is_loopback() && !may_be_open) {
+        let may_expose_http = self.insecure || self.http_token_file.is_some();
+        if let Some(http) = self.http
+            && !http.ip().is_loopback()
+            && !may_expose_http
+        {
             return Err(ArgsError::InsecureHttp(http.ip()));
         }
-        if let Some(advertise) =
-            self.advertise.filter(|ip| ip.is_unspecified() || ip.is_multicast())
+
+        if let Some(ip) = self.advertise
+            && (ip.is_unspecified() || ip.is_multicast())
         {
-            return Err(ArgsError::BadAdvertise(advertise));
+            return Err(ArgsError::BadAdvertise(ip));
         }
+
+        // Without `--advertise` the listen IP is advertised, and that may be `0.0.0.0`.
         if advertise.ip().is_some_and(|ip| ip.is_unspecified()) {
             return Err(ArgsError::NoAdvertise(self.ip));
         }
@@ -315,23 +337,26 @@ impl SeedArgs {
     /// If arguments contradict each other, or CONFIG is faulty.
     pub fn resolve(&self) -> Result<SeedConfig, ArgsError> {
         let config = self.resolve_with(&self.common.advertised())?;
-        self.check_address(&config.network, config.me).map(|()| config)
+        self.check_address(&config.network, config.me)?;
+        Ok(config)
     }
 
-    /// Like `resolve`. The caller checks `me`, after it has looked up the IP address if that is needed.
+    /// Like `resolve`. The caller checks `me`, after it has looked up the IP address if that is
+    /// needed.
     pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<SeedConfig, ArgsError> {
         if self.common.port == 0 {
             return Err(ArgsError::SeedPort(self.config.clone()));
         }
         self.common.check(advertise)?;
+
         let network = read_network(&self.common.network, &self.config)?;
         let me = advertise.address(self.common.listen());
-        let (probe_timeout, suspect_timeout) = (self.common.probe_timeout, self.suspect_timeout);
+
         let mut config = SeedConfig::new(me, network);
         config.written = written(&self.config);
         config.forces_new_network = self.force_new_network;
-        config.probe_timeout = probe_timeout;
-        config.suspect_timeout = suspect_timeout;
+        config.probe_timeout = self.common.probe_timeout;
+        config.suspect_timeout = self.suspect_timeout;
         config.max_members = self.max_members;
         config.max_members_per_source = self.max_members_per_source;
         Ok(config)
@@ -339,8 +364,10 @@ impl SeedArgs {
 
     /// Refuses an address that CONFIG cannot list.
     pub(crate) fn check_address(&self, network: &Network, me: Addr) -> Result<(), ArgsError> {
-        let not_listed = || ArgsError::NotListed { config: self.config.clone(), me };
-        may_list(network, me).then_some(()).ok_or_else(not_listed)
+        if !may_list(network, me) {
+            return Err(ArgsError::NotListed { config: self.config.clone(), me });
+        }
+        Ok(())
     }
 }
 
@@ -387,8 +414,9 @@ pub struct PeerArgs {
     )]
     pub gossip_count: u64,
 
-    /// With --key-file: do not check the signatures of messages, and do not sign once no member checks.
-    /// This saves 25 to 70 µs a message at each peer, and lets any member publish in another's name
+    /// With --key-file: do not check the signatures of messages, and do not sign once no member
+    /// checks. This saves 25 to 70 µs a message at each peer, and lets any member publish in
+    /// another's name
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]
     pub unsigned_gossip: bool,
 
@@ -490,13 +518,16 @@ impl PeerArgs {
         }
     }
 
-    /// Like `resolve`. If the IP address has to be looked up, the caller replaces and checks `me`.
+    /// Checks the arguments, reads CONFIG, and returns the peer's settings with the address that
+    /// `advertise` describes. If the IP address has to be looked up, the caller replaces and checks
+    /// `me`.
     pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<PeerConfig, ArgsError> {
-        let (links, max_links) = (self.links, self.max_links);
-        if max_links < links {
-            return Err(ArgsError::Links { links, max_links });
+        if self.max_links < self.links {
+            return Err(ArgsError::Links { links: self.links, max_links: self.max_links });
         }
         self.common.check(advertise)?;
+
+        // With CONFIG its seeds vote on the members. With `--peers` the network has no seeds.
         let me = advertise.address(self.common.listen());
         let (network, membership) = match (&self.config, &self.peers) {
             (Some(config), None) => {
@@ -511,14 +542,13 @@ impl PeerArgs {
             (Some(_), Some(_)) => return Err(ArgsError::SeedsAndPeers),
             (None, None) => return Err(ArgsError::NobodyNamed),
         };
-        let config = PeerConfig::new(me, network);
-        let tagged = |config: PeerConfig, (name, value): &(String, String)| {
-            config.tag(name.as_str(), value.as_str())
-        };
-        Ok(self
-            .tags
-            .iter()
-            .fold(config, tagged)
+
+        let mut config = PeerConfig::new(me, network);
+        for (name, value) in &self.tags {
+            config = config.tag(name.as_str(), value.as_str());
+        }
+
+        Ok(config
             .membership(membership)
             .probe_timeout(self.common.probe_timeout)
             .gossip_interval(self.gossip_interval)
@@ -528,8 +558,8 @@ impl PeerArgs {
             .suspect_timeout(self.suspect_timeout)
             .sync_interval(self.sync_interval)
             .fanout(self.fanout)
-            .links(links)
-            .max_links(max_links)
+            .links(self.links)
+            .max_links(self.max_links)
             .exponent(self.exponent)
             .causal_wait(self.causal_wait)
             .max_store_bytes(self.max_store_bytes)
@@ -540,9 +570,11 @@ impl PeerArgs {
 /// Lets a flag take an optional value, as in `--ephemeral=false`. This allows the command line to
 /// turn off a flag that the environment has set.
 pub(super) fn switch(arg: Arg) -> Arg {
-    if !matches!(arg.get_action(), ArgAction::SetTrue) || arg.get_env().is_none() {
+    let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
+    if !is_flag || arg.get_env().is_none() {
         return arg;
     }
+
     arg.action(ArgAction::Set)
         .value_name("BOOL")
         .num_args(0..=1)
@@ -679,17 +711,23 @@ pub(super) fn address(text: &str) -> Result<String, String> {
     if text.starts_with("https://") {
         return Err(format!("HTTPS is spoken by a proxy and not here; {HOW}"));
     }
+
     let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
-        let is_host = !host.is_empty() && !host.contains(['/', '@', '?', '#']);
-        let is_whole = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
-        is_host && is_whole && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
-    if has_port && address.chars().all(|c| c.is_ascii_graphic()) {
-        Ok(address.to_owned())
-    } else {
-        Err(format!("not an address and a port; {HOW}"))
+    if !is_host_and_port(address) {
+        return Err(format!("not an address and a port; {HOW}"));
     }
+    Ok(address.to_owned())
+}
+
+/// Whether a text is `HOST:PORT` in visible ASCII, without any other part of a URL.
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let is_host = !host.is_empty() && !host.contains(['/', '@', '?', '#']);
+    // An IPv6 address needs brackets. Otherwise its last group could be taken for the port.
+    let is_unambiguous = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
+    let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
+    let is_visible = text.chars().all(|c| c.is_ascii_graphic());
+    is_host && is_unambiguous && is_port && is_visible
 }
 
 #[cfg(test)]

@@ -18,14 +18,22 @@ const START: &str = "RUMORMILL_";
 const PLANTED: &str = "RUMORMILL_PLANTED_";
 /// Minimum similarity of a name that is suggested for a misspelt one, from 0 to 1.
 const SIMILAR: f64 = 0.7;
+/// The variables that `lock` sets for its command.
+const CLAIM_VARIABLES: [&str; 6] = [
+    CLAIM_TOKEN,
+    CLAIM_FENCE,
+    CLAIM_OUTER,
+    CLAIM_KEEPS_CHILDREN,
+    CLAIM_LAST_HOLDER,
+    CLAIM_INCOMPLETE,
+];
 
 /// Returns the definition of a program's arguments. An empty variable counts as unset, because
 /// environment files and container templates often leave variables empty.
 pub fn command<A: CommandFactory>() -> Command {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    A::command().mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
-        true => arg.env(Resettable::Reset),
-        false => arg,
+    A::command().mut_args(|arg| {
+        if arg.get_env().is_some_and(is_empty) { arg.env(Resettable::Reset) } else { arg }
     })
 }
 
@@ -38,41 +46,45 @@ pub fn unknown_variables(commands: &[Command]) -> Vec<String> {
     unknown(commands, set)
 }
 
+/// As [`unknown_variables`], for these names and values. The warnings are sorted by name.
 fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) -> Vec<String> {
     let options = commands.iter().flat_map(Command::get_opts);
     let known: Vec<&str> = options.filter_map(|option| option.get_env()?.to_str()).collect();
-    let is_wrong = |(name, value): &(String, String)| {
-        let is_of_tests = cfg!(feature = "planted") && name.starts_with(PLANTED);
-        let is_for_command = [
-            CLAIM_TOKEN,
-            CLAIM_FENCE,
-            CLAIM_OUTER,
-            CLAIM_KEEPS_CHILDREN,
-            CLAIM_LAST_HOLDER,
-            CLAIM_INCOMPLETE,
-        ]
-        .contains(&name.as_str())
-            || name.starts_with(EVENT_VARIABLE);
-        let is_known = is_of_tests || is_for_command || known.contains(&name.as_str());
-        name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
-    };
-    let mut wrong: Vec<String> = set.filter(is_wrong).map(|(name, _)| name).collect();
-    sort(&mut wrong);
-    let told = |name: &String| format!("{name} is no option; {}", advice(name, &known));
-    wrong.iter().map(told).collect()
+
+    let mut unknown: Vec<String> =
+        set.filter(|(name, value)| is_unknown(name, value, &known)).map(|(name, _)| name).collect();
+    sort(&mut unknown);
+
+    unknown.iter().map(|name| format!("{name} is no option; {}", advice(name, &known))).collect()
 }
 
+/// Whether a variable has the prefix of the options, but is none of the `known` ones and has no
+/// other explanation.
+fn is_unknown(name: &str, value: &str, known: &[&str]) -> bool {
+    let is_of_tests = cfg!(feature = "planted") && name.starts_with(PLANTED);
+    // `lock` and the handlers set variables for their commands, which may run this program.
+    let is_for_command = CLAIM_VARIABLES.contains(&name) || name.starts_with(EVENT_VARIABLE);
+    let is_known = is_of_tests || is_for_command || known.contains(&name);
+    name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
+}
+
+/// Suggests the `known` variable that is most similar to `name`, if it is similar enough.
 fn advice(name: &str, known: &[&str]) -> String {
     // Compare names without the `RUMORMILL_` prefix, which they all share.
-    let end = |name: &str| name.strip_prefix(START).unwrap_or(name).to_owned();
-    let similar = known.iter().map(|known| (strsim::jaro(&end(known), &end(name)), known));
-    match similar.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
-        Some((similar, known)) if similar > SIMILAR => {
-            let option = end(known).to_lowercase().replace('_', "-");
+    let rated = known
+        .iter()
+        .map(|known| (strsim::jaro(without_prefix(known), without_prefix(name)), known));
+    match rated.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+        Some((similarity, known)) if similarity > SIMILAR => {
+            let option = without_prefix(known).to_lowercase().replace('_', "-");
             format!("write {known} (--{option}) if that is meant")
         }
         _ => "--help names the variable of each option".to_owned(),
     }
+}
+
+fn without_prefix(name: &str) -> &str {
+    name.strip_prefix(START).unwrap_or(name)
 }
 
 /// Whether this is a Kubernetes service variable. A service named `rumormill` gives each pod

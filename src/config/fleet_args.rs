@@ -1,5 +1,6 @@
 //! The commands of `peer --attach ADDR` that have options of their own: handlers, queries and tags.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use super::values;
 use crate::proto::kv::request::{StoreError, check_new_key};
 use crate::proto::kv::store::MAX_KEY;
 
-/// The variable that has the kind of event for a command. Those with the details begin with it.
+/// The variable that has the kind of event for a handler's command. The names of the variables with
+/// the event's details begin with this name.
 pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
 
 /// Runs a command at a peer that runs elsewhere or in the background.
@@ -48,8 +50,8 @@ pub(crate) enum ShellCommand {
     On(Trigger),
     /// Answers the queries of this name with the output of a command, until it is stopped
     ///
-    /// The text of the query arrives on stdin. RUMORMILL_EVENT_ORIGIN has the member that asks. A command
-    /// that fails gives no answer.
+    /// The text of the query arrives on stdin. RUMORMILL_EVENT_ORIGIN has the member that asks. A
+    /// command that fails gives no answer.
     Answer {
         /// The name of the query
         #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -57,9 +59,11 @@ pub(crate) enum ShellCommand {
         #[command(flatten)]
         program: Program,
     },
-    /// Prints the whole store as lines of JSON, for a backup; exits with 1 unless all of it was printed
+    /// Prints the whole store as lines of JSON, for a backup; exits with 1 unless all of it was
+    /// printed
     Export,
-    /// Writes the keys of an export, and leaves all others; exits with 1 if it is empty or cut, or lines were left out
+    /// Writes the keys of an export, and leaves all others; exits with 1 if it is empty or cut, or
+    /// lines were left out
     Import {
         /// The output of export; without it, stdin
         #[arg(value_name = "FILE")]
@@ -67,7 +71,8 @@ pub(crate) enum ShellCommand {
     },
     /// Lets the holders of locks go on without the writes of their last holders that no member has
     ///
-    /// Inside lock --fenced it concerns that lock. After a restore of the store, run it once with --all.
+    /// Inside lock --fenced it concerns that lock. After a restore of the store, run it once with
+    /// --all.
     GiveUp {
         /// All locks, and all their holders so far
         #[arg(long)]
@@ -81,9 +86,9 @@ pub(crate) enum ShellCommand {
 pub(crate) enum Trigger {
     /// At the start, and when a member joins, leaves, dies or changes its tags
     ///
-    /// The answer of GET /members arrives on stdin. RUMORMILL_EVENT has the kind of the last change, and
-    /// RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run, and a failed run is
-    /// repeated.
+    /// The answer of GET /members arrives on stdin. RUMORMILL_EVENT has the kind of the last
+    /// change, and RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run,
+    /// and a failed run is repeated.
     Members {
         #[command(flatten)]
         filter: Filter,
@@ -92,9 +97,9 @@ pub(crate) enum Trigger {
     },
     /// At the start, and when the value of a key changes
     ///
-    /// The value arrives on stdin without a final newline, a JSON string as plain text; read it with $(cat).
-    /// RUMORMILL_EVENT is value, or absent if there is no such key. Changes during a run lead to one more
-    /// run, and a failed run is repeated.
+    /// The value arrives on stdin without a final newline, a JSON string as plain text; read it
+    /// with $(cat). RUMORMILL_EVENT is value, or absent if there is no such key. Changes during a
+    /// run lead to one more run, and a failed run is repeated.
     Key {
         /// The key
         #[arg(value_name = "KEY", value_parser = key)]
@@ -104,7 +109,8 @@ pub(crate) enum Trigger {
     },
     /// For each message with this topic that is published from now on
     ///
-    /// The payload arrives on stdin. RUMORMILL_EVENT_TOPIC, _ID, _ORIGIN and _PUBLISHED have the rest.
+    /// The payload arrives on stdin. RUMORMILL_EVENT_TOPIC, _ID, _ORIGIN and _PUBLISHED have the
+    /// rest.
     Topic {
         /// The topic
         #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -132,13 +138,15 @@ pub(crate) fn key_of_word(word: &str) -> String {
     }
 }
 
+/// Parses the key of `on key`, and refuses one that no store can have.
 fn key(word: &str) -> Result<String, StoreError> {
     let key = key_of_word(word);
-    check_new_key(&key, MAX_KEY).map(|()| key)
+    check_new_key(&key, MAX_KEY)?;
+    Ok(key)
 }
 
-// The arguments of the console, and those that `AttachArgs` cannot gain. A doc comment would replace the
-// first line of the help.
+// The arguments of the console, and those that `AttachArgs` cannot gain. A doc comment would
+// replace the first line of the help.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "peer")]
 pub(crate) struct ConsoleArgs {
@@ -275,7 +283,9 @@ impl FleetCommand {
             #[command(subcommand)]
             command: FleetCommand,
         }
+
         PromptLine::try_parse_from(words).map(|line| line.command).map_err(|error| {
+            // The first paragraph of clap's message has the cause.
             let text = error.to_string();
             let cause: Vec<&str> =
                 text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
@@ -284,44 +294,66 @@ impl FleetCommand {
     }
 }
 
-/// The definition that reads the arguments of `peer --attach`.
+/// The definition that parses the arguments of `peer --attach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttachSyntax {
+    /// [`ConsoleArgs`]: the prompt, or one of its plain commands.
     Console,
+    /// [`LockArgs`].
     Lock,
+    /// [`FleetArgs`]: a command with options of its own.
     Fleet,
 }
 
 impl AttachSyntax {
-    /// Decides by the first word that is no option.
+    /// Chooses the definition before clap runs. The command decides, which is the first word that
+    /// is neither an option nor the value of one.
     pub fn of(args: &[OsString]) -> Self {
-        let commands = [AttachArgs::command(), LockArgs::command()];
-        let options = commands.iter().flat_map(clap::Command::get_opts);
-        let with_value = options.filter(|option| !option.is_require_equals_set());
-        let mut with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
-        with_value.extend(["topic", "tag", "ttl"]);
-        let own =
-            args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
-        let has_tag = own.clone().any(|word| word == "--tag" || word.starts_with("--tag="));
-        let is_of_fleet = own.clone().any(|word| {
-            ["--topic", "--unordered", "--lines"].contains(&&*word) || word.starts_with("--topic=")
+        // The words after `--` belong to the user's program or text.
+        let words: Vec<Cow<'_, str>> = args
+            .iter()
+            .skip(1)
+            .map(|word| word.to_string_lossy())
+            .take_while(|word| word != "--")
+            .collect();
+        let Some(command) = command_word(&words) else { return Self::Console };
+
+        // `members` and `publish` are also plain commands of the console. Only some options need
+        // the other definition.
+        let has_tag = words.iter().any(|word| word == "--tag" || word.starts_with("--tag="));
+        let has_publish_option = words.iter().any(|word| {
+            ["--topic", "--unordered", "--lines"].contains(&&**word) || word.starts_with("--topic=")
         });
-        let mut words = own;
-        while let Some(word) = words.next() {
-            match word.strip_prefix("--") {
-                Some(option) if with_value.contains(&option) => drop(words.next()),
-                Some(_) => {}
-                None if word == "lock" => return Self::Lock,
-                None if (word == "members" || word == "peers") && has_tag => return Self::Fleet,
-                None if ["on", "answer", "export", "import", "give-up"].contains(&&*word)
-                    || FLEET_WORDS.contains(&&*word) =>
-                {
-                    return Self::Fleet;
-                }
-                None if word == "publish" && is_of_fleet => return Self::Fleet,
-                None => break,
-            }
+
+        match command {
+            "lock" => Self::Lock,
+            "members" | "peers" if has_tag => Self::Fleet,
+            "publish" if has_publish_option => Self::Fleet,
+            "on" | "answer" | "export" | "import" | "give-up" => Self::Fleet,
+            _ if FLEET_WORDS.contains(&command) => Self::Fleet,
+            _ => Self::Console,
         }
-        Self::Console
     }
+}
+
+/// The first of the words of `peer --attach` that is neither a long option nor the value of one.
+fn command_word<'a>(words: &'a [Cow<'_, str>]) -> Option<&'a str> {
+    // The options whose value is the next word.
+    let commands = [AttachArgs::command(), LockArgs::command()];
+    let mut with_value: Vec<&str> = commands
+        .iter()
+        .flat_map(clap::Command::get_opts)
+        .filter(|option| !option.is_require_equals_set())
+        .filter_map(clap::Arg::get_long)
+        .collect();
+    with_value.extend(["topic", "tag", "ttl"]);
+
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let Some(option) = word.strip_prefix("--") else { return Some(word) };
+        if with_value.contains(&option) {
+            words.next();
+        }
+    }
+    None
 }

@@ -10,14 +10,17 @@ use crate::proto::message::claims::LEASES;
 
 /// The variable in which the command gets the fencing token.
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
-/// The variable with the name on which `peer --attach` lets its requests to the store depend. Empty without `--fenced`.
+/// The variable with the name of the lock on which `peer --attach` lets its requests to the store
+/// depend. Empty without `--fenced`.
 pub(crate) const CLAIM_FENCE: &str = "RUMORMILL_CLAIM_FENCE";
-/// The variable with the fences of the locks around that one, as the parameter `outer`. Empty if there are none.
+/// The variable with the fenced locks around that lock, in the form of the parameter `outer`. Empty
+/// if there are none.
 pub(crate) const CLAIM_OUTER: &str = "RUMORMILL_CLAIM_OUTER";
 /// The variable that is `true` if the lock of [`CLAIM_FENCE`] has `--keep-children`.
 pub(crate) const CLAIM_KEEPS_CHILDREN: &str = "RUMORMILL_CLAIM_KEEPS_CHILDREN";
-/// The variables that show how the last holder has ended, and whether writes of the last holders may be missing.
+/// The variable that shows how the last holder has ended.
 pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
+/// The variable that is `true` if writes of the last holders may be missing.
 pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";
 
 const AFTER_HELP: &str = "\
@@ -71,19 +74,23 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     pub keep_children: bool,
 
-    /// Run nothing, and exit with 1, if the peer may still lack what the last holders wrote when --wait is over
+    /// Run nothing, and exit with 1, if the peer may still lack what the last holders wrote when
+    /// --wait is over
     #[arg(long)]
     pub require_data: bool,
 
-    /// Run nothing, and exit with 1, if what the last holders wrote takes longer than this to arrive
+    /// Run nothing, and exit with 1, if what the last holders wrote takes longer than this to
+    /// arrive
     #[arg(long, value_name = "DUR", value_parser = values::wait)]
     pub data_wait: Option<Duration>,
 
-    /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those at this peer
+    /// COMMAND does not use the store: wait for no writes, and let no later holder wait for those
+    /// at this peer
     #[arg(long, conflicts_with_all = ["require_data", "data_wait"])]
     pub unordered: bool,
 
-    /// Let get, put, delete and keys in COMMAND fail once the name is lost, and while writes of the last holders may be missing
+    /// Let get, put, delete and keys in COMMAND fail once the name is lost, and while writes of the
+    /// last holders may be missing
     #[arg(long, conflicts_with = "unordered")]
     pub fenced: bool,
 
@@ -99,11 +106,17 @@ pub(crate) struct LockArgs {
 impl LockArgs {
     /// The lease to request. It covers `--at-least`, which has to outlast a crash of the peer too.
     pub fn lease(&self) -> Duration {
-        self.lease.max(self.at_least.min(LEASES.1))
+        let (_, longest) = LEASES;
+        self.lease.max(self.at_least.min(longest))
     }
 }
 
+/// Parses a lease within the bounds that a peer accepts.
 fn lease(text: &str) -> Result<Duration, String> {
-    let lease = Some(values::duration(text)?).filter(|lease| (LEASES.0..=LEASES.1).contains(lease));
-    lease.ok_or_else(|| "write a time from 500ms to 10m".to_owned())
+    let (shortest, longest) = LEASES;
+    let lease = values::duration(text)?;
+    if !(shortest..=longest).contains(&lease) {
+        return Err("write a time from 500ms to 10m".to_owned());
+    }
+    Ok(lease)
 }

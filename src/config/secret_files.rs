@@ -1,5 +1,5 @@
-//! The key file, and the file with the token that HTTP clients have to send. Each process with one of
-//! the keys belongs to the network.
+//! The key file, and the file with the token that HTTP clients have to send. Each process with one
+//! of the keys belongs to the network.
 //!
 //! No error and no debug output shows a secret. A file that others can read is refused.
 
@@ -37,10 +37,15 @@ pub enum KeyFileError {
 pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
     let unreadable = |source| KeyFileError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
+
     // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
+
+    // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
     file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+
+    // Each process with a key belongs to the network, so other users must not read the file.
     if exposes_given(&metadata) {
         let mode = mode_of(&metadata) & 0o777;
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
@@ -49,6 +54,7 @@ pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
         let reason = format!("it has more than {LONGEST} bytes; is it the key file?");
         return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, reason)));
     }
+
     NetworkKeys::parse(&text_of(&bytes).map_err(unreadable)?)
         .map_err(|wrong| KeyFileError::Bad { path: path.to_owned(), wrong })
 }
@@ -100,25 +106,34 @@ pub enum TokenError {
 pub fn read_token(path: &Path) -> Result<Token, TokenError> {
     let unreadable = |source| TokenError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
+
     // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
+
+    // One byte beyond the limit shows that the file is too long.
     let mut bytes = Vec::new();
     file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+
     if exposes_given(&metadata) {
         let mode = mode_of(&metadata);
         return Err(TokenError::Exposed { path: path.to_owned(), mode });
     }
+
     let text = text_of(&bytes).map_err(unreadable)?;
     token_of(&text).map_err(|why| TokenError::Bad { path: path.to_owned(), why })
 }
 
+/// Takes the HTTP token from the text of its file. The file has to be one line of visible ASCII,
+/// with any whitespace around it. An error has the reason, and never shows the text.
 fn token_of(text: &str) -> Result<Token, &'static str> {
     if u64::try_from(text.len()).is_ok_and(|length| length > MAX_FILE) {
         return Err("it is too long for an HTTP token");
     }
+    // `text_of` has put this character in place of bytes that are not UTF-8.
     if text.contains(char::REPLACEMENT_CHARACTER) {
         return Err("it is not text");
     }
+
     let text = text.trim();
     if text.is_empty() {
         return Err("it holds no HTTP token");
@@ -129,6 +144,7 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("the HTTP token has a character that is a blank or not ASCII");
     }
+
     match text.len() {
         ..MIN_TOKEN => Err("the HTTP token is too short"),
         MIN_TOKEN..=MAX_TOKEN => Ok(Token(text.to_owned())),
@@ -137,7 +153,7 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
 }
 
 /// The UTF-16 byte order marks.
-const WIDE: [[u8; 2]; 2] = [[0xff, 0xfe], [0xfe, 0xff]];
+const UTF_16_MARKS: [[u8; 2]; 2] = [[0xff, 0xfe], [0xfe, 0xff]];
 
 /// Decodes a file as UTF-8 and strips any byte order mark. Invalid bytes become U+FFFD, which no
 /// setting accepts, so the parser can report the offending line.
@@ -147,10 +163,12 @@ const WIDE: [[u8; 2]; 2] = [[0xff, 0xfe], [0xfe, 0xff]];
 /// If the text is UTF-16.
 pub(super) fn text_of(bytes: &[u8]) -> io::Result<String> {
     // ASCII in UTF-16 has a zero in every second byte. Text in UTF-8 has none.
-    let has_zeros = bytes.len() > 1 && bytes.iter().take(2).filter(|byte| **byte == 0).count() == 1;
-    if has_zeros || WIDE.iter().any(|mark| bytes.starts_with(mark)) {
+    let has_one_zero = matches!(bytes, [0, 1..=255, ..] | [1..=255, 0, ..]);
+    let has_mark = UTF_16_MARKS.iter().any(|mark| bytes.starts_with(mark));
+    if has_one_zero || has_mark {
         return Err(io::Error::other("it is UTF-16 text; save it as UTF-8"));
     }
+
     let text = String::from_utf8_lossy(bytes);
     Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
 }

@@ -1,4 +1,4 @@
-//! Parsers for single arguments. Each error says in a few words what is wrong.
+//! Parsers for single arguments. Each error names the mistake in a few words.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
@@ -22,7 +22,8 @@ const SHORTEST_SILENCE: Duration = Duration::from_millis(100);
 /// Longest interval or timeout. A larger value probably has a mistyped unit.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Parses an IP address, with or without brackets. `localhost` is 127.0.0.1; other names are refused.
+/// Parses an IP address, with or without brackets. `localhost` is 127.0.0.1; other names are
+/// refused.
 pub(super) fn ip(text: &str) -> Result<IpAddr, String> {
     let text = if text.eq_ignore_ascii_case("localhost") { "127.0.0.1" } else { text };
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
@@ -37,19 +38,19 @@ const LONGEST_NAME: usize = 64;
 /// Parses the name of a network.
 pub(super) fn network(text: &str) -> Result<String, String> {
     let fits = !text.trim().is_empty() && text.len() <= LONGEST_NAME;
-    match fits && !text.chars().any(char::is_control) {
-        true => Ok(text.to_owned()),
-        false => Err("not a name; write 1 to 64 bytes that can be printed".into()),
+    if !fits || text.chars().any(char::is_control) {
+        return Err("not a name; write 1 to 64 bytes that can be printed".into());
     }
+    Ok(text.to_owned())
 }
 
 /// Parses a tag such as `role=web`.
 pub(super) fn tag(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("no tag; write NAME=VALUE, such as role=web")?;
-    match name.is_empty() || text.chars().any(char::is_control) {
-        true => Err("no tag; its name is missing, or it cannot be printed".into()),
-        false => Ok((name.to_owned(), value.to_owned())),
+    if name.is_empty() || text.chars().any(char::is_control) {
+        return Err("no tag; its name is missing, or it cannot be printed".into());
     }
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Parses the address of another process, or its host name and port.
@@ -85,11 +86,14 @@ pub(super) fn silence(text: &str) -> Result<Duration, String> {
     at_least(SHORTEST_SILENCE, text)
 }
 
+/// Parses a duration with a unit, from `shortest` to [`LONGEST`].
 fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
     let trimmed = text.trim();
-    if trimmed.is_empty() || trimmed.chars().all(|c| c.is_ascii_digit() || c == '.') {
+    let lacks_unit = trimmed.chars().all(|c| c.is_ascii_digit() || c == '.');
+    if trimmed.is_empty() || lacks_unit {
         return Err("a duration needs a unit; write 500ms, 5s or 1m".into());
     }
+
     let parsed = parse_duration(trimmed);
     let duration = parsed.map_err(|_| "not a duration; write 500ms, 5s or 1m")?;
     if duration < shortest {
@@ -101,7 +105,7 @@ fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Parses a time to wait, which may be zero.
+/// Parses a time to wait, which may be zero. Even zero needs a unit.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
     match parse_duration(text.trim()) {
         Ok(Duration::ZERO) if text.trim() != "0" => Ok(Duration::ZERO),
@@ -117,9 +121,10 @@ pub(super) fn history(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a number of bytes, at least one.
+/// Parses a number of bytes, at least one. `KiB`, `MiB` or `GiB` may follow the number.
 pub(super) fn bytes(text: &str) -> Result<usize, String> {
     const HOW: &str = "write a number of bytes, such as 1000000, 512MiB or 2GiB";
+
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -131,6 +136,7 @@ pub(super) fn bytes(text: &str) -> Result<usize, String> {
         _ => return Err(format!("not a number of bytes; {HOW}")),
     };
     let number = number.parse::<u64>().map_err(|_| format!("not a number of bytes; {HOW}"))?;
+
     let bytes = number.checked_mul(1 << shift).and_then(|bytes| usize::try_from(bytes).ok());
     match bytes {
         None => Err("more than this machine can count; write less, such as 2GiB".into()),
