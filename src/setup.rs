@@ -27,8 +27,8 @@ use crate::storage::{Directory, GivenSeedsFile, MemoryDisk};
 
 /// Starts a peer or a seed as the programs do.
 ///
-/// The node keeps its identity in its data directory. It generates no gossip, and logs no payloads. A key of
-/// its store may have 1,024 characters.
+/// The node keeps its identity in its data directory. It generates no gossip, and logs no payloads.
+/// A key of its store may have 1,024 characters.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -64,7 +64,8 @@ pub struct Setup {
     pub(crate) platform: Platform,
 }
 
-// Release 0.1.2 has these traits. Only the machine of a test shares state, and that is behind locks.
+// `Setup` has these traits in release 0.1.2, so it keeps them. Only the machine of a test shares
+// state, and that is behind locks.
 impl UnwindSafe for Setup {}
 impl RefUnwindSafe for Setup {}
 
@@ -100,7 +101,8 @@ impl Setup {
         }
     }
 
-    /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is forwarded.
+    /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is
+    /// forwarded.
     pub fn advertise(self, address: impl ToString) -> Self {
         Self { advertise: Some(address.to_string()), ..self }
     }
@@ -110,20 +112,22 @@ impl Setup {
         Self { network: name.into(), ..self }
     }
 
-    /// All seeds, each as `IP:PORT` or `NAME:PORT`. With keys, a space and the seed's [identity](crate::Node::identity) may
-    /// follow. A running node takes a new list with [`set_seeds`](crate::Node::set_seeds).
+    /// All seeds, each as `IP:PORT` or `NAME:PORT`. With keys, a space and the seed's
+    /// [identity](crate::Node::identity) may follow. A running node takes a new list with
+    /// [`set_seeds`](crate::Node::set_seeds).
     pub fn seeds(self, seeds: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { seeds: Some(texts(seeds)), ..self }
     }
 
-    /// Peers through which this one joins a network without seeds, by IP or by name. Without seeds and contacts, a
-    /// peer begins a network.
+    /// Peers through which this one joins a network without seeds, by IP or by name. Without seeds
+    /// and contacts, a peer begins a network.
     pub fn contacts(self, contacts: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { contacts: texts(contacts), ..self }
     }
 
-    /// Encrypts the links with these keys. Without them a node listens only on loopback. A running node takes new
-    /// ones with [`set_keys`](crate::Node::set_keys). Needs the feature `encryption`.
+    /// Encrypts the links with these keys. Without them a node listens only on loopback. A running
+    /// node takes new ones with [`set_keys`](crate::Node::set_keys). Needs the feature
+    /// `encryption`.
     #[cfg(feature = "encryption")]
     pub fn keys(self, keys: NetworkKeys) -> Self {
         Self { keys: Some(Ok(keys)), ..self }
@@ -138,7 +142,8 @@ impl Setup {
         }
     }
 
-    /// Allows any address without keys, as `--insecure` does. Everybody who can connect is then trusted.
+    /// Allows any address without keys, as `--insecure` does. Everybody who can connect is then
+    /// trusted.
     pub fn insecure(self) -> Self {
         Self { is_insecure: true, ..self }
     }
@@ -148,10 +153,11 @@ impl Setup {
         Self { log: Some(log), ..self }
     }
 
-    /// The directory for this node's identity and data. Each node needs its own. Without one, nothing is kept.
-    /// Needs the feature `durable`.
+    /// The directory for this node's identity and data. Each node needs its own. Without one,
+    /// nothing is kept. Needs the feature `durable`.
     ///
-    /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever the path is.
+    /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever
+    /// the path is.
     #[cfg(feature = "durable")]
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
         let dir = self.test_disk.clone().map_or_else(|| path.as_ref().into(), Directory::Memory);
@@ -164,9 +170,10 @@ impl Setup {
         self
     }
 
-    /// Limits the time for which the peer keeps messages, and how far back it fetches them when it starts or was cut off.
-    /// The default of an hour is also the most. A short history saves memory and traffic, and the peer reports older
-    /// messages that it has not got as [missed](crate::Received::Missed).
+    /// Limits the time for which the peer keeps messages, and how far back it fetches them when it
+    /// starts or was cut off. The default of an hour is also the most. A short history saves memory
+    /// and traffic, and the peer reports older messages that it has not got as
+    /// [missed](crate::Received::Missed).
     pub fn history(self, history: Duration) -> Self {
         Self { history, ..self }
     }
@@ -194,27 +201,36 @@ impl Setup {
                 "this peer has keys, and the seeds of the test have none; start them with start_seeds_with(|seed| seed.keys(..))",
             );
         }
+
         let contacts = self.listed_contacts()?;
         let (place, guard) = self.wait_for_place().await;
         let (port, me, network) = self.open_port(Role::Peer, place).await?;
-        let membership = match (contacts.is_empty(), network.has_seeds()) {
-            (true, true) => Membership::Voted,
-            (true, false) => Membership::Open(vec![me]),
-            (false, _) => Membership::Open(contacts),
+
+        // Without seeds and contacts, this peer begins a network as its own contact.
+        let membership = if !contacts.is_empty() {
+            Membership::Open(contacts)
+        } else if network.has_seeds() {
+            Membership::Voted
+        } else {
+            Membership::Open(vec![me])
         };
+
+        // Unlike the program `peer`, this peer generates no messages, and allows the longest keys.
         let mut config =
             PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
         config.history = self.history;
         config.tags.extend(self.tags.iter().cloned());
+
         self.launch(guard)?.peer(port, change(config), Belongings::default()).await?.run()
     }
 
-    /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name, this waits until DNS
-    /// leads that name here, and the log warns meanwhile.
+    /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name,
+    /// this waits until DNS leads that name here, and the log warns meanwhile.
     ///
     /// # Errors
     ///
-    /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new identity.
+    /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new
+    /// identity.
     pub async fn seed(mut self) -> Result<Seed, StartError> {
         #[cfg(feature = "durable")]
         let has_disk = self.data_dir.is_some();
@@ -225,14 +241,20 @@ impl Setup {
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );
         }
+
         let (place, guard) = self.wait_for_place().await;
         let (port, me, network) = self.open_port(Role::Seed, place).await?;
-        let (launch, memory) = (self.launch(guard)?, self.read_memory().await?);
+        let launch = self.launch(guard)?;
+
+        // The seed list may have this seed under a host name. A name that is new is kept on disk.
+        let memory = self.read_memory().await?;
         let entry = own_entry(&port, me, &network, &memory).await?;
         let is_new_name = entry != me && memory.former_entry(me) != Some(entry);
+
         launch.seed(port, SeedConfig::new(entry, network), is_new_name).await?.run()
     }
 
+    /// Collects the keys and the data directory for the start. Fails if the key file was faulty.
     fn launch(&self, guard: PlaceGuard) -> Result<Launch, StartError> {
         Ok(Launch {
             #[cfg(feature = "encryption")]
@@ -253,18 +275,21 @@ impl Setup {
         Ok(Memory::default())
     }
 
-    /// Takes the seeds that were given to the last node, if they are newer than these settings. Returns their file.
+    /// Takes the seeds that `set_seeds` has given to the last node with this data directory, if
+    /// they are newer than these settings. Otherwise a restart would undo the replacement of a
+    /// seed. Returns the file that keeps them.
     #[cfg(feature = "durable")]
     async fn recall_seeds(&mut self) -> Result<Option<Arc<GivenSeedsFile>>, StartError> {
-        let (Some(dir), Some(settings)) = (self.data_dir.clone(), self.seeds.clone()) else {
-            return Ok(None);
-        };
+        let Some(dir) = self.data_dir.clone() else { return Ok(None) };
+        let Some(settings) = self.seeds.clone() else { return Ok(None) };
+
         let opened = self.platform.unblock(move || GivenSeedsFile::open(&dir, settings));
         let (file, seeds) = opened.await.map_err(launch::not_read)??;
         self.seeds = Some(seeds);
         Ok(Some(Arc::new(file)))
     }
 
+    /// The path of the data directory. None without one, or if a test keeps it in memory.
     fn data_path(&self) -> Option<&Path> {
         #[cfg(feature = "durable")]
         if let Some(Directory::Path(path)) = &self.data_dir {
@@ -273,10 +298,12 @@ impl Setup {
         None
     }
 
-    /// Waits until no earlier start or stop is under way with this data directory, or else at this address.
+    /// Waits until no earlier start or stop is under way in this node's *place*: its machine in a
+    /// test, its data directory, or else its address. The guard keeps later starts there waiting.
     async fn wait_for_place(&self) -> (Place, PlaceGuard) {
         let place = self.platform.place().unwrap_or_else(|| match self.data_path() {
             Some(path) => Place::named(path.display().to_string()),
+            // Each start with port 0 gets another port, so it waits for none.
             None if self.listen.ends_with(":0") => Place::default(),
             None => Place::named(self.listen.clone()),
         });
@@ -284,17 +311,21 @@ impl Setup {
         (place, guard)
     }
 
-    /// Returns the port, the address to which others connect, and the network.
+    /// Binds the node's port. Returns the port, the address to which others connect, and the
+    /// network.
     async fn open_port(
         &mut self,
         role: Role,
         place: Place,
     ) -> Result<(Port, Addr, Network), StartError> {
-        // A mistake in the settings must not reach the disk.
+        // A mistake in the settings must not reach the disk, so they are checked first.
         self.named_network()?;
+
+        // The disk may have a newer list of seeds, from which the network is then built.
         #[cfg(feature = "durable")]
         let given_seeds = self.recall_seeds().await?;
         let network = self.named_network()?;
+
         let (mut port, me) = self.listen(role, &network).await?;
         port.place = Some(place);
         #[cfg(feature = "durable")]
@@ -304,6 +335,8 @@ impl Setup {
         Ok((port, me, network))
     }
 
+    /// The network that these settings name. Fails if a seed is faulty, or if there are both seeds
+    /// and contacts.
     fn named_network(&self) -> Result<Network, StartError> {
         let Some(seeds) = &self.seeds else {
             return Ok(Network::without_seeds(self.network.clone()));
@@ -315,12 +348,13 @@ impl Setup {
         Ok(network_of(&self.network, &seeds))
     }
 
+    /// Parses the addresses of the contacts.
     fn listed_contacts(&self) -> Result<Vec<Addr>, StartError> {
-        let read = |text: &String| {
+        let parsed = self.contacts.iter().map(|text| {
             Addr::listed(text)
                 .map_err(|why| StartError::Setup(format!("the contact {text:?} {why}")))
-        };
-        self.contacts.iter().map(read).collect()
+        });
+        parsed.collect()
     }
 
     fn has_keys(&self) -> bool {
@@ -331,20 +365,27 @@ impl Setup {
     }
 }
 
-/// The entry of the seed at `me`: its address, the name on its disk, or the name that leads to its address.
+/// Finds the entry that the seed at `me` has in the seed list: its address, the name on its disk,
+/// or the name that leads to its address. Waits until DNS has such a name.
 async fn own_entry(
     port: &Port,
     me: Addr,
     network: &Network,
     memory: &Memory,
 ) -> Result<Addr, StartError> {
+    // The name on the disk comes first, because a stale DNS answer could give this seed the name of
+    // another one.
     if let Some(name) = memory.name_in(network, me) {
         return Ok(name);
     }
+
+    // A seed that the settings no longer list may start if the last list on its disk has it. The
+    // other seeds need it to agree on a list without it.
     let former = memory.former_entry(me);
     if former.is_none() && !network.may_list(me) {
         return Err(InvalidConfig::NotASeed(me).into());
     }
+
     let log = NodeLog::new(port.log.clone(), Role::Seed, me);
     let entry = find_myself(&port.platform.transport, me, network, former, &log, |_| {}).await;
     entry.or_else(|error| refused(error.to_string()))

@@ -1,8 +1,9 @@
-//! The steps with which each node starts, in a [`Setup`](super::Setup) and in the programs: lock the data directory, read the
-//! identity, load the machine, and run it.
+//! The steps with which each node starts, in a [`Setup`](super::Setup) and in the programs: lock
+//! the data directory, read the identity, load the machine, and run it.
 //!
-//! Another thread reads the disk, and only the caller starts the node. So a caller that gives up leaves no node
-//! behind. That thread may still hold the directory for a while, and the next start waits for it.
+//! Another thread reads the disk, and only the caller starts the node. So a caller that gives up
+//! leaves no node behind. That thread may still hold the directory for a while, and the next start
+//! waits for it.
 
 #[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
@@ -20,18 +21,19 @@ use crate::storage::{Directory, keep_own_name};
 /// The keys and the data directory of a node that is about to start.
 #[derive(Default)]
 pub(crate) struct Launch {
-    /// None if the links are plain, or if the port has the security of an earlier node of this process.
+    /// The network keys. None if the links are plain, or if the port has the security of an earlier
+    /// node of this process.
     #[cfg(feature = "encryption")]
     pub keys: Option<NetworkKeys>,
     #[cfg(feature = "durable")]
     pub dir: Option<Directory>,
-    /// Keeps other starts in the same place waiting.
+    /// Keeps other starts with the same data directory or address waiting.
     pub _guard: Option<PlaceGuard>,
 }
 
 /// A node that only has to be run.
 pub(crate) struct Prepared<M: Hosted> {
-    /// It has the node's identity.
+    /// The node's port, which has its identity by now.
     pub port: Port,
     start: Loaded<M>,
     /// This comes last, so that an abandoned start closes the disk before the next one begins.
@@ -45,7 +47,9 @@ impl<M: Hosted> Prepared<M> {
 }
 
 impl Launch {
-    /// Prepares a peer. Without a data directory, it begins with the `belongings`.
+    /// Prepares a peer: loads its identity and its replica from the data directory, on another
+    /// thread. Without a data directory, the peer begins with the `belongings` of an earlier peer
+    /// of this process.
     pub async fn peer(
         self,
         port: Port,
@@ -55,22 +59,26 @@ impl Launch {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.dir.clone() {
             let load = move |launch: &Self, platform: &Platform, earlier| {
-                // Opening the data locks the directory, so that no other node creates an identity there.
+                // Opening the data locks the directory, so that no other node creates an identity
+                // there.
                 let disk = Disk::open_replica(&dir)?;
                 let security = launch.security(earlier, &config.network)?;
                 Ok((Peer::load(config, platform, security.as_ref(), disk)?, security))
             };
             return self.on_other_thread(port, load).await;
         }
+
         let network = config.network.clone();
-        self.without_disk(
-            port,
-            &network,
-            Box::new(|port| Ok(Peer::start_with(port, config, belongings)?)),
-        )
+        let start: Loaded<PeerMachine> =
+            Box::new(|port| Ok(Peer::start_with(port, config, belongings)?));
+        self.without_disk(port, &network, start)
     }
 
-    /// Prepares a seed. With `is_new_name`, its address in `config` is a host name that the disk does not have yet.
+    /// Prepares a seed: loads its identity and its registry from the data directory, if there is
+    /// one, on another thread.
+    ///
+    /// With `is_new_name`, its address in `config` is a host name that the disk does not have yet.
+    /// That name is then stored, so that the next start does not depend on DNS.
     #[cfg_attr(not(feature = "durable"), expect(unused_variables))]
     pub async fn seed(
         self,
@@ -81,6 +89,8 @@ impl Launch {
         #[cfg(feature = "durable")]
         if let Some(dir) = self.dir.clone() {
             let load = move |launch: &Self, platform: &Platform, earlier| {
+                // Opening the data locks the directory, so that no other node creates an identity
+                // there.
                 let disk = Disk::open_registry(&dir)?;
                 let security = launch.security(earlier, &config.network)?;
                 if is_new_name {
@@ -90,10 +100,12 @@ impl Launch {
             };
             return self.on_other_thread(port, load).await;
         }
+
         let network = config.network.clone();
         self.without_disk(port, &network, Box::new(|port| Ok(Seed::start(port, config)?)))
     }
 
+    /// Prepares a node that has nothing to load. With keys it gets a new identity.
     fn without_disk<M: Hosted>(
         self,
         mut port: Port,
@@ -104,6 +116,8 @@ impl Launch {
         Ok(Prepared { port, start, _launch: self })
     }
 
+    /// Runs `load` on a thread that may block. `load` gets the port's earlier security, and returns
+    /// the loaded node with its own security.
     #[cfg(feature = "durable")]
     async fn on_other_thread<M: Hosted>(
         self,
@@ -116,16 +130,22 @@ impl Launch {
         + Send
         + 'static,
     ) -> Result<Prepared<M>, StartError> {
-        let (platform, earlier) = (port.platform.clone(), port.security.take());
-        // The guard comes last, so that an abandoned result closes the disk first.
+        let platform = port.platform.clone();
+        let earlier = port.security.take();
+
+        // The thread holds this `Launch`, whose guard keeps the next start waiting even if the
+        // caller gives up. It comes last in the result, so that an abandoned result closes the disk
+        // first.
         let loading = port.platform.unblock(move || (load(&self, &platform, earlier), self));
         let (loaded, launch) = loading.await.map_err(not_read)?;
+
         let (start, security) = loaded?;
         port.security = security;
         Ok(Prepared { port, start, _launch: launch })
     }
 
-    /// The identity in the data directory, or without one a new identity. Without keys, the `earlier` security stays.
+    /// The keys and the identity for the node's links. The identity is that in the data directory,
+    /// or without one a new identity. Without keys, the `earlier` security stays.
     #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
     fn security(
         &self,
@@ -144,6 +164,7 @@ impl Launch {
     }
 }
 
+/// The error for a thread that has ended before it had read the data directory.
 #[cfg(feature = "durable")]
 pub(super) fn not_read(error: crate::task::Aborted) -> StartError {
     StartError::Setup(format!("the data directory was not read: {error}"))

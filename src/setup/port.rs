@@ -30,33 +30,36 @@ impl Sink for WithoutPayloads {
 }
 
 impl Setup {
-    /// Takes the port. Also returns the address to which others connect.
+    /// Binds the port of a node with this role. Also returns the address to which others connect.
     pub(super) async fn listen(
         &self,
         role: Role,
         network: &Network,
     ) -> Result<(Port, Addr), StartError> {
-        let (sink, followed) = (Arc::new(WithoutPayloads), self.log.clone());
-        let log = Log { sink, followed, clock: self.platform.clock(), ..Log::default() };
-        for text in [&self.listen].into_iter().chain(&self.advertise) {
-            if let Ok(name) = Addr::listed(text)
-                && role == Role::Seed
-                && name.is_of_name()
-                && network.seeds().contains(&name)
-            {
-                let log = NodeLog::new(log.clone(), role, name);
-                wait_for_name(&self.platform.transport, name, &log).await;
-            }
+        let log = Log {
+            sink: Arc::new(WithoutPayloads),
+            followed: self.log.clone(),
+            clock: self.platform.clock(),
+            ..Log::default()
+        };
+        if role == Role::Seed {
+            self.wait_for_listed_names(network, &log).await;
         }
+
+        // Without keys everybody who can connect is trusted, so that needs loopback or consent.
         let at = self.resolve(&self.listen).await?;
-        if !at.ip().is_loopback() && !self.has_keys() && !self.is_insecure {
+        let may_be_exposed = self.has_keys() || self.is_insecure;
+        if !at.ip().is_loopback() && !may_be_exposed {
             return refused(format!(
                 "{at} is not a loopback address; add keys(), or insecure() if everybody on that network is trusted"
             ));
         }
+
         let (listener, bound) = self.platform.listen(at).await.or_else(|error| {
             refused(format!("cannot listen on {at}: {error}; choose another address"))
         })?;
+
+        // Unlike `at`, the bound address has the real port in place of port 0.
         let me = match &self.advertise {
             Some(address) => self.resolve(address).await?,
             None if at.ip().is_unspecified() => {
@@ -66,9 +69,24 @@ impl Setup {
             }
             None => bound,
         };
+
         let mut port = Port::on(self.platform.for_new_node(), listener);
         port.log = log;
         Ok((port, me.into()))
+    }
+
+    /// Waits until DNS knows the names at which this seed listens and which it advertises, if the
+    /// seed list has them. The record of such a name may appear only after the start.
+    async fn wait_for_listed_names(&self, network: &Network, log: &Log) {
+        for text in [&self.listen].into_iter().chain(&self.advertise) {
+            if let Ok(name) = Addr::listed(text)
+                && name.is_of_name()
+                && network.seeds().contains(&name)
+            {
+                let log = NodeLog::new(log.clone(), Role::Seed, name);
+                wait_for_name(&self.platform.transport, name, &log).await;
+            }
+        }
     }
 
     /// The first address of `HOST:PORT`. IPv4 comes first, as for the programs' `localhost`.
