@@ -1,4 +1,5 @@
-//! The build script. It tells the crate how far it is optimised, which decides on a cipher (`net/secure/primitives.rs`).
+//! The build script. It passes the level of optimisation to the crate, which chooses a cipher by it
+//! (`net/secure/primitives.rs`).
 
 fn main() {
     println!("cargo::rerun-if-changed=src/build.rs");

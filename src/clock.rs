@@ -12,6 +12,7 @@ use crate::proto::base::time::Time;
 /// suspend, so a process notices that it was suspended.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
+    /// The wall-clock time at the start.
     wall: Time,
     start: Start,
 }
@@ -20,7 +21,7 @@ pub struct Clock {
 #[derive(Clone, Copy, Debug)]
 enum Start {
     System(Duration),
-    /// That of tokio, which a test can pause and advance.
+    /// The reading of tokio's clock, which a test can pause and advance.
     Virtual(Instant),
 }
 
@@ -53,7 +54,8 @@ impl Clock {
 
     /// Microseconds by which the wall clock was set forward since the start.
     pub fn ahead(&self) -> i64 {
-        let (wall, now) = (self.wall().micros(), self.now().micros());
+        let wall = self.wall().micros();
+        let now = self.now().micros();
         wall.cast_signed().saturating_sub(now.cast_signed())
     }
 

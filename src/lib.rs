@@ -22,8 +22,8 @@ pub mod types;
 #[doc = include_str!("../docs/classic.md")]
 pub mod classic {}
 
-// The insides (docs/architecture.md). They are public for the simulator, the model checker and the
-// benchmarks, and their released paths keep compiling.
+// The internal modules (docs/architecture.md). They are public for the simulator, the model checker
+// and the benchmarks, and their released paths keep compiling.
 mod clock;
 mod compat;
 #[cfg(feature = "programs")]
@@ -90,8 +90,8 @@ pub use self::{
     proto::membership::tags::TagMap,
 };
 
-// These can be named at the root too, but its page does not list them. The root has a `Found`, a `Written`, a `Change`
-// and an `Event` of its own.
+// These types can be named at the root too, but its page does not list them. Some are renamed,
+// because the root has a `Found`, a `Written`, a `Change` and an `Event` of its own.
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub use self::client::{

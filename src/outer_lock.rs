@@ -1,4 +1,5 @@
-//! The locks around the one that a request to the store names: the value of `RUMORMILL_CLAIM_OUTER` and of `&outer=`.
+//! The locks around the one that a request to the store names: the value of `RUMORMILL_CLAIM_OUTER`
+//! and of `&outer=`.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use serde::Deserialize;
 pub(crate) struct OuterLock {
     pub name: Arc<str>,
     pub token: u64,
-    /// Whether processes may go on after its release. Only its loss refuses their requests.
+    /// Whether the processes of the lock's command may go on after its release (`--keep-children`).
+    /// Their requests are then refused only if the lock is lost.
     #[serde(default)]
     pub keeps_children: bool,
 }

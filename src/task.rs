@@ -22,8 +22,12 @@ type AnyResult = Box<dyn Any + Send>;
 /// A task that is aborted when this is dropped.
 pub type AbortOnDrop = AbortOnDropHandle<AnyResult>;
 
+/// Hides the type of a future's result. [`restored`] gives the result its type back.
 fn erased<T: Send + 'static>(mut future: Boxed<T>) -> Boxed<AnyResult> {
-    Box::pin(poll_fn(move |cx| Poll::Ready(Box::new(ready!(future.as_mut().poll(cx))) as _)))
+    Box::pin(poll_fn(move |cx| {
+        let result = ready!(future.as_mut().poll(cx));
+        Poll::Ready(Box::new(result) as AnyResult)
+    }))
 }
 
 /// A task has panicked or was aborted.
@@ -31,16 +35,24 @@ fn erased<T: Send + 'static>(mut future: Boxed<T>) -> Boxed<AnyResult> {
 #[error("its task has ended early")]
 pub struct Aborted;
 
+/// Converts the boxed result of a task back to its type.
 fn restored<T: 'static>(result: Result<AnyResult, tokio::task::JoinError>) -> Result<T, Aborted> {
-    result.ok().and_then(|any| any.downcast().ok()).map(|boxed| *boxed).ok_or(Aborted)
+    let Ok(any) = result else { return Err(Aborted) };
+    match any.downcast() {
+        Ok(boxed) => Ok(*boxed),
+        Err(_) => Err(Aborted),
+    }
 }
 
 /// A running task, and the future of its result. The task goes on if this is dropped.
-pub struct Task<T>(JoinHandle<AnyResult>, PhantomData<fn() -> T>);
+pub struct Task<T> {
+    handle: JoinHandle<AnyResult>,
+    result_type: PhantomData<fn() -> T>,
+}
 
 /// Runs a future on the current runtime.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Task<T> {
-    Task(tokio::spawn(erased(Box::pin(future))), PhantomData)
+    Task { handle: tokio::spawn(erased(Box::pin(future))), result_type: PhantomData }
 }
 
 /// Like [`spawn`], for callers that may be outside the runtime.
@@ -55,7 +67,7 @@ pub fn spawn_on<T: Send + 'static>(
 /// Runs work that blocks on a thread of the current runtime that runs no task.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(|| Box::new(work()));
-    Task(tokio::task::spawn_blocking(work), PhantomData)
+    Task { handle: tokio::task::spawn_blocking(work), result_type: PhantomData }
 }
 
 /// Sleeps on a timer with a thread of its own, which no blocked runtime holds up. The thread starts
@@ -63,24 +75,30 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 pub fn sleep_apart(duration: Duration) -> Sleep {
     static TIMER: LazyLock<Option<Handle>> = LazyLock::new(|| {
         let runtime = Builder::new_current_thread().enable_time().build().ok()?;
-        let (handle, run) = (runtime.handle().clone(), move || runtime.block_on(pending::<()>()));
-        thread::Builder::new().name("lease timer".to_owned()).spawn(run).ok().map(|_| handle)
+        let handle = runtime.handle().clone();
+
+        // The thread runs no task. It only drives the timers of that runtime.
+        let builder = thread::Builder::new().name("lease timer".to_owned());
+        builder.spawn(move || runtime.block_on(pending::<()>())).ok()?;
+        Some(handle)
     });
+
+    // A sleep belongs to the runtime within which it is created.
     let _within = TIMER.as_ref().map(Handle::enter);
     tokio::time::sleep(duration)
 }
 
 impl<T> Task<T> {
     pub fn abort(&self) {
-        self.0.abort();
+        self.handle.abort();
     }
 
     pub fn abort_handle(&self) -> AbortHandle {
-        self.0.abort_handle()
+        self.handle.abort_handle()
     }
 
     pub fn abort_on_drop(self) -> AbortOnDrop {
-        AbortOnDrop::new(self.0)
+        AbortOnDrop::new(self.handle)
     }
 }
 
@@ -88,47 +106,50 @@ impl<T: 'static> Future for Task<T> {
     type Output = Result<T, Aborted>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx).map(restored)
+        Pin::new(&mut self.handle).poll(cx).map(restored)
     }
 }
 
 /// Tasks that are aborted when this is dropped. Their results are taken in the order of their ends.
-pub struct Tasks<T>(JoinSet<AnyResult>, PhantomData<fn() -> T>);
+pub struct Tasks<T> {
+    set: JoinSet<AnyResult>,
+    result_type: PhantomData<fn() -> T>,
+}
 
 impl<T: Send + 'static> Tasks<T> {
     pub fn new() -> Self {
-        Self(JoinSet::new(), PhantomData)
+        Self { set: JoinSet::new(), result_type: PhantomData }
     }
 
     /// Number of tasks whose result has not been taken.
     #[cfg(any(feature = "http", feature = "client"))]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.set.len()
     }
 
     pub fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
-        self.0.spawn(erased(Box::pin(future)));
+        self.set.spawn(erased(Box::pin(future)));
     }
 
-    /// `None` if no task is left.
+    /// Polls for the result of the next task that ends. `None` if no task is left.
     pub fn poll_join_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Aborted>>> {
-        Poll::Ready(ready!(self.0.poll_join_next(cx)).map(restored))
+        Poll::Ready(ready!(self.set.poll_join_next(cx)).map(restored))
     }
 
-    /// `None` if no task is left. Cancel safe.
+    /// Waits for the result of the next task that ends. `None` if no task is left. Cancel safe.
     pub async fn join_next(&mut self) -> Option<Result<T, Aborted>> {
         poll_fn(|cx| self.poll_join_next(cx)).await
     }
 
     /// Drops the results of the tasks that have ended.
     pub fn forget_ended(&mut self) {
-        while self.0.try_join_next().is_some() {}
+        while self.set.try_join_next().is_some() {}
     }
 }
 
 impl<T> fmt::Debug for Tasks<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.set.fmt(f)
     }
 }
 

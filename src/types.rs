@@ -1,5 +1,5 @@
-//! The types that an application seldom names: parts of results and settings, further errors, and the pieces from which
-//! [`Setup`](crate::Setup) starts a node.
+//! The types that an application seldom names: parts of results and settings, further errors, and
+//! the pieces from which [`Setup`](crate::Setup) starts a node.
 //!
 //! Each can also be named at the root, such as `rumormill::MemberEvent`.
 
