@@ -12,15 +12,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::registry_sync::HashTree;
+use super::seed_connections::SeedSession;
 use super::*;
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::protocol_version::HIGHEST;
-use crate::proto::machine::OpenError;
+use crate::proto::machine::commands::SeedCommand;
+use crate::proto::machine::event::Event;
 use crate::proto::machine::network::Network;
+use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use crate::proto::membership::registry::{Record, Registry, Status};
-use crate::proto::message::{Council, Envelope, Message, Reconfiguration, Records, ToPeer, ToSeed};
+use crate::proto::message::{
+    Council, Envelope, Hello, Message, Purpose, Reconfiguration, Records, Role, ToPeer, ToSeed,
+    Welcome,
+};
 
 type Effect = EffectOf<SeedMachine>;
 

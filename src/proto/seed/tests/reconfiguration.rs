@@ -2,6 +2,7 @@
 
 use super::clusters::Cluster;
 use super::*;
+use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Round;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,0 +1,387 @@
+//! Passes each input of a seed to the part that handles it: connections, messages and commands.
+//!
+//! The session of a connection decides which messages may arrive over it. Any other message is a
+//! *breach* of the protocol, which closes the connection.
+
+use super::ballot::{Accept, BallotId};
+use super::bootstrap::MAX_FOUNDERS;
+use super::context::SeedContext;
+use super::death_detection::DeathReport;
+use super::event::SeedEvent;
+use super::goals::own_intent;
+use super::reconfiguration::send_lists;
+use super::seed_connections::{DialResult, PeerSession, SeedSession};
+use super::status::MAX_NEIGHBOURS;
+use super::{SeedParts, adoption, registry_sync};
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::planted::Flaw;
+use crate::proto::machine::commands::{AboutSeeds, SeedCommand, ToSeedMachine};
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::interface::Input;
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
+use crate::proto::message::Envelope::{self, Base};
+use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::seed_lists::ListNews;
+use crate::proto::message::{
+    Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
+};
+
+impl SeedParts {
+    pub(super) fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<ToSeedMachine>) {
+        match input {
+            Input::Start => self.start(cx),
+            Input::Incoming { conn, hello, .. } => self.incoming(cx, conn, &hello),
+            Input::Opened { conn, welcome, .. } => self.opened(cx, conn, Ok(welcome)),
+            Input::OpenFailed { conn, error } => self.opened(cx, conn, Err(error.into_error())),
+            Input::Received { conn, message } => self.received(cx, conn, message),
+            Input::Closed { conn } => self.closed(cx, conn),
+            Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
+            // `handle` takes these, which run no timers.
+            Input::ClockSet { .. }
+            | Input::DiskRoom(_)
+            | Input::DiskSynced(_)
+            | Input::Arriving { .. } => {}
+            Input::DiskStalled(is_stalled) => {
+                cx.connections.set_disk_stalled(&mut cx.turn, is_stalled)
+            }
+            Input::Persisted { batch } => {
+                cx.events.extend(cx.writes.persisted(batch).into_iter().map(SeedEvent::Persisted));
+            }
+            Input::Command(ToSeedMachine::Base(command)) => match command {
+                SeedCommand::Stop => {
+                    self.claims.write_delayed(cx);
+                    cx.turn.stopped();
+                }
+                SeedCommand::Configure(read) => self.lists.configure(cx, read, None),
+            },
+            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Config { read, identities })) => {
+                self.lists.configure(cx, read, identities);
+            }
+            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Reached { seed, at })) => {
+                if cx.electorate.network_mut().add_reached(seed, at) {
+                    let news = ListNews::Addresses(vec![(seed, at)]);
+                    cx.turn.send_many(cx.connections.incoming(), news);
+                }
+            }
+        }
+    }
+
+    /// Answers a process that has opened a connection.
+    fn incoming(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
+        let (me, is_rival) = (cx.electorate.me(), adoption::is_rival(cx, hello));
+        let refused = match (hello.purpose, hello.role) {
+            _ if hello.from == me => Some(Refused::Myself),
+            _ if is_rival => None,
+            _ if cx.electorate.refusal(hello).is_some() => Some(Refused::SeedList),
+            (Purpose::Probe, _) | (Purpose::Membership, Role::Peer) => None,
+            (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
+                Some(Refused::WrongIdentity)
+            }
+            (Purpose::Council, Role::Seed)
+                if cx.connections.contains(&hello.from) || self.lists.admits(cx, hello) =>
+            {
+                None
+            }
+            _ => Some(Refused::WrongRole),
+        };
+        if let Some(reason) = refused {
+            cx.refuse(conn, hello, reason);
+            return;
+        }
+        // A process that only probes this seed has not proven its address.
+        if hello.purpose != Purpose::Probe {
+            cx.log.clocks.observe(&mut cx.turn, hello.from, hello.clock);
+        }
+        let (role, from) = (Role::Seed, me);
+        let welcome =
+            Welcome { role, from, incarnation: 0, leaving: false, clock: 0, identity: None };
+        cx.turn.welcome(conn, welcome);
+        if is_rival {
+            let (founders, lists) =
+                (self.bootstrap.founders(), cx.electorate.network().lists_after(0));
+            cx.connections.add_foreign_call(conn, hello.from);
+            return cx.turn.send(conn, ListNews::Earlier { founders, lists });
+        }
+        if hello.purpose != Purpose::Probe {
+            send_lists(cx, conn, hello);
+        }
+        match hello.purpose {
+            Purpose::Membership => {
+                let (peer, identity, last_message) = (hello.from, hello.identity, cx.turn.now);
+                cx.connections.set_peer(conn, PeerSession { peer, identity, last_message });
+            }
+            Purpose::Council => self.seed_called(cx, conn, hello),
+            _ => cx.turn.close(conn),
+        }
+    }
+
+    /// Sends the state and open proposals that a newly connected seed needs, over the new
+    /// connection only. Otherwise an impostor could reconnect repeatedly and make this seed flood
+    /// the real seed.
+    fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
+        let seed = hello.from;
+        cx.connections.add_call(&mut cx.turn, Remote { conn, addr: seed }, hello.identity);
+        // That seed is evidently running, so dial it without waiting for the backoff.
+        cx.connections.dial(&mut cx.turn, cx.electorate, seed);
+        if let Some(table) = self.claims.table(cx.turn.now) {
+            cx.turn.send(conn, table);
+        }
+        if !self.lists.awaits_list(cx.electorate) {
+            let comparison = self.sync.first_comparison(cx, &self.bootstrap);
+            cx.turn.send(conn, comparison);
+            if let Some(intent) = own_intent(cx) {
+                cx.turn.send(conn, intent);
+            }
+        }
+        for frame in self.links.all() {
+            cx.turn.send(conn, Council::LinkReports(frame));
+        }
+        let list = cx.electorate.network().told_number();
+        self.proposals.messages(list).for_each(|propose| cx.turn.send(conn, propose));
+    }
+
+    /// Handles the result of an attempt to open a connection.
+    fn opened(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: OpenResult) {
+        let (is_for_vote, is_for_death) = (self.judge.is_probe(conn), self.deaths.is_probe(conn));
+        if (is_for_vote || is_for_death) && result.is_ok() {
+            cx.turn.close(conn);
+        }
+        if is_for_vote {
+            self.judge.probe_ended(cx, &self.deaths, conn, &result);
+            cx.events.push(SeedEvent::VoteProbeEnded);
+            return;
+        }
+        if is_for_death {
+            self.deaths.probe_ended(cx, conn, &result);
+            return;
+        }
+        match cx.connections.opened(&mut cx.turn, cx.electorate.network_mut(), conn, result) {
+            DialResult::Seed { seed, clock } => {
+                cx.log.clocks.observe(&mut cx.turn, seed, clock);
+                let keys = vec![("seed", seed.to_string())];
+                cx.turn.note(Severity::Info, "seed connected", keys);
+                cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
+            }
+            DialResult::Failed { seed, error } => {
+                cx.note_unreachable(seed, &error);
+                self.bootstrap.dial_failed(cx, seed, &error);
+                let is_unwanted =
+                    matches!(error, OpenError::Refused(it) if it.reason == Refused::WrongRole);
+                if is_unwanted && self.lists.awaits_list(cx.electorate) {
+                    // That seed has a list without this one, and has forgotten the earlier ones.
+                    self.lists.retire(cx);
+                }
+            }
+            DialResult::Nothing => {}
+        }
+    }
+
+    fn closed(&mut self, cx: &mut SeedContext<'_>, conn: Conn) {
+        match cx.connections.closed(&mut cx.turn, conn) {
+            Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) => {
+                self.lists.caller_gone(cx, &seed);
+            }
+            Some(SeedSession::FromPeer(session)) => {
+                self.claims.drop_absent(cx, Some(conn));
+                if session.is_member(cx.registry) {
+                    self.deaths.connection_closed(cx, session.peer);
+                    self.judge.connection_changed(cx, &self.deaths, session.peer);
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn received(&mut self, cx: &mut SeedContext<'_>, conn: Conn, message: Envelope) {
+        let Some(session) = cx.connections.session(conn) else { return };
+        let result = match (session, message) {
+            (session, Base(Message::Ping(number))) => {
+                cx.log.clocks.observe_ping(&mut cx.turn, session.with(), number);
+                cx.turn.send(conn, Message::Pong(number));
+                Ok(())
+            }
+            (SeedSession::ToSeed(seed), message) => {
+                cx.connections.received(cx.turn.now, &seed);
+                match message {
+                    Base(Message::Council(message)) => self.seed_message(cx, seed, message),
+                    Base(Message::Reconfiguration(message)) => {
+                        self.lists.received(cx, &self.bootstrap, seed, message);
+                        Ok(())
+                    }
+                    Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
+                    Base(Message::Pong(number)) => {
+                        cx.pong_received(seed, number);
+                        Ok(())
+                    }
+                    Envelope::ListNews(news) => {
+                        self.lists.news_received(cx, &self.bootstrap, seed, news);
+                        Ok(())
+                    }
+                    Envelope::DiskStalled(is_stalled) => {
+                        cx.connections.disk_reported(&seed, is_stalled);
+                        Ok(())
+                    }
+                    _ => Err(Breach),
+                }
+            }
+            (SeedSession::FromPeer(session), message) => {
+                let session = PeerSession { last_message: cx.turn.now, ..session };
+                cx.connections.set_peer(conn, session);
+                match message {
+                    Base(Message::ToSeed(message)) => {
+                        self.peer_message(cx, conn, &session, message)
+                    }
+                    Envelope::ToVoter { list, message } => self.claims.peer_message(
+                        cx,
+                        Remote { conn, addr: session.peer },
+                        session.is_member(cx.registry),
+                        self.bootstrap.founded(),
+                        list,
+                        message,
+                    ),
+                    Envelope::ListNews(ListNews::Forgotten(lists)) => {
+                        self.lists.forgotten_received(cx, &lists);
+                        Ok(())
+                    }
+                    Envelope::Slow(report) if report.peer == session.peer => {
+                        if session.is_member(cx.registry) {
+                            self.slow_members.add(cx.turn.now, *report);
+                        }
+                        Ok(())
+                    }
+                    Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
+                        self.deaths.answered(cx, conn, session.peer, peer, sighting);
+                        Ok(())
+                    }
+                    Base(Message::Pong(number)) => {
+                        cx.pong_received(session.peer, number);
+                        self.judge.connection_changed(cx, &self.deaths, session.peer);
+                        Ok(())
+                    }
+                    _ => Err(Breach),
+                }
+            }
+            (SeedSession::FromSeed(_), Base(Message::Pong(_))) => Ok(()),
+            (SeedSession::FromSeed(_), _) => Err(Breach),
+        };
+        if result.is_err() {
+            cx.turn.close_for_breach(conn, Some(session.with()));
+            self.closed(cx, conn);
+        }
+    }
+
+    /// Handles the message of a peer.
+    fn peer_message(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        session: &PeerSession,
+        message: ToSeed,
+    ) -> Result<(), Breach> {
+        let peer = session.peer;
+        let owner = cx.registry.alive(&peer);
+        let is_owner = owner.is_none_or(|record| record.can_be(session.identity));
+        match message {
+            ToSeed::Links { number, neighbours } => {
+                if is_owner {
+                    if neighbours.len() > MAX_NEIGHBOURS {
+                        cx.turn.over_limit(Limit::Neighbours, Some(peer));
+                    }
+                    self.links.report(cx.registry, peer, number, neighbours);
+                }
+                Ok(())
+            }
+            ToSeed::DeadNode { .. } if !is_owner => Err(Breach),
+            ToSeed::DeadNode { peer: dead, incarnation, .. } => {
+                let report = DeathReport { conn, reporter: peer, dead, incarnation };
+                self.deaths.report(cx, &report);
+                Ok(())
+            }
+            request => {
+                if matches!(request, ToSeed::Register { .. }) {
+                    self.deaths.join_requested(cx);
+                }
+                self.requests.request(cx, &self.proposals, conn, session, is_owner, request)
+            }
+        }
+    }
+
+    /// Handles a message from a seed or candidate, received on a connection that this seed opened.
+    fn seed_message(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        seed: Addr,
+        message: Council,
+    ) -> Result<(), Breach> {
+        let by = |ballot| BallotId { proposer: seed, ballot };
+        let ours = cx.electorate.network().told_number();
+        let is_seed = cx.electorate.is_seed(&seed);
+        match message {
+            // A process that is not yet a seed may only take part in registry comparisons.
+            Council::Compare { count, digest, standing: stage, founders, list } => {
+                self.list_number_received(cx, &seed, list);
+                if founders.len() > MAX_FOUNDERS {
+                    return Err(Breach);
+                }
+                if is_seed {
+                    self.bootstrap.founders_received(cx, seed, stage, count, &founders);
+                }
+                self.sync.compare(cx, &self.bootstrap, seed, (count, digest), stage);
+                self.lists.seed_reported(cx);
+            }
+            Council::Branches(branches) => {
+                return self.sync.branches_received(cx, &seed, &branches);
+            }
+            Council::Leaves(leaves) => return self.sync.leaves_received(cx, &seed, &leaves),
+            Council::Holdings { leaves, more } => {
+                self.sync.holdings_received(cx, &seed, leaves, more);
+            }
+            Council::Records { mut records, wanted, done } => {
+                records.retain(|_| is_seed);
+                self.sync.records_received(cx, seed, records, &wanted, done);
+            }
+            _ if !is_seed => {}
+            // A vote counts only under the seed list under which it was given. A seed with an older
+            // list is sent the new one, and then the proposal again.
+            Council::Propose { list, .. } | Council::Vote { list, .. }
+                if list != ours && cx.electorate.flaw() != Flaw::StaleVotes => {}
+            Council::Committed { list, .. } if list > ours => {}
+            Council::Propose { ballot, change, .. } => {
+                self.judge.judge(cx, &self.deaths, change, by(ballot));
+            }
+            Council::Vote { ballot, accept, reason, known, signature, .. } => {
+                let vote = if accept { Ok(Accept { reason, signature }) } else { Err(reason) };
+                self.proposals.vote_received(cx, ballot, seed, vote, known);
+            }
+            Council::Commit { ballot, peer, record, decision } => {
+                self.sync.commit_received(cx, by(ballot), peer, record, decision);
+            }
+            Council::Committed { ballot, .. } => self.proposals.acknowledged(cx, ballot, seed),
+            Council::Expire { round, records } => {
+                self.sync.expire_received(cx, seed, round, records);
+            }
+            Council::Expired { round } => self.sync.expired_received(cx, &seed, round),
+            Council::Forget(lives) => registry_sync::remove(cx, lives),
+            Council::LinkReports(reports) => {
+                for report in reports {
+                    self.links.add(cx.registry, report);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the seed list number that `seed` reports. If that seed is behind, sends it the newer
+    /// lists. If it has just caught up, resends the open proposals, which it has not voted on.
+    fn list_number_received(&mut self, cx: &mut SeedContext<'_>, seed: &Addr, number: u64) {
+        let before = cx.connections.set_list(seed, number);
+        let ours = cx.electorate.network().told_number();
+        if number < ours {
+            let lists = cx.electorate.network().lists_after(number);
+            cx.send(seed, Reconfiguration::InForce(lists));
+        } else if number == ours && before != number && cx.electorate.is_listed() {
+            self.proposals.messages(ours).for_each(|propose| cx.send(seed, propose));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Passes each event that a part of a seed reports to the parts that act on it.
+//!
+//! A write that has reached the disk is such an event. A committed record enters the registry only
+//! then.
+
+use super::SeedParts;
+use super::ballot::ChangeKey;
+use super::context::SeedContext;
+use super::event::SeedEvent;
+use super::pending_writes::PendingWrite;
+use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::planted::Flaw;
+use crate::proto::machine::event::Event;
+use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
+use crate::proto::membership::registry::{Merge, Record, Status};
+use crate::proto::message::Council;
+
+impl SeedParts {
+    /// Passes an event to the part that acts on it.
+    pub(super) fn event(&mut self, cx: &mut SeedContext<'_>, event: SeedEvent) {
+        match event {
+            SeedEvent::Propose { change, request } => self.proposals.propose(cx, change, request),
+            SeedEvent::Judge { change, ballot } => {
+                self.judge.judge(cx, &self.deaths, change, ballot);
+            }
+            SeedEvent::Voted { ballot, vote, known } => {
+                self.proposals.cast(cx, ballot, vote, known);
+            }
+            SeedEvent::VoteProbeEnded => {
+                self.judge.probe_next(cx);
+                // The end of this probe may have made room for others.
+                cx.events.push(SeedEvent::ProbesWaiting);
+            }
+            SeedEvent::Rejected(decision) => {
+                if decision.change.kind == ChangeKind::Dead {
+                    self.deaths.rejected(cx, &decision);
+                }
+                self.history.add(*decision);
+            }
+            SeedEvent::NeedsNoVote(key) => self.proposals.committed_elsewhere(cx, &key),
+            SeedEvent::AlreadyCommitted { request, kind, peer } => {
+                self.proposals.answer_committed(cx, request, kind, &peer);
+            }
+            SeedEvent::Granted { request, kind, votes } => {
+                self.requests.grant(cx, request, kind, votes);
+            }
+            SeedEvent::Persisted(write) => self.persisted(cx, write),
+            SeedEvent::RecordStored { peer, record, ballot, decision } => {
+                self.proposals.record_stored(cx, peer, record, ballot, decision);
+            }
+            SeedEvent::DeathReported { peer, incarnation } => {
+                let is_under_way =
+                    |key: &ChangeKey| self.proposals.is_open(key) || self.judge.is_open(key);
+                self.deaths.review(cx, MemberId { peer, incarnation }, is_under_way);
+            }
+            SeedEvent::ProbesWaiting => {
+                if self.judge.has_room_for_own() {
+                    self.deaths.probe_next(cx);
+                }
+            }
+            SeedEvent::VotingBegins => self.judge.release_held(cx),
+            SeedEvent::StageChanged => {
+                self.compare_anew(cx);
+                if cx.voting.stage == BootstrapStage::Voting {
+                    self.bootstrap.begin_voting(cx);
+                } else {
+                    self.advance(cx);
+                }
+            }
+            SeedEvent::SeedCompared | SeedEvent::WaitForSeedsEnded => self.advance(cx),
+            SeedEvent::RemovalDue => self.sync.remove_expired(cx),
+            SeedEvent::ListChanged => {
+                self.claims.list_changed(cx);
+                self.bootstrap.follow_list(cx);
+                if cx.electorate.flaw() != Flaw::StaleVotes {
+                    self.proposals.reopen(cx);
+                }
+                cx.events.push(SeedEvent::VotesReopened);
+            }
+            SeedEvent::LossNoticed => self.claims.await_holders(cx.turn.now),
+            SeedEvent::VotesReopened => {
+                if cx.electorate.flaw() != Flaw::StaleVotes {
+                    self.proposals.repeat_commits(cx);
+                }
+                self.compare_anew(cx);
+                self.advance(cx);
+                cx.events.push(SeedEvent::CheckConfig);
+            }
+            SeedEvent::CheckConfig => self.lists.check_config(cx),
+            SeedEvent::ReturnRequested => self.apply_again(cx),
+            SeedEvent::GiveUpNetwork { holder, lists } => self.give_up_network(cx, holder, lists),
+        }
+    }
+
+    /// Continues with the step that waited until a write was on disk.
+    fn persisted(&mut self, cx: &mut SeedContext<'_>, write: PendingWrite) {
+        match write {
+            PendingWrite::Record { peer, record, ballot, decision } => {
+                if let Some(decision) = &decision {
+                    self.history.add(Decision::clone(decision));
+                }
+                let is_own = ballot.is_some_and(|ballot| ballot.proposer == cx.electorate.me());
+                // The seed that has sent the record has it on disk, too.
+                self.add_record(cx, peer, record.clone(), if is_own { 1 } else { 2 });
+                if let Some(ballot) = ballot {
+                    cx.events.push(SeedEvent::RecordStored { peer, record, ballot, decision });
+                }
+            }
+            PendingWrite::Stage(stage) => self.bootstrap.stage_persisted(cx, stage),
+            PendingWrite::Founders(_)
+            | PendingWrite::SetAside(_)
+            | PendingWrite::Config(_)
+            | PendingWrite::LastHolders(..)
+            | PendingWrite::HoldersMissed(_)
+            | PendingWrite::ForgetClaim { .. } => {}
+            PendingWrite::Lists(lists) => self.lists.lists_persisted(cx, lists),
+            PendingWrite::Acceptor { to, answer, .. } => self.lists.answer(cx, to, *answer),
+            PendingWrite::Retire { stop: true } => cx.turn.stopped(),
+            PendingWrite::Retire { stop: false } => {}
+            PendingWrite::Compared { seed, stage } => {
+                cx.connections.compared(&seed, stage);
+                cx.events.push(SeedEvent::SeedCompared);
+            }
+            PendingWrite::Expired { seed, round } => cx.send(&seed, Council::Expired { round }),
+            PendingWrite::Claim { claim, answers } => {
+                self.claims.written(cx, &claim);
+                answers.into_iter().for_each(|(conn, answer)| cx.turn.send(conn, answer));
+            }
+            PendingWrite::Forget { peer, incarnation } => {
+                if cx.registry.drop_record(cx.turn.now, peer, incarnation) {
+                    self.record_changed(cx, &peer, None);
+                    self.history.remove(&peer);
+                }
+            }
+        }
+    }
+
+    /// Stores a durable record that `at_seeds` seeds have on disk. Logs it if it is a transition.
+    fn add_record(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        peer: Addr,
+        record: Record,
+        at_seeds: usize,
+    ) {
+        let of = cx.electorate.seeds_at_vote(&record);
+        let votes = record.voters.len();
+        let (incarnation, status, identity) = (record.incarnation, record.status, record.identity);
+        let (is_in_update, flaw) = (self.requests.has_change(&peer), cx.electorate.flaw());
+        let added = cx.registry.add(cx.turn.wall(), peer, record, is_in_update, flaw);
+        if added.merge == Merge::Nothing {
+            return;
+        }
+        cx.writes.record_changed(peer, at_seeds, cx.quorum());
+        if added.merge != Merge::Transition || added.is_stale {
+            self.sync.record_changed(cx.registry, &peer);
+            cx.connections.list_changed();
+            return;
+        }
+        cx.turn.log(match status {
+            Status::Alive => Event::RegistrationCommitted { peer, incarnation, votes, of },
+            Status::Left => Event::LeaveCommitted { peer, votes, of, incarnation },
+            Status::Dead => Event::DeadNodeCommitted { peer, votes, of, incarnation },
+        });
+        cx.turn.log(Event::PeerList { size: cx.registry.size() });
+        self.record_changed(cx, &peer, Some(status));
+        self.deaths.settle(peer, incarnation, status);
+        if status != Status::Alive {
+            self.links.remove(&peer);
+        }
+        let key: ChangeKey = (ChangeKind::to(status), peer, incarnation, identity);
+        self.proposals.committed_elsewhere(cx, &key);
+    }
+
+    /// Updates the parts that depend on the registry after a change of a record. `status` is the
+    /// new one; `None` if the record was dropped.
+    fn record_changed(&mut self, cx: &mut SeedContext<'_>, peer: &Addr, status: Option<Status>) {
+        self.sync.record_changed(cx.registry, peer);
+        cx.connections.list_changed();
+        self.requests.record_changed(cx.turn.now, *peer, status, cx.connections.len());
+    }
+}

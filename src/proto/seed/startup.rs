@@ -1,0 +1,124 @@
+//! Starts the parts of a seed: when its process starts, and when it begins again with an empty
+//! disk.
+
+use super::SeedParts;
+use super::claims::ClaimVotes;
+use super::context::SeedContext;
+use super::event::SeedEvent;
+use super::pending_writes::PendingWrite;
+use super::reconfiguration::{note_forced, warn_of_even_number};
+use crate::proto::base::address::Addr;
+use crate::proto::base::planted::Flaw;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::membership::change::BootstrapStage;
+use crate::proto::membership::seed_list::SeedList;
+
+impl SeedParts {
+    /// Starts all parts.
+    pub(super) fn start(&mut self, cx: &mut SeedContext<'_>) {
+        let now = cx.turn.now;
+        self.proposals.start(now);
+        self.history.start(now);
+        self.claims.start(cx);
+        let (quorum, of) = (cx.electorate.network().quorum(), cx.electorate.count());
+        cx.turn.log(Event::SeedListening { quorum, of });
+        warn_of_even_number(cx);
+        if cx.electorate.has_forced() {
+            note_forced(cx);
+        }
+        let is_outdated = cx.writes.is_outdated();
+        if is_outdated {
+            let copy = PendingWrite::SetAside(cx.turn.wall().millis());
+            cx.persist(vec![copy, PendingWrite::Retire { stop: false }]);
+        }
+        self.lists.start(cx);
+        cx.connections.dial_all(&mut cx.turn, cx.electorate);
+        if cx.voting.stage == BootstrapStage::Voting && cx.electorate.network().is_assumed() {
+            // The data on disk is from a version that did not store seed lists.
+            let first = vec![cx.electorate.list().clone()];
+            cx.persist(vec![PendingWrite::Lists(first)]);
+        }
+        if cx.electorate.flaw() == Flaw::EmptyVoter {
+            self.bootstrap.write_stage(cx, BootstrapStage::Voting);
+        } else {
+            self.bootstrap.start(cx);
+            self.bootstrap.follow_list(cx);
+        }
+        // An outdated registry shows that a network exists, which may have added this seed while it
+        // was down.
+        if self.lists.awaits_list(cx.electorate) || is_outdated {
+            self.bootstrap.wait_for_holder(now);
+        }
+        self.advance(cx);
+        self.deaths.start(cx);
+        cx.events.push(SeedEvent::RemovalDue);
+    }
+
+    /// Takes the next bootstrap step. The first one puts CONFIG in force if no list was received. A
+    /// removed seed stops instead, because a second network would grant the same locks again.
+    pub(super) fn advance(&mut self, cx: &mut SeedContext<'_>) {
+        match self.bootstrap.advance(cx) {
+            Some(_) if self.lists.awaits_list(cx.electorate) => self.lists.retire(cx),
+            Some(stage) => self.bootstrap.write_stage(cx, stage),
+            None => {}
+        }
+    }
+
+    /// Abandons this seed's network for the earlier or forced one of `holder`.
+    /// This seed begins again empty, and adopts that network's seed list and registry.
+    pub(super) fn give_up_network(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        holder: Addr,
+        lists: Vec<SeedList>,
+    ) {
+        let number = cx.turn.wall().millis();
+        let keys = vec![
+            ("seed", holder.to_string()),
+            ("records", cx.registry.len().to_string()),
+            ("copy", format!("registry-{number}.redb in the data directory")),
+            ("advice", "members that joined since come back by themselves".to_owned()),
+        ];
+        let what = match lists.last().is_some_and(SeedList::is_forced) {
+            true => "new network given up for a forced one",
+            false => "new network given up for an earlier one",
+        };
+        cx.turn.note(Severity::Warn, what, keys);
+        self.restart_empty(cx, number);
+        self.lists.persist_config(cx);
+        self.lists.take_over(cx, holder, &lists);
+        self.sync.remove_expired(cx);
+        cx.connections.dial_all(&mut cx.turn, cx.electorate);
+    }
+
+    /// Applies as a new seed, because the registry has missed the changes since this seed's
+    /// removal.
+    pub(super) fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
+        let number = cx.turn.wall().millis();
+        let keys = vec![
+            ("in-force", Addr::join(cx.electorate.seeds())),
+            ("copy", format!("registry-{number}.redb in the data directory")),
+        ];
+        cx.turn.note(Severity::Info, "removed seed applies again", keys);
+        self.restart_empty(cx, number);
+        self.lists.apply_again(cx);
+        self.sync.remove_expired(cx);
+        cx.connections.dial_all(&mut cx.turn, cx.electorate);
+    }
+
+    /// Keeps a copy of the disk under this number, empties all parts, and waits for a seed that has
+    /// the registry.
+    fn restart_empty(&mut self, cx: &mut SeedContext<'_>, number: u64) {
+        cx.persist(vec![PendingWrite::SetAside(number), PendingWrite::Retire { stop: false }]);
+        cx.writes.restart();
+        cx.connections.restart(&mut cx.turn);
+        self.lists.restart(cx.electorate);
+        (*cx.registry, *cx.log, *cx.voting) = Default::default();
+        (self.proposals, self.judge, self.deaths, self.bootstrap) = Default::default();
+        (self.sync, self.requests, self.history, self.links) = Default::default();
+        self.claims = ClaimVotes::default();
+        self.proposals.start(cx.turn.now);
+        self.history.start(cx.turn.now);
+        self.bootstrap.wait_for_holder(cx.turn.now);
+    }
+}
