@@ -33,6 +33,7 @@ mod death_detection;
 mod electorate;
 mod event;
 mod goals;
+mod hash_tree;
 mod inputs;
 mod inquiries;
 mod judge;

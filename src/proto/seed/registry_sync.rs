@@ -3,8 +3,8 @@
 //! Every two seconds a seed sends the root of its hash tree to the others. If two roots differ, the
 //! seed with the lower address walks down the other seed's tree:
 //!
-//! 1. It sends the fingerprints of its branches, and gets those of the leaves below the branches that
-//!    differ.
+//! 1. It sends the fingerprints of its branches, and gets those of the leaves below the branches
+//!    that differ.
 //! 2. It sends the fingerprints of its records in the leaves that differ.
 //! 3. It gets the records that it lacks, and the fingerprints of those that the other seed lacks.
 //! 4. It sends these records.
@@ -17,16 +17,14 @@
 //! such a member as alive, it could bring the member back. So a record is removed only after *all*
 //! seeds have it on disk. A seed that is down prevents every removal.
 
-use std::ops::Range;
 use std::time::Duration;
-
-use sha2::{Digest, Sha256};
 
 use super::ballot::BallotId;
 use super::bootstrap::Bootstrap;
 use super::context::SeedContext;
 use super::electorate::Proof;
 use super::event::SeedEvent;
+use super::hash_tree::{Fingerprints, HashTree};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
@@ -36,7 +34,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::change::{BootstrapStage, Decision, Fingerprint};
-use crate::proto::membership::registry::{Record, Registry, Status, hash_addr};
+use crate::proto::membership::registry::{Record, Registry, Status};
 use crate::proto::message::{Breach, Council};
 
 /// Maximum number of records in one frame.
@@ -49,229 +47,8 @@ const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of records in one round of removals.
 const MAX_REMOVED: usize = 1_024;
 
-/// Number of branches, and of leaves in a branch. In a registry of 100,000 a leaf has about 24
-/// records. If ten records differ, the walk sends ten branches of 768 bytes and ten leaves of 288
-/// bytes.
-const FAN: u16 = 64;
-const LEAVES: u16 = FAN * FAN;
-/// Fingerprint of a leaf or branch without records.
-const EMPTY: Fingerprint = [0; 12];
-
 /// Number of records of a seed, and the root of its hash tree.
 pub type Held = (u64, [u8; 32]);
-
-/// Fingerprints by the number of a branch or leaf.
-type Fingerprints = Vec<(u16, Vec<Fingerprint>)>;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Leaf {
-    /// Members in this leaf, in the order of their addresses.
-    peers: Vec<Addr>,
-    fingerprint: Option<Fingerprint>,
-}
-
-/// A hash tree over the registry (Merkle, CRYPTO '87). The SHA-256 of its address puts each member
-/// into one of 64 × 64 leaves. Equal registries have equal trees, whatever the order of their
-/// changes.
-///
-/// Fingerprints are computed on demand, and cached until a record below them changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct HashTree {
-    leaves: SortedMap<u16, Leaf>,
-    branches: SortedMap<u16, Fingerprint>,
-    root: Option<[u8; 32]>,
-}
-
-fn leaf_of(peer: &Addr) -> u16 {
-    let mut hash = Sha256::new();
-    hash_addr(&mut hash, peer);
-    let whole: [u8; 32] = hash.finalize().into();
-    u16::from_le_bytes([whole[0], whole[1]]) % LEAVES
-}
-
-fn leaves_of(branch: u16) -> Range<u16> {
-    let first = (branch % FAN) * FAN;
-    first..first + FAN
-}
-
-fn shorten(hash: Sha256) -> Fingerprint {
-    let whole: [u8; 32] = hash.finalize().into();
-    let mut fingerprint = EMPTY;
-    fingerprint.copy_from_slice(&whole[..EMPTY.len()]);
-    fingerprint
-}
-
-impl HashTree {
-    /// Updates the tree after a change of a peer's record.
-    pub fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
-        let index = leaf_of(peer);
-        let leaf = self.leaves.entry(index).or_default();
-        match (leaf.peers.binary_search(peer), registry.get(peer).is_some()) {
-            (Err(at), true) => {
-                // In a small registry most leaves have one peer, but a vector allocates room for
-                // four by default.
-                if leaf.peers.is_empty() {
-                    leaf.peers.reserve_exact(1);
-                }
-                leaf.peers.insert(at, *peer);
-            }
-            (Ok(at), false) => {
-                leaf.peers.remove(at);
-            }
-            (Ok(_), true) | (Err(_), false) => {}
-        }
-        leaf.fingerprint = None;
-        let is_empty = leaf.peers.is_empty();
-        if is_empty {
-            self.leaves.remove(&index);
-        }
-        self.branches.remove(&(index / FAN));
-        self.root = None;
-    }
-
-    fn leaf(&mut self, registry: &Registry, index: u16) -> Fingerprint {
-        let Some(leaf) = self.leaves.get_mut(&index) else { return EMPTY };
-        *leaf.fingerprint.get_or_insert_with(|| {
-            let mut hash = Sha256::new();
-            for peer in &leaf.peers {
-                if let Some(record) = registry.get(peer) {
-                    record.hash_into(&mut hash, peer);
-                }
-            }
-            shorten(hash)
-        })
-    }
-
-    fn branch(&mut self, registry: &Registry, branch: u16) -> Fingerprint {
-        if let Some(known) = self.branches.get(&branch) {
-            return *known;
-        }
-        if self.leaves.range(leaves_of(branch)).next().is_none() {
-            return EMPTY;
-        }
-        let mut hash = Sha256::new();
-        self.leaves(registry, branch).iter().for_each(|leaf| hash.update(leaf));
-        *self.branches.entry(branch).or_insert(shorten(hash))
-    }
-
-    fn leaves(&mut self, registry: &Registry, branch: u16) -> Vec<Fingerprint> {
-        leaves_of(branch).map(|index| self.leaf(registry, index)).collect()
-    }
-
-    fn branches(&mut self, registry: &Registry) -> Vec<Fingerprint> {
-        (0..FAN).map(|branch| self.branch(registry, branch)).collect()
-    }
-
-    pub fn root(&mut self, registry: &Registry) -> [u8; 32] {
-        if let Some(root) = self.root {
-            return root;
-        }
-        let mut hash = Sha256::new();
-        self.branches(registry).iter().for_each(|branch| hash.update(branch));
-        let root = hash.finalize().into();
-        self.root = Some(root);
-        root
-    }
-
-    /// The records in a leaf, with their fingerprints.
-    fn records<'a>(
-        &'a self,
-        registry: &'a Registry,
-        index: u16,
-    ) -> impl Iterator<Item = (Fingerprint, Addr, &'a Record)> {
-        let peers = self.leaves.get(&index).map(|leaf| leaf.peers.iter());
-        peers.into_iter().flatten().filter_map(|peer| {
-            let record = registry.get(peer)?;
-            let mut hash = Sha256::new();
-            record.hash_into(&mut hash, peer);
-            Some((shorten(hash), *peer, record))
-        })
-    }
-
-    /// Returns the leaves below the branches that differ from those of another seed.
-    ///
-    /// # Errors
-    ///
-    /// If `theirs` does not have exactly `FAN` branches.
-    fn compare_branches(
-        &mut self,
-        registry: &Registry,
-        theirs: &[Fingerprint],
-    ) -> Result<Fingerprints, Breach> {
-        if theirs.len() != usize::from(FAN) {
-            return Err(Breach);
-        }
-        let ours = self.branches(registry);
-        let differing = (0..FAN).zip(ours.iter().zip(theirs)).filter(|(_, (a, b))| a != b);
-        let leaves = |(branch, _)| (branch, self.leaves(registry, branch));
-        Ok(differing.map(leaves).collect())
-    }
-
-    /// Returns the fingerprints of all records in the leaves that differ from those of another
-    /// seed. They are split into frames, each with a "more follow" flag.
-    ///
-    /// # Errors
-    ///
-    /// If `theirs` has too many branches, an invalid branch number, or a wrong number of leaves.
-    fn compare_leaves(
-        &mut self,
-        registry: &Registry,
-        theirs: &Fingerprints,
-        a_frame: usize,
-    ) -> Result<Vec<(Fingerprints, bool)>, Breach> {
-        let is_valid = |(branch, leaves): &(u16, Vec<Fingerprint>)| {
-            *branch < FAN && leaves.len() == usize::from(FAN)
-        };
-        if theirs.len() > usize::from(FAN) || !theirs.iter().all(is_valid) {
-            return Err(Breach);
-        }
-        let mut records: Fingerprints = Vec::new();
-        for (branch, theirs) in theirs {
-            let ours = self.leaves(registry, *branch);
-            let leaves = leaves_of(*branch).zip(ours.iter().zip(theirs));
-            for (index, _) in leaves.filter(|(_, (ours, theirs))| ours != theirs) {
-                let prints = self.records(registry, index).map(|(print, ..)| print);
-                records.push((index, prints.collect()));
-            }
-        }
-        Ok(with_more(frames(records, a_frame, |(_, prints)| 1 + prints.len())).collect())
-    }
-
-    /// Compares the records in some leaves with another seed's. Returns the records that the other
-    /// seed lacks, and the fingerprints of the records that this seed lacks.
-    fn compare_records(
-        &self,
-        registry: &Registry,
-        theirs: Fingerprints,
-    ) -> (Vec<(Addr, Record)>, Fingerprints) {
-        let mut lacking = Vec::new();
-        let mut wanted: Fingerprints = Vec::new();
-        for (index, theirs) in theirs {
-            let mut theirs: SortedSet<Fingerprint> = theirs.into_iter().collect();
-            for (print, peer, record) in self.records(registry, index) {
-                if !theirs.remove(&print) {
-                    lacking.push((peer, record.clone()));
-                }
-            }
-            if !theirs.is_empty() {
-                wanted.push((index, theirs.into_iter().collect()));
-            }
-        }
-        (lacking, wanted)
-    }
-
-    /// Returns the records with these fingerprints.
-    fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
-        let mut found = Vec::new();
-        for (index, prints) in wanted {
-            let prints: SortedSet<&Fingerprint> = prints.iter().collect();
-            let records = self.records(registry, *index);
-            let records = records.filter(|(print, ..)| prints.contains(print));
-            found.extend(records.map(|(_, peer, record)| (peer, record.clone())));
-        }
-        found
-    }
-}
 
 /// A round in which all seeds agree to remove some records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -282,7 +59,8 @@ struct Removal {
     waiting: SortedSet<Addr>,
 }
 
-/// The stage of a walk that has skipped a record. Its end confirms nothing, however often it arrives.
+/// The stage of a walk that has skipped a record. Its end confirms nothing, however often it
+/// arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum IncompleteWalk {
     /// Further records may follow.
@@ -650,8 +428,9 @@ fn proven(
         {
             return false;
         }
-        // With two seeds, no third seed can vouch for a record. The other seed alone is enough if the record changes no
-        // member here: it ends an unknown one, or differs only in its time and its voters.
+        // With two seeds, no third seed can vouch for a record. The other seed alone is enough if
+        // the record changes no member here: it ends an unknown one, or differs only in its time
+        // and its voters.
         let is_harmless = match cx.registry.get(peer) {
             Some(known) => known.same_transition(record) && known.identity == record.identity,
             None => record.status != Status::Alive,
@@ -659,7 +438,8 @@ fn proven(
         let others = cx.electorate.count().saturating_sub(1).max(1);
         let enough = if is_harmless { enough.min(others) } else { enough };
         let proof = cx.electorate.check_record(&seed, peer, record, quorum, enough);
-        // A seed that replaces another one never knew that voter, and takes such records from the other seeds.
+        // A seed that replaces another one never knew that voter, and takes such records from the
+        // other seeds.
         let is_expected =
             matches!(proof, Proof::Unproven) && cx.voting.stage != BootstrapStage::Voting;
         let reason = match proof {
@@ -692,67 +472,11 @@ fn proven(
 mod tests {
     use super::*;
     use crate::proto::membership::registry::{Facts, RETENTION};
+    use crate::proto::seed::hash_tree::{EMPTY, FAN};
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
-    use proptest::prelude::*;
 
     fn record(incarnation: u64) -> Record {
         Record::plain(incarnation, Status::Alive, 5, vec![0, 1])
-    }
-
-    fn tree_of(registry: &Registry) -> HashTree {
-        let mut tree = HashTree::default();
-        registry.iter().for_each(|(peer, _)| tree.record_changed(registry, peer));
-        tree
-    }
-
-    proptest! {
-        /// The root depends on the records alone, not on the steps that led to them.
-        #[test]
-        fn equal_records_have_equal_roots(
-            steps in proptest::collection::vec((1u16..40, 0u64..4, any::<bool>()), 0..60)
-        ) {
-            let (mut registry, mut tree) = (Registry::new(), HashTree::default());
-            for (number, incarnation, computes) in steps {
-                if incarnation == 0 {
-                    registry.remove(&peer(number));
-                } else {
-                    registry.replace(peer(number), record(incarnation));
-                }
-                tree.record_changed(&registry, &peer(number));
-                if computes {
-                    tree.root(&registry);
-                }
-            }
-            prop_assert_eq!(tree.root(&registry), tree_of(&registry).root(&registry));
-            let mut fresh = tree_of(&registry);
-            fresh.root(&registry);
-            prop_assert_eq!(tree, fresh);
-        }
-    }
-
-    #[test]
-    fn a_walk_finds_the_records_that_either_seed_lacks() {
-        let (mut one, mut other) = (Registry::new(), Registry::new());
-        for number in 0..5_000 {
-            if number != 7 {
-                one.replace(peer(number), record(1));
-            }
-            if number != 8 {
-                other.replace(peer(number), record(1));
-            }
-        }
-        let (mut tree, mut theirs) = (tree_of(&one), tree_of(&other));
-        assert_ne!(tree.root(&one), theirs.root(&other));
-        let leaves = theirs.compare_branches(&other, &tree.branches(&one)).unwrap();
-        assert!(leaves.len() <= 2, "{leaves:?}");
-        let mut frames = tree.compare_leaves(&one, &leaves, 1_000).unwrap();
-        let (held, more) = frames.pop().unwrap();
-        assert!(!more && frames.is_empty());
-        let (lacking, wanted) = theirs.compare_records(&other, held);
-        assert_eq!(lacking, [(peer(7), record(1))]);
-        assert_eq!(tree.find(&one, &wanted), [(peer(8), record(1))]);
-        assert!(theirs.compare_branches(&other, &[]).is_err());
-        assert!(tree.compare_leaves(&one, &vec![(FAN, Vec::new())], 1_000).is_err());
     }
 
     #[test]

@@ -11,7 +11,7 @@ mod updates;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::registry_sync::HashTree;
+use super::hash_tree::HashTree;
 use super::seed_connections::SeedSession;
 use super::*;
 use crate::proto::base::address::Incarnation;
