@@ -41,7 +41,7 @@ const MAX_UPDATE_PAUSE: Duration = Duration::from_secs(5);
 /// gets the full member list instead.
 const MAX_KEPT_RECORDS: usize = 16_384;
 /// Up to this many missed records are sent without a rate limit. Longer answers are limited like
-/// the full list (`may_send_list`).
+/// the full list (`SeedConnections::allow_list`).
 const FEW_RECORDS: usize = 256;
 
 /// A numbered batch of registry changes, sent to the connected peers.
@@ -65,27 +65,41 @@ impl Update {
     }
 }
 
+/// An update that is kept for peers that have missed it.
+#[derive(Clone, Debug)]
+struct KeptUpdate {
+    update: Update,
+    /// The digest of the registry after the update. If a batch of changes needs several frames,
+    /// only the last one has a digest.
+    digest: Option<[u8; 32]>,
+}
+
 /// The updates that were sent.
 #[derive(Clone, Debug, Default)]
 struct SentUpdates {
+    /// Number of the last update.
     last: u64,
+    /// Time of the last update.
     at: Time,
-    /// The latest updates, each with the digest of the registry after it. If an update has several
-    /// frames, only the last one has a digest.
-    kept: VecDeque<(Update, Option<[u8; 32]>)>,
+    /// The latest updates, oldest first.
+    kept: VecDeque<KeptUpdate>,
 }
 
 impl SentUpdates {
+    /// Gives an update the next number and keeps it. Drops the oldest updates beyond
+    /// [`MAX_KEPT_RECORDS`].
     fn add(&mut self, records: Records, dropped: Arc<[Addr]>, digest: Option<[u8; 32]>) -> Update {
         self.last += 1;
         let update = Update { number: self.last, records, dropped };
-        self.kept.push_back((update.clone(), digest));
-        let mut all: usize = self.kept.iter().map(|(update, _)| update.len()).sum();
-        while all > MAX_KEPT_RECORDS
-            && let Some((oldest, _)) = self.kept.pop_front()
+        self.kept.push_back(KeptUpdate { update: update.clone(), digest });
+
+        let mut kept_records: usize = self.kept.iter().map(|kept| kept.update.len()).sum();
+        while kept_records > MAX_KEPT_RECORDS
+            && let Some(oldest) = self.kept.pop_front()
         {
-            all -= oldest.len();
+            kept_records -= oldest.update.len();
         }
+
         update
     }
 
@@ -94,7 +108,7 @@ impl SentUpdates {
     fn after(&self, number: u64) -> Option<Vec<Update>> {
         let missed = usize::try_from(self.last.checked_sub(number)?).ok()?;
         let known = self.kept.len().checked_sub(missed)?;
-        Some(self.kept.range(known..).map(|(update, _)| update.clone()).collect())
+        Some(self.kept.range(known..).map(|kept| kept.update.clone()).collect())
     }
 }
 
@@ -103,8 +117,8 @@ impl SentUpdates {
 enum Known {
     /// Records with this digest.
     Digest([u8; 32]),
-    /// All updates up to this number, and records with this checksum.
-    Updates(u64, u64),
+    /// All updates up to the number `last`, and records with this checksum.
+    Updates { last: u64, checksum: u64 },
 }
 
 /// Batches registry changes for the connected peers. Their requests are handled at once, and leave
@@ -143,6 +157,7 @@ impl PeerRequests {
         connections: usize,
     ) {
         self.changed.insert(peer);
+
         let pause = update_pause(connections);
         let at = match status {
             Some(Status::Left) => now,
@@ -152,30 +167,36 @@ impl PeerRequests {
         self.update_at = Some(self.update_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Sends an update to all connected peers, except those that wait to be registered. Joining
-    /// peers get the full list later. In a mass join, updates to them would be most of the traffic.
-    /// `waiting` has their connections.
+    /// Sends the records that have changed since the last update to the connected peers.
+    ///
+    /// `waiting` has the connections of the peers that wait to be registered. They are left out,
+    /// because they get the full list later. In a mass join, updates to them would be most of the
+    /// traffic.
     pub fn send_update(&mut self, cx: &mut SeedContext<'_>, waiting: &SortedSet<Conn>) {
         cx.registry.update_sent();
         let digest = cx.registry.status_digest();
-        (self.update_at, self.sent.at) = (None, cx.turn.now);
-        let (mut records, mut dropped) = (Vec::new(), Vec::new());
+        self.update_at = None;
+        self.sent.at = cx.turn.now;
+
+        // Peers do not need the signatures of a record.
+        let mut records = Vec::new();
+        let mut dropped = Vec::new();
         for peer in std::mem::take(&mut self.changed) {
             match cx.registry.get(&peer) {
                 Some(record) => records.push((peer, record.unsigned())),
                 None => dropped.push(peer),
             }
         }
-        let peers: Vec<Conn> =
+
+        let receivers: Vec<Conn> =
             cx.connections.peers().filter(|conn| !waiting.contains(conn)).collect();
-        let mut dropped = Some(dropped).filter(|dropped| !dropped.is_empty());
-        for (records, more) in
-            with_more(frames(records, Bound::RecordsOfFrame.of(MEMBERS_A_FRAME), |_| 1))
-        {
-            let dropped = if more { None } else { dropped.take() };
-            let digest = (!more).then_some(digest);
-            let update = self.sent.add(records, dropped.unwrap_or_default().into(), digest);
-            cx.turn.send_many(peers.clone(), ToPeer::from(update));
+        let records_a_frame = Bound::RecordsOfFrame.of(MEMBERS_A_FRAME);
+        for (records, more) in with_more(frames(records, records_a_frame, |_| 1)) {
+            // Only the last frame brings a peer to the digest. It also names the dropped records.
+            let dropped = if more { Vec::new() } else { std::mem::take(&mut dropped) };
+            let digest = if more { None } else { Some(digest) };
+            let update = self.sent.add(records, dropped.into(), digest);
+            cx.turn.send_many(receivers.clone(), ToPeer::from(update));
         }
     }
 
@@ -188,15 +209,34 @@ impl PeerRequests {
         if self.changed.is_empty() && digest == registry.status_digest() {
             return Some(Vec::new());
         }
-        let mut latest = self.sent.kept.iter().rev();
-        let missed = latest.position(|(_, led_to)| *led_to == Some(digest))?;
-        let missed = self.sent.after(self.sent.last - missed as u64)?;
+
+        let mut newest_first = self.sent.kept.iter().rev();
+        let missed_count = newest_first.position(|kept| kept.digest == Some(digest))?;
+        let missed = self.sent.after(self.sent.last - missed_count as u64)?;
         missed.iter().all(|update| update.dropped.is_empty()).then_some(missed)
+    }
+
+    /// Returns the updates that a peer has missed. `None` if it needs the whole member list.
+    fn missed_updates(&self, known: Known, registry: &Registry) -> Option<Vec<Update>> {
+        match known {
+            Known::Updates { last, checksum } => {
+                // A peer that has every change must have the checksum of the registry.
+                let has_every_change = last == self.sent.last && self.changed.is_empty();
+                if has_every_change && checksum != registry.sum() {
+                    return None;
+                }
+                self.sent.after(last)
+            }
+            Known::Digest(digest) => self.after_digest(digest, registry),
+        }
     }
 
     // Requests.
 
-    /// Handles a request. `is_owner` is whether the peer's address is free or belongs to the peer.
+    /// Handles a peer's request to register or to leave, which needs a vote of the seeds, or its
+    /// poll for changed records, which is answered at once.
+    ///
+    /// `is_owner` is false if the peer's address belongs to a member with another identity.
     ///
     /// # Errors
     ///
@@ -216,6 +256,7 @@ impl PeerRequests {
             ToSeed::Links { .. } | ToSeed::DeadNode { .. } => return Ok(()),
         };
         let request = RequestId { conn, request };
+
         if !cx.electorate.is_listed() {
             deny(cx, request, "this process is no seed yet; ask another", 0);
             return Ok(());
@@ -231,10 +272,13 @@ impl PeerRequests {
             deny(cx, request, "too many requests of this connection are open", 0);
             return Ok(());
         }
+
+        // A poll is an occasion to measure a long round trip again. The peer may only have been
+        // busy when it was measured. Its death would then be found late.
         if !is_change && !cx.connections.limits.measured_allowance(&session.peer).is_zero() {
-            // The peer may only have been busy when it was measured. Its death would then be found late.
             cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
         }
+
         match message {
             // Any process may request to register, because the seeds verify its address with a
             // probe.
@@ -247,7 +291,7 @@ impl PeerRequests {
             }
             ToSeed::Since { news, sum, list, .. } => {
                 send_seed_lists(cx, conn, list);
-                self.refresh(cx, request, Known::Updates(news, sum));
+                self.refresh(cx, request, Known::Updates { last: news, checksum: sum });
             }
             ToSeed::Links { .. } | ToSeed::DeadNode { .. } => {}
         }
@@ -276,63 +320,69 @@ impl PeerRequests {
         if !cx.connections.allow_list(cx.turn.now, conn) {
             return false;
         }
+
         for (records, more) in cx.registry.list() {
             cx.turn.send(conn, ToPeer::List { request, records, more });
         }
+        // With the number of the last update, the peer can later request only newer ones.
         cx.turn.send(conn, ToPeer::Told { request, news: self.sent.last });
         true
     }
 
-    /// Sends the records that a peer lacks: missed updates if they are kept, else the member list.
+    /// Answers a peer's poll with the records that it lacks: the updates that it has missed if they
+    /// are still kept, else the whole member list. `known` describes the records that the peer has.
     fn refresh(&self, cx: &mut SeedContext<'_>, asked: RequestId, known: Known) {
         let RequestId { conn, request } = asked;
         if cx.voting.stage != BootstrapStage::Voting {
             // This registry may lack granted changes.
             return deny(cx, asked, "this seed has no registry yet; ask another", 0);
         }
-        let missed = match known {
-            Known::Updates(number, sum) => {
-                let is_wrong =
-                    number == self.sent.last && self.changed.is_empty() && sum != cx.registry.sum();
-                if is_wrong { None } else { self.sent.after(number) }
+
+        // Long answers have a rate limit, because a request costs the peer only a few bytes.
+        let too_soon = "the list was sent a moment ago";
+        let Some(missed) = self.missed_updates(known, cx.registry) else {
+            let was_sent = self.send_list(cx, asked);
+            if !was_sent {
+                deny(cx, asked, too_soon, 0);
             }
-            Known::Digest(digest) => self.after_digest(digest, cx.registry),
+            return;
         };
-        let is_long =
-            |missed: &Vec<Update>| missed.iter().map(Update::len).sum::<usize>() > FEW_RECORDS;
-        let may_send = match &missed {
-            Some(missed) => !is_long(missed) || cx.connections.allow_list(cx.turn.now, conn),
-            None => self.send_list(cx, asked),
-        };
-        if !may_send {
-            return deny(cx, asked, "the list was sent a moment ago", 0);
+        let is_long = missed.iter().map(Update::len).sum::<usize>() > FEW_RECORDS;
+        if is_long && !cx.connections.allow_list(cx.turn.now, conn) {
+            return deny(cx, asked, too_soon, 0);
         }
-        let Some(missed) = missed else { return };
-        let updates = missed.into_iter().map(ToPeer::from);
+
         match known {
-            Known::Updates(..) => {
-                updates.for_each(|update| cx.turn.send(conn, update));
+            Known::Updates { .. } => {
+                for update in missed {
+                    cx.turn.send(conn, ToPeer::from(update));
+                }
                 cx.turn.send(conn, ToPeer::Unchanged { request });
             }
             // Send `Unchanged` first. It confirms the peer's records as the base for the updates
-            // that follow.
+            // that follow. `Told` then gives the peer the number of the last update.
             Known::Digest(_) => {
                 cx.turn.send(conn, ToPeer::Unchanged { request });
-                updates.for_each(|update| cx.turn.send(conn, update));
+                for update in missed {
+                    cx.turn.send(conn, ToPeer::from(update));
+                }
                 cx.turn.send(conn, ToPeer::Told { request, news: self.sent.last });
             }
         }
     }
 }
 
+/// The batching delay for updates at a seed with this many open connections.
 fn update_pause(connections: usize) -> Duration {
     let peers = u32::try_from(connections).unwrap_or(u32::MAX);
     (UPDATE_PAUSE + UPDATE_PAUSE_A_PEER.saturating_mul(peers)).min(MAX_UPDATE_PAUSE)
 }
 
+/// Denies a request without a vote. `known` is an incarnation that the peer has to exceed in its
+/// next request, or 0.
 fn deny(cx: &mut SeedContext<'_>, denied: RequestId, reason: &str, known: Incarnation) {
-    let (RequestId { conn, request }, reason) = (denied, reason.to_owned());
-    cx.turn.send(conn, ToPeer::Denied { request, votes: 0, reason, known });
+    let RequestId { conn, request } = denied;
+    cx.turn.send(conn, ToPeer::Denied { request, votes: 0, reason: reason.to_owned(), known });
 }
 
 /// Sends a peer the seed lists after the one with this number.
@@ -343,6 +393,7 @@ fn send_seed_lists(cx: &mut SeedContext<'_>, conn: Conn, list: u64) {
     }
 }
 
+/// Has the seeds vote on a peer's own join or leave. `at` is the time for its record.
 fn propose(
     cx: &mut SeedContext<'_>,
     request: RequestId,
@@ -356,6 +407,10 @@ fn propose(
     cx.events.push(SeedEvent::Propose { change, request: Some(request) });
 }
 
+/// Handles a peer's request to become a member in this incarnation. The join is put to the vote,
+/// unless the registry has it already, or has a record that outranks it.
+///
+/// A denial names the known incarnation, so that the peer can try again with a higher one.
 fn register(
     cx: &mut SeedContext<'_>,
     request: RequestId,
@@ -363,41 +418,66 @@ fn register(
     incarnation: Incarnation,
 ) {
     let known = cx.registry.get(&peer);
-    if known.is_some_and(|known| {
+
+    // A peer registers at several seeds, so its join may be committed already.
+    let is_registered = known.is_some_and(|known| {
         known.incarnation == incarnation
             && known.status == Status::Alive
             && known.identity == identity
-            && cx.voting.stage == BootstrapStage::Voting
-    }) {
+    });
+    if is_registered && cx.voting.stage == BootstrapStage::Voting {
         cx.events.push(SeedEvent::AlreadyCommitted { request, kind: ChangeKind::Join, peer });
         return;
     }
+
+    // A later incarnation outranks the join, and so does the leave or death of this incarnation.
     if let Some(known) = known
         && (known.incarnation, known.status) > (incarnation, Status::Alive)
     {
         let known = known.incarnation;
         return deny(cx, request, &format!("known in incarnation {known}"), known);
     }
+
     // A member that moves needs a later incarnation. Otherwise the seeds could not decide which of
     // its two records is outdated.
-    let runs = identity.into_iter().flat_map(|identity| cx.registry.lives_of(identity));
-    let elsewhere = runs.filter(|(home, _)| *home != peer).map(|(_, known)| known).max();
-    if let Some(known) = elsewhere.filter(|known| *known >= incarnation) {
+    if let Some(identity) = identity
+        && let Some(known) = incarnation_elsewhere(cx.registry, identity, peer)
+        && known >= incarnation
+    {
         let reason = format!("known at another address in incarnation {known}");
         return deny(cx, request, &reason, known);
     }
+
     // If a member restarts and its death was never recorded, it keeps its time of joining. Peers
     // choose their neighbours by that time.
-    let joined = known.filter(|known| known.status == Status::Alive).map(|known| known.at);
-    let at = joined.unwrap_or(cx.turn.wall().millis());
+    let at = match known {
+        Some(known) if known.status == Status::Alive => known.at,
+        _ => cx.turn.wall().millis(),
+    };
+
+    // A peer that was a member before learns when that run may have ended, and its incarnation. By
+    // the incarnation it recognises a disk that was restored from an earlier run.
     if let Some(known) = known {
         let ended = known.ended_before(cx.turn.wall(), cx.electorate.suspect_timeout());
         cx.turn.send(request.conn, Envelope::EarlierRun { ended });
         cx.turn.send(request.conn, Envelope::EarlierIncarnation(known.incarnation));
     }
+
     propose(cx, request, ChangeKind::Join, at, peer, identity, incarnation);
 }
 
+/// The greatest incarnation of a member with this identity at another address than `peer`.
+fn incarnation_elsewhere(
+    registry: &Registry,
+    identity: Identity,
+    peer: Addr,
+) -> Option<Incarnation> {
+    let elsewhere = registry.lives_of(identity).filter(|(address, _)| *address != peer);
+    elsewhere.map(|(_, incarnation)| incarnation).max()
+}
+
+/// Handles a peer's request to leave. The leave is put to the vote, unless the registry shows that
+/// this incarnation or a later one has left or died already.
 fn leave(
     cx: &mut SeedContext<'_>,
     request: RequestId,
@@ -405,15 +485,19 @@ fn leave(
     incarnation: Incarnation,
 ) {
     let known = cx.registry.get(&peer);
-    if known
-        .is_some_and(|record| record.incarnation >= incarnation && record.status != Status::Alive)
-    {
+    let is_gone = known
+        .is_some_and(|record| record.incarnation >= incarnation && record.status != Status::Alive);
+    if is_gone {
         cx.events.push(SeedEvent::AlreadyCommitted { request, kind: ChangeKind::Leave, peer });
         return;
     }
-    // The record has no identity if the member joined over a plain link.
-    let same = known.filter(|known| known.incarnation == incarnation);
-    let identity = same.map_or(identity, |known| known.identity);
+
+    // The voters compare the identity of the change with that of the record. The record has none if
+    // the member joined over a plain link.
+    let identity = match known {
+        Some(record) if record.incarnation == incarnation => record.identity,
+        _ => identity,
+    };
     let at = cx.turn.wall().millis();
     propose(cx, request, ChangeKind::Leave, at, peer, identity, incarnation);
 }

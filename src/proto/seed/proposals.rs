@@ -63,21 +63,23 @@ impl Proposals {
         self.deadlines.next()
     }
 
-    /// Rejects a ballot whose deadline has passed. A join goes on while its peer is connected, and enough seeds that may
-    /// accept it are. After a denial the peer would ask again, and all seeds would probe again.
+    /// Handles a ballot whose deadline has passed, which normally rejects it.
+    ///
+    /// A join gets more time while its peer is connected, and a quorum of working seeds may still
+    /// accept it. After a denial the peer would request again, and all seeds would probe again.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         let Some((_, number)) = self.deadlines.due(cx.turn.now) else { return };
         let Some(ballot) = self.ballots.get(&number) else { return };
+
         let conns = ballot.requests.iter().map(|request| request.conn);
         let waiting: Vec<Conn> =
             conns.filter(|conn| cx.connections.session(*conn).is_some()).collect();
-        let may_accept = cx.connections.working().saturating_sub(ballot.rejects.len());
-        if ballot.change.kind == ChangeKind::Join
-            && !waiting.is_empty()
-            && may_accept >= cx.quorum()
-        {
+        let is_awaited_join = ballot.change.kind == ChangeKind::Join && !waiting.is_empty();
+        let possible_accepts = cx.connections.working().saturating_sub(ballot.rejects.len());
+
+        if is_awaited_join && possible_accepts >= cx.quorum() {
             self.deadlines.set(number, cx.turn.now + cx.electorate.probe_timeout());
-            // A peer waits longer for a seed from which it hears.
+            // The empty update is a sign of life, which makes the peer wait longer for this seed.
             cx.turn.send_many(waiting, ToPeer::Update([].into()));
         } else {
             cx.turn.timed_out("votes");
@@ -100,7 +102,8 @@ impl Proposals {
     }
 
     /// Returns the connections of peers that wait to be registered. These peers are not sent
-    /// registry changes. A grant brings the whole list, and after a denial the next poll brings them.
+    /// registry changes. A grant brings the whole list, and after a denial the next poll brings
+    /// them.
     pub fn waiting_to_join(&self) -> SortedSet<Conn> {
         let joins = self.ballots.values().filter(|ballot| ballot.change.kind == ChangeKind::Join);
         joins.flat_map(|ballot| &ballot.requests).map(|request| request.conn).collect()
@@ -108,9 +111,10 @@ impl Proposals {
 
     /// The messages that propose all open changes to a seed.
     pub fn messages(&self, list: u64) -> impl Iterator<Item = Council> {
-        self.ballots.iter().map(move |(ballot, of)| {
-            let change = of.change.clone();
-            Council::Propose { ballot: *ballot, change, list }
+        self.ballots.iter().map(move |(number, ballot)| Council::Propose {
+            ballot: *number,
+            change: ballot.change.clone(),
+            list,
         })
     }
 
@@ -127,6 +131,7 @@ impl Proposals {
         let Some(ballot) = ballot.and_then(|ballot| self.ballots.get_mut(ballot)) else {
             return false;
         };
+
         if let Some(request) = request
             && ballot.requests.insert(request)
         {
@@ -147,10 +152,12 @@ impl Proposals {
         self.last_ballot
     }
 
-    fn close(&mut self, ballot: u64) -> Option<Ballot> {
-        let closed = self.ballots.remove(&ballot)?;
+    /// Removes a ballot with its deadline. Its requests no longer count for their connections.
+    fn close(&mut self, number: u64) -> Option<Ballot> {
+        let closed = self.ballots.remove(&number)?;
         self.by_change.remove(&key(&closed.change));
-        self.deadlines.cancel(&ballot);
+        self.deadlines.cancel(&number);
+
         for request in &closed.requests {
             if let Some(requests) = self.requests.get_mut(&request.conn) {
                 *requests = requests.saturating_sub(1);
@@ -162,11 +169,13 @@ impl Proposals {
         Some(closed)
     }
 
+    /// The deadline of a ballot that opens now. It leaves the voters time for their probes.
     fn deadline(cx: &SeedContext<'_>, &Change { kind, peer, .. }: &Change) -> Time {
         let probe = cx.probe_time(&peer);
         let timeout = if cx.connections.reachable() < cx.quorum() {
             NO_QUORUM_TIMEOUT
         } else if kind == ChangeKind::Dead {
+            // If many members are reported dead at once, the voters probe twice.
             VOTE_MARGIN + probe * 2 + WAVE_PAUSE
         } else {
             VOTE_MARGIN + probe
@@ -184,10 +193,13 @@ impl Proposals {
         change: Change,
         request: Option<RequestId>,
     ) {
+        // A member that is back at another address has not died. Its old address gets a leave.
         let change = cx.registry.death_or_move(change);
-        if self.join(&key(&change), request) {
+        let has_ballot = self.join(&key(&change), request);
+        if has_ballot {
             return;
         }
+
         if !self.has_room(change.kind) {
             cx.turn.over_limit(Limit::Ballots, Some(change.peer));
             if let Some(RequestId { conn, request }) = request {
@@ -196,15 +208,19 @@ impl Proposals {
             }
             return;
         }
+
         log_proposal(cx, &change);
         let mut ballot = Ballot::new(change.clone());
         ballot.requests.extend(request);
-        let ballot = self.open(Self::deadline(cx, &change), ballot);
+        let number = self.open(Self::deadline(cx, &change), ballot);
+
         // All seeds get the proposal at once. One after another would take too long: a single dead
         // seed could outlast the peer's timeout.
         let list = cx.electorate.network().told_number();
-        cx.broadcast(Council::Propose { ballot, change: change.clone(), list });
-        let ballot = BallotId { proposer: cx.electorate.me(), ballot };
+        cx.broadcast(Council::Propose { ballot: number, change: change.clone(), list });
+
+        // This seed votes like any other.
+        let ballot = BallotId { proposer: cx.electorate.me(), ballot: number };
         cx.events.push(SeedEvent::Judge { change, ballot });
     }
 
@@ -215,6 +231,7 @@ impl Proposals {
             self.count(cx, ballot, proposer, vote, known);
             return;
         }
+
         let accept = vote.is_ok();
         let (reason, signature) = match vote {
             Ok(Accept { reason, signature }) => (reason, signature),
@@ -243,6 +260,11 @@ impl Proposals {
         self.count(cx, ballot, voter, vote, known);
     }
 
+    /// Counts a vote for this seed's ballot `number`, and acts if the vote decides it. `known` is
+    /// the greatest incarnation of the peer in the voter's records.
+    ///
+    /// An accepted record goes to this seed's disk first. [`Self::record_stored`] then sends it to
+    /// the other seeds.
     fn count(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -253,6 +275,7 @@ impl Proposals {
     ) {
         let quorum = cx.quorum();
         let Some(ballot) = self.ballots.get_mut(&number) else { return };
+
         match ballot.count(voter, vote, known, cx.electorate.list(), quorum) {
             VoteEffect::Undecided => {}
             VoteEffect::Rejected => self.reject(cx, number),
@@ -261,64 +284,64 @@ impl Proposals {
                     record.voters.len() >= quorum,
                     "a commit without a quorum of the seeds in force"
                 );
-                let (peer, me) = (ballot.change.peer, cx.electorate.me());
-                let decision = Some(Box::new(ballot.decision(cx.turn.wall(), me, true)));
+
+                // The ballot stays open until a quorum has the record on disk.
                 let deadline = cx.turn.now
                     + cx.electorate.probe_timeout()
                     + VOTE_MARGIN
                     + cx.seeds_allowance();
                 self.deadlines.set(number, deadline);
-                let ballot = Some(BallotId { proposer: me, ballot: number });
-                cx.persist(vec![PendingWrite::Record { peer, record, ballot, decision }]);
+
+                let me = cx.electorate.me();
+                let decision = ballot.decision(cx.turn.wall(), me, true);
+                cx.persist(vec![PendingWrite::Record {
+                    peer: ballot.change.peer,
+                    record,
+                    ballot: Some(BallotId { proposer: me, ballot: number }),
+                    decision: Some(Box::new(decision)),
+                }]);
             }
         }
     }
 
-    /// Closes a ballot without a commit, and denies the waiting requests.
-    fn reject(&mut self, cx: &mut SeedContext<'_>, ballot: u64) {
-        let Some(ballot) = self.close(ballot) else { return };
-        let (quorum, seeds) = (cx.quorum(), cx.electorate.seeds());
+    /// Closes a ballot that has failed: too few seeds have accepted the change, or have stored it
+    /// in time. Logs the reason, and denies the waiting requests with it.
+    fn reject(&mut self, cx: &mut SeedContext<'_>, number: u64) {
+        let Some(ballot) = self.close(number) else { return };
         let decision = ballot.decision(cx.turn.wall(), cx.electorate.me(), false);
-        let (peer, votes, of) = (ballot.change.peer, ballot.accepts.len(), seeds.len());
+
+        let seeds = cx.electorate.seeds();
         let reason = match &ballot.stage {
-            Stage::Voting => ballot.reason(seeds, quorum),
+            Stage::Voting => ballot.reason(seeds, cx.quorum()),
             Stage::Committing { durable, .. } => {
                 let slow = seeds.iter().filter(|seed| !durable.contains(seed)).copied();
                 format!(
-                    "accepted, but only {} of {of} seeds have it on disk; look at the disk of {}",
+                    "accepted, but only {} of {} seeds have it on disk; look at the disk of {}",
                     durable.len(),
+                    seeds.len(),
                     Addr::join(&slow.collect::<Vec<_>>())
                 )
             }
         };
-        let logged = reason.clone();
-        let (kind, event) = match ballot.change.kind {
-            ChangeKind::Join => (
-                "registration rejected",
-                Event::RegistrationRejected { peer, votes, of, reason: logged },
-            ),
-            ChangeKind::Leave => {
-                ("leave rejected", Event::LeaveRejected { peer, votes, of, reason: logged })
-            }
-            ChangeKind::Dead => {
-                ("dead-node rejected", Event::DeadNodeRejected { peer, votes, of, reason: logged })
-            }
-        };
-        cx.log_step(event, kind, peer, &reason);
-        for RequestId { conn, request } in &ballot.requests {
-            let (conn, request, known) = (*conn, *request, ballot.known);
-            let votes = u32::try_from(votes).unwrap_or(u32::MAX);
-            // The peer may be too far away for the probe. The answer gives the next one more time.
+        log_rejection(cx, &ballot, &reason);
+
+        let votes = u32::try_from(ballot.accepts.len()).unwrap_or(u32::MAX);
+        let known = ballot.known;
+        for &RequestId { conn, request } in &ballot.requests {
+            // The peer may be too far away for the probe. Its answer to this ping measures the
+            // round trip, which gives the next probe more time.
             cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
             cx.turn.send(conn, ToPeer::Denied { request, votes, reason: reason.clone(), known });
         }
+
         cx.events.push(SeedEvent::Rejected(Box::new(decision)));
     }
 
     // From the commit to the answer.
 
-    /// Acknowledges a record that has become durable at this seed. If this seed has proposed it,
-    /// sends the commit to the others.
+    /// Continues a commit once its record is on this seed's disk. The proposer sends the commit to
+    /// the other seeds, and counts its own disk. Any other seed acknowledges the commit to the
+    /// proposer.
     pub fn record_stored(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -345,18 +368,24 @@ impl Proposals {
         let Some(open) = self.ballots.get_mut(&ballot) else { return };
         let Stage::Committing { durable, .. } = &mut open.stage else { return };
         durable.insert(seed);
-        if durable.iter().filter(|seed| cx.electorate.is_seed(seed)).count() < cx.quorum() {
+        let disks = durable.iter().filter(|seed| cx.electorate.is_seed(seed)).count();
+        if disks < cx.quorum() {
             return;
         }
+
         let Some(ballot) = self.close(ballot) else { return };
-        let (kind, peer, votes) = (ballot.change.kind, ballot.change.peer, ballot.accepts.len());
+        let Change { kind, peer, .. } = ballot.change;
+        let votes = ballot.accepts.len();
         cx.writes.settled(&peer);
-        let granted = |request| SeedEvent::Granted { request, kind, votes };
-        cx.events.extend(ballot.requests.into_iter().map(granted));
+        for request in ballot.requests {
+            cx.events.push(SeedEvent::Granted { request, kind, votes });
+        }
+
+        // A member that has moved is still listed at its former addresses.
         if kind == ChangeKind::Join {
-            let leaves = cx.registry.leaves_of_former_addresses(cx.turn.wall(), &peer);
-            let propose = |change| SeedEvent::Propose { change, request: None };
-            cx.events.extend(leaves.into_iter().map(propose));
+            for change in cx.registry.leaves_of_former_addresses(cx.turn.wall(), &peer) {
+                cx.events.push(SeedEvent::Propose { change, request: None });
+            }
         }
     }
 
@@ -367,14 +396,17 @@ impl Proposals {
         if self.ballots.get(&ballot).is_none_or(|ballot| ballot.stage != Stage::Voting) {
             return;
         }
+
         let Some(ballot) = self.close(ballot) else { return };
         for request in ballot.requests {
             self.answer_committed(cx, request, key.0, &key.1);
         }
     }
 
-    /// Grants a request for a change that is committed already: at once if a quorum has the record
-    /// on disk, else after another commit.
+    /// Grants a request for a change that this seed's registry has already.
+    ///
+    /// A grant promises that a quorum has the record on disk. If that is not known, this seed
+    /// repeats the commit, and the request waits for the acknowledgements.
     pub fn answer_committed(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -388,6 +420,7 @@ impl Proposals {
             cx.events.push(SeedEvent::Granted { request, kind, votes });
             return;
         }
+
         let change = Change {
             kind: ChangeKind::to(record.status),
             peer: *peer,
@@ -396,19 +429,23 @@ impl Proposals {
             reporters: Vec::new(),
             identity: record.identity,
         };
-        if self.join(&key(&change), Some(request)) {
+        let has_ballot = self.join(&key(&change), Some(request));
+        if has_ballot {
             return;
         }
-        let (record, me) = (record.clone(), cx.electorate.me());
+
+        // The new ballot needs no votes. It takes them from the record, which is on this disk.
+        let record = record.clone();
+        let me = cx.electorate.me();
         let mut ballot = Ballot::new(change);
         ballot.requests.insert(request);
         let voted = |voter| (voter, Accept { reason: "voted before".into(), signature: None });
         ballot.accepts = cx.electorate.voters(&record).map(voted).collect();
+        ballot.stage = Stage::Committing { record: record.clone(), durable: SortedSet::from([me]) };
+
         let decision = Box::new(ballot.decision(cx.turn.wall(), me, true));
-        let durable = SortedSet::from([me]);
-        ballot.stage = Stage::Committing { record: record.clone(), durable };
-        let ballot = self.open(Self::deadline(cx, &ballot.change), ballot);
-        cx.broadcast(Council::Commit { ballot, peer: *peer, record, decision });
+        let number = self.open(Self::deadline(cx, &ballot.change), ballot);
+        cx.broadcast(Council::Commit { ballot: number, peer: *peer, record, decision });
     }
 
     // Seed list changes.
@@ -416,25 +453,26 @@ impl Proposals {
     /// Restarts every ballot that is still collecting votes. Votes under the former seed list do
     /// not count any more.
     pub fn reopen(&mut self, cx: &mut SeedContext<'_>) {
-        let is_voting =
-            |(number, ballot): (&u64, &Ballot)| (ballot.stage == Stage::Voting).then_some(*number);
-        let voting: Vec<u64> = self.ballots.iter().filter_map(is_voting).collect();
-        let closed: Vec<Ballot> =
-            voting.into_iter().filter_map(|number| self.close(number)).collect();
-        for Ballot { change, requests, .. } in closed {
+        let voting = self.ballots.iter().filter(|(_, ballot)| ballot.stage == Stage::Voting);
+        let numbers: Vec<u64> = voting.map(|(number, _)| *number).collect();
+
+        for number in numbers {
+            let Some(Ballot { change, requests, .. }) = self.close(number) else { continue };
             if requests.is_empty() {
                 cx.events.push(SeedEvent::Propose { change: change.clone(), request: None });
             }
+            // The first of these opens the new ballot, and the other requests share it.
             for request in requests {
-                let (change, request) = (change.clone(), Some(request));
-                cx.events.push(SeedEvent::Propose { change, request });
+                cx.events
+                    .push(SeedEvent::Propose { change: change.clone(), request: Some(request) });
             }
         }
     }
 
     /// Sends all open commits again, because a new seed may have missed them.
     pub fn repeat_commits(&self, cx: &mut SeedContext<'_>) {
-        let (wall, me) = (cx.turn.wall(), cx.electorate.me());
+        let wall = cx.turn.wall();
+        let me = cx.electorate.me();
         for (number, ballot) in &self.ballots {
             if let Some(commit) = ballot.commit(*number, wall, me) {
                 cx.broadcast(commit);
@@ -450,7 +488,7 @@ impl Proposals {
 }
 
 fn log_proposal(cx: &mut SeedContext<'_>, change: &Change) {
-    let (peer, incarnation) = (change.peer, change.incarnation);
+    let Change { peer, incarnation, .. } = *change;
     let (kind, event) = match change.kind {
         ChangeKind::Join => {
             ("registration proposed", Event::RegistrationProposed { peer, incarnation })
@@ -462,6 +500,25 @@ fn log_proposal(cx: &mut SeedContext<'_>, change: &Change) {
         ChangeKind::Leave => return,
     };
     cx.log_step(event, kind, peer, &incarnation.to_string());
+}
+
+/// Logs that a ballot has failed, with the number of its accepts and the reason.
+fn log_rejection(cx: &mut SeedContext<'_>, ballot: &Ballot, outcome: &str) {
+    let peer = ballot.change.peer;
+    let votes = ballot.accepts.len();
+    let of = cx.electorate.count();
+    let reason = outcome.to_owned();
+
+    let (kind, event) = match ballot.change.kind {
+        ChangeKind::Join => {
+            ("registration rejected", Event::RegistrationRejected { peer, votes, of, reason })
+        }
+        ChangeKind::Leave => ("leave rejected", Event::LeaveRejected { peer, votes, of, reason }),
+        ChangeKind::Dead => {
+            ("dead-node rejected", Event::DeadNodeRejected { peer, votes, of, reason })
+        }
+    };
+    cx.log_step(event, kind, peer, outcome);
 }
 
 /// The phase of a ballot.
@@ -509,7 +566,8 @@ impl Ballot {
         }
     }
 
-    /// Counts a vote. Only the first vote of each seed in `list` counts.
+    /// Counts a vote, and returns whether it decides the ballot. Only the first vote of each seed
+    /// in `list` counts. `known` is the greatest incarnation of the peer in the voter's records.
     pub fn count(
         &mut self,
         voter: Addr,
@@ -518,13 +576,15 @@ impl Ballot {
         list: &SeedList,
         quorum: usize,
     ) -> VoteEffect {
-        let voted = self.accepts.contains_key(&voter) || self.rejects.contains_key(&voter);
-        if self.stage != Stage::Voting || voted || !list.contains(&voter) {
+        if self.stage != Stage::Voting || self.has_voted(&voter) || !list.contains(&voter) {
             return VoteEffect::Undecided;
         }
-        // A seed without a list in force goes by its CONFIG, which may have changed since the earlier votes.
+
+        // A seed without a list in force goes by its CONFIG, which may have changed since the
+        // earlier votes.
         self.accepts.retain(|voter, _| list.contains(voter));
         self.rejects.retain(|voter, _| list.contains(voter));
+
         self.known = self.known.max(known);
         match vote {
             Ok(accept) => {
@@ -534,17 +594,24 @@ impl Ballot {
                 self.rejects.insert(voter, reason);
             }
         }
+
         if self.accepts.len() >= quorum {
             let record = self.record(list);
             self.stage = Stage::Committing { record: record.clone(), durable: SortedSet::new() };
             return VoteEffect::Accepted(record);
         }
-        if list.seeds.len() - self.rejects.len() < quorum {
+        let possible_accepts = list.seeds.len() - self.rejects.len();
+        if possible_accepts < quorum {
             return VoteEffect::Rejected;
         }
         VoteEffect::Undecided
     }
 
+    fn has_voted(&self, seed: &Addr) -> bool {
+        self.accepts.contains_key(seed) || self.rejects.contains_key(seed)
+    }
+
+    /// The record of the accepted change. It names the voters by their indexes in `list`.
     fn record(&self, list: &SeedList) -> Record {
         let facts = Facts {
             list: list.number,
@@ -560,18 +627,19 @@ impl Ballot {
 
     /// Returns the ballot's state as a `Decision`, for the history and for other seeds.
     pub fn decision(&self, now: Time, proposer: Addr, committed: bool) -> Decision {
-        let accepts = self.accepts.iter().map(|(seed, accept)| (seed, true, &accept.reason));
-        let rejects = self.rejects.iter().map(|(seed, reason)| (seed, false, reason));
-        let vote = |(seed, accept, reason): (&Addr, bool, &String)| CastVote {
+        let vote = |seed: &Addr, accept, reason: &String| CastVote {
             seed: *seed,
             accept,
             reason: reason.clone(),
         };
+        let accepts = self.accepts.iter().map(|(seed, accept)| vote(seed, true, &accept.reason));
+        let rejects = self.rejects.iter().map(|(seed, reason)| vote(seed, false, reason));
+
         Decision {
             change: self.change.clone(),
             proposer,
             decided: now.millis(),
-            votes: accepts.chain(rejects).map(vote).collect(),
+            votes: accepts.chain(rejects).collect(),
             committed,
         }
     }
@@ -590,17 +658,19 @@ impl Ballot {
         for (seed, reason) in &self.rejects {
             words.push(format!("{seed}: {reason}"));
         }
+
         let answered = self.accepts.len() + self.rejects.len();
-        let is_silent =
-            |seed: &&Addr| !self.accepts.contains_key(seed) && !self.rejects.contains_key(seed);
-        let silent: Vec<String> = seeds.iter().filter(is_silent).map(Addr::to_string).collect();
-        if seeds.len() - self.rejects.len() >= quorum && !silent.is_empty() {
+        let silent: Vec<String> =
+            seeds.iter().filter(|seed| !self.has_voted(seed)).map(Addr::to_string).collect();
+        let was_quorum_possible = seeds.len() - self.rejects.len() >= quorum;
+        if was_quorum_possible && !silent.is_empty() {
             words.push(format!(
                 "no quorum: {answered} of {} seeds answered, {quorum} accepts needed, no answer from {}",
                 seeds.len(),
                 silent.join(",")
             ));
         }
+
         words.join("; ")
     }
 }
