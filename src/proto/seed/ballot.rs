@@ -7,11 +7,18 @@ use crate::proto::machine::Conn;
 use crate::proto::membership::change::{Change, ChangeKind};
 
 /// Identifies a change: proposals with equal keys propose the same change.
-pub(super) type ChangeKey = (ChangeKind, Addr, Incarnation, Option<Identity>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct ChangeKey {
+    pub kind: ChangeKind,
+    pub peer: Addr,
+    pub incarnation: Incarnation,
+    pub identity: Option<Identity>,
+}
 
 /// Returns the key of a change.
 pub(super) fn key(change: &Change) -> ChangeKey {
-    (change.kind, change.peer, change.incarnation, change.identity)
+    let Change { kind, peer, incarnation, identity, .. } = *change;
+    ChangeKey { kind, peer, incarnation, identity }
 }
 
 /// Identifies a peer's request that waits for a ballot, by connection and the peer's request

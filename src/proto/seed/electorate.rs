@@ -98,9 +98,13 @@ impl Electorate {
         self.config.suspect_timeout
     }
 
-    /// Maximum number of members, in total and per source IP.
-    pub fn max_members(&self) -> (usize, usize) {
-        (self.config.max_members, self.config.max_members_per_source)
+    pub fn max_members(&self) -> usize {
+        self.config.max_members
+    }
+
+    /// Maximum number of members per source IP.
+    pub fn max_members_per_source(&self) -> usize {
+        self.config.max_members_per_source
     }
 
     /// When the CONFIG of the start was written.
@@ -339,7 +343,8 @@ impl Electorate {
                 if names_a_quorum(record, list, quorum) {
                     (Some(list), enough.min(list.quorum()))
                 } else if list.number == 1 && !is_in_force {
-                    // Wiped seeds may have begun with another first list, which this seed has never seen.
+                    // Wiped seeds may have begun with another first list, which this seed has never
+                    // seen.
                     (None, enough)
                 } else {
                     return Proof::Invalid;

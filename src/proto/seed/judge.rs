@@ -3,8 +3,8 @@
 //!
 //! An accept always rests on a probe that this seed has made itself:
 //! - A peer that joins has to answer at its address, in the incarnation that it claims.
-//! - A dead member must not answer, nor over an open connection. In addition members or a seed have to
-//!   report it. So forged reports, however many, remove no member that answers.
+//! - A dead member must not answer, nor over an open connection. In addition members or a seed have
+//!   to report it. So forged reports, however many, remove no member that answers.
 //! - A peer that leaves has to answer that it is leaving. A member that has moved to another
 //!   address must no longer answer at the old one.
 
@@ -74,6 +74,22 @@ struct RecentAccept {
     known: Incarnation,
 }
 
+/// The failed probe of a member that is reported dead, and has yet to answer a ping.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct FailedProbe {
+    key: ChangeKey,
+    error: OpenError,
+}
+
+/// The result of the pings to a member that is reported dead.
+enum PingResult {
+    /// The member has sent a message since the pings.
+    Answered,
+    /// The member may still answer until this time.
+    AwaitedUntil(Time),
+    Unanswered,
+}
+
 /// A proposal that waits until this seed may vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct HeldProposal {
@@ -87,20 +103,25 @@ struct HeldProposal {
 pub(super) struct Judge {
     /// Proposals that wait until this seed may vote, oldest first.
     held: VecDeque<HeldProposal>,
+    /// The votes that wait for a probe or a ping.
     open: SortedMap<ChangeKey, OpenVote>,
     /// Number of deaths in `open`.
     open_deaths: usize,
+    /// The probes that are under way, by their connections.
     probes: SortedMap<Conn, ChangeKey>,
     queue: ProbeQueue,
     accepts: SortedMap<ChangeKey, RecentAccept>,
+    /// The keys of `accepts` with their times, oldest first.
     accepts_by_age: VecDeque<(Time, ChangeKey)>,
     /// Members that were recently reported dead, with the time of the latest report.
     accused: SortedMap<Addr, Time>,
+    /// Time at which old reports were last dropped from `accused`.
     accused_swept: Time,
     /// Timers for the second probes that are needed when many members are reported dead at once.
     second_probes: Timers<ChangeKey>,
-    /// Deaths whose probe has failed and whose ping is still open, with the error and the deadline.
-    failed_probes: SortedMap<Addr, (ChangeKey, OpenError)>,
+    /// The members whose probe has failed and whose ping is still open.
+    failed_probes: SortedMap<Addr, FailedProbe>,
+    /// For each of these members, the end of the wait for its answer.
     ping_deadlines: Timers<Addr>,
 }
 
@@ -117,16 +138,20 @@ impl Judge {
         while let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
             self.connection_changed(cx, deaths, peer);
         }
+
+        // These proposals have waited in vain for this seed to begin voting.
         while self.held.front().is_some_and(|held| held.until <= cx.turn.now)
             && let Some(held) = self.held.pop_front()
         {
             Self::reject_unready(cx, held.ballot);
         }
+
         if let Some((_, key)) = self.second_probes.due(cx.turn.now)
             && self.open.contains_key(&key)
         {
             self.probe(cx, key);
         }
+
         self.probe_next(cx);
     }
 
@@ -141,8 +166,11 @@ impl Judge {
         self.open_deaths < MAX_DEATHS / 2
     }
 
-    /// Votes on a change for a ballot: at once if no probe is needed, else after the probe. Ballots
-    /// on the same change share one probe.
+    /// Gives this seed's vote on a proposed change, or begins the probe of the peer that the vote
+    /// needs. The vote is reported as [`SeedEvent::Voted`] for `ballot`.
+    ///
+    /// A rejection may follow from the registry alone. An accept always rests on a probe, and
+    /// ballots on the same change share one.
     pub fn judge(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -150,9 +178,14 @@ impl Judge {
         change: Change,
         ballot: BallotId,
     ) {
-        if !cx.electorate.is_listed() || self.join(&change, ballot) {
+        if !cx.electorate.is_listed() {
             return;
         }
+        let shares_probe = self.join(&change, ballot);
+        if shares_probe {
+            return;
+        }
+
         // A committed change gets no votes. Its proposer only needs the record.
         if let Some(record) = cx.registry.committed(&change).cloned() {
             if ballot.proposer != cx.electorate.me() {
@@ -162,47 +195,66 @@ impl Judge {
                 return cx.events.push(SeedEvent::NeedsNoVote(key(&change)));
             }
         }
+
+        // A seed that has just started may lack records, so the proposal waits for a moment.
         if !cx.voting.may_vote {
-            if self.held.len() < MAX_HELD {
-                self.held.push_back(HeldProposal { until: cx.turn.now + HOLD, change, ballot });
-            } else {
-                Self::reject_unready(cx, ballot);
-            }
-            return;
+            return self.hold(cx, change, ballot);
         }
+
         let no_room = Objection::for_want_of_room(cx.electorate, cx.registry, &change);
         if let Some(limit) = no_room.as_ref().and_then(Objection::limit) {
             cx.turn.over_limit(limit, Some(change.peer));
         }
         let objection = Self::objection(cx, deaths, &change).or(no_room);
+
+        // Several seeds may propose the same change at the same time. One probe serves them all.
         if objection.is_none()
             && let Some(accept) = self.accepts.get(&key(&change))
             && cx.turn.now.since(accept.at) < ACCEPT_LASTS
         {
-            let (reason, known) = (accept.reason.clone(), accept.known);
             let signature = cx.electorate.sign_accept(&change);
-            let vote = Ok(Accept { reason, signature });
-            cx.events.push(SeedEvent::Voted { ballot, vote, known });
+            let vote = Ok(Accept { reason: accept.reason.clone(), signature });
+            cx.events.push(SeedEvent::Voted { ballot, vote, known: accept.known });
             return;
         }
-        let decided = if cx.electorate.flaw() == Flaw::AlwaysYes {
-            Some(Ok("planted flaw".to_owned()))
+
+        let outcome = if cx.electorate.flaw() == Flaw::AlwaysYes {
+            // A defect that only tests plant.
+            Ok("planted flaw".to_owned())
         } else if !self.has_room(change.kind) {
             cx.turn.over_limit(Limit::Judgements, Some(change.peer));
-            Some(Err(Objection::TooManyProposals))
+            Err(Objection::TooManyProposals)
+        } else if let Some(objection) = objection {
+            Err(objection)
         } else {
-            objection.map(Err)
+            return self.open_vote(cx, change, ballot);
         };
-        if let Some(decided) = decided {
-            self.vote(cx, &change, SortedSet::from([ballot]), decided);
-            return;
+        self.vote(cx, &change, SortedSet::from([ballot]), outcome);
+    }
+
+    /// Keeps a proposal until this seed may vote, for at most [`HOLD`]. Rejects it if too many
+    /// wait.
+    fn hold(&mut self, cx: &mut SeedContext<'_>, change: Change, ballot: BallotId) {
+        if self.held.len() < MAX_HELD {
+            self.held.push_back(HeldProposal { until: cx.turn.now + HOLD, change, ballot });
+        } else {
+            Self::reject_unready(cx, ballot);
         }
-        if change.kind == ChangeKind::Dead {
+    }
+
+    /// Opens a vote that needs a probe, and begins or queues that probe.
+    fn open_vote(&mut self, cx: &mut SeedContext<'_>, change: Change, ballot: BallotId) {
+        let key = key(&change);
+        let is_death = key.kind == ChangeKind::Dead;
+        if is_death {
             self.accused.insert(change.peer, cx.turn.now);
         }
-        let (key, ballots) = (key(&change), SortedSet::from([ballot]));
+
+        let ballots = SortedSet::from([ballot]);
         self.insert(key, OpenVote { change, ballots, is_second_probe: false, pinged: None });
-        if key.0 == ChangeKind::Dead || self.queue.is_free() {
+
+        // Deaths bypass the queue, which strangers can fill with requests to join.
+        if is_death || self.queue.is_free() {
             self.probe(cx, key);
         } else {
             self.queue.wait(cx.turn.now, key);
@@ -211,10 +263,9 @@ impl Judge {
 
     /// Judges the proposals that waited until this seed may vote.
     pub fn release_held(&mut self, cx: &mut SeedContext<'_>) {
-        let held = std::mem::take(&mut self.held).into_iter();
-        cx.events.extend(
-            held.map(|HeldProposal { change, ballot, .. }| SeedEvent::Judge { change, ballot }),
-        );
+        for HeldProposal { change, ballot, .. } in std::mem::take(&mut self.held) {
+            cx.events.push(SeedEvent::Judge { change, ballot });
+        }
     }
 
     /// Votes against a change because this seed has no reliable registry.
@@ -238,6 +289,8 @@ impl Judge {
         true
     }
 
+    /// Returns an objection to a change that needs no probe: from the registry, or for too few
+    /// reports of a death.
     fn objection(
         cx: &SeedContext<'_>,
         deaths: &DeathDetector,
@@ -247,8 +300,15 @@ impl Judge {
         let is_own = change.reporters.iter().any(|reporter| cx.electorate.is_seed(reporter));
         let needs_reports = change.kind == ChangeKind::Dead && !is_own;
         let evidence = needs_reports.then(|| deaths.evidence(cx.registry, change));
-        let times = (cx.turn.now, cx.turn.wall());
-        Objection::before_probe((cx.electorate, cx.registry), times, change, evidence)
+
+        Objection::before_probe(
+            cx.electorate,
+            cx.registry,
+            cx.turn.now,
+            cx.turn.wall(),
+            change,
+            evidence,
+        )
     }
 
     fn has_room(&self, kind: ChangeKind) -> bool {
@@ -260,12 +320,16 @@ impl Judge {
 
     fn insert(&mut self, key: ChangeKey, vote: OpenVote) {
         let is_new = self.open.insert(key, vote).is_none();
-        self.open_deaths += usize::from(is_new && key.0 == ChangeKind::Dead);
+        if is_new && key.kind == ChangeKind::Dead {
+            self.open_deaths += 1;
+        }
     }
 
     fn remove(&mut self, key: &ChangeKey) -> Option<OpenVote> {
         let vote = self.open.remove(key)?;
-        self.open_deaths -= usize::from(key.0 == ChangeKind::Dead);
+        if key.kind == ChangeKind::Dead {
+            self.open_deaths -= 1;
+        }
         Some(vote)
     }
 
@@ -274,63 +338,77 @@ impl Judge {
         self.probes.contains_key(&conn)
     }
 
+    /// Begins the probe for the open vote on a change. A member that is reported dead is also
+    /// pinged over its open connections.
     fn probe(&mut self, cx: &mut SeedContext<'_>, key: ChangeKey) {
-        let conn =
-            if key.0 == ChangeKind::Join { cx.probe_patiently(key.1) } else { cx.probe(key.1) };
+        // A peer that joins may only be busy, because a whole fleet starts.
+        let conn = if key.kind == ChangeKind::Join {
+            cx.probe_patiently(key.peer)
+        } else {
+            cx.probe(key.peer)
+        };
         self.probes.insert(conn, key);
-        if key.0 != ChangeKind::Dead {
+
+        if key.kind != ChangeKind::Dead {
             self.queue.begin(cx.turn.now, conn);
         } else if let Some(vote) = self.open.get_mut(&key) {
             // A member may accept no new connections, and work all the same.
-            let conns = cx.connections.of_member(cx.registry, key.1);
+            let conns = cx.connections.of_member(cx.registry, key.peer);
             vote.pinged = (!conns.is_empty()).then_some(cx.turn.now);
             let ping = Message::Ping(cx.turn.wall().micros());
             cx.turn.send_many(conns.into_iter().map(|(conn, _)| conn).collect(), ping);
         }
     }
 
-    /// Continues a vote that waits for a ping, because the member has answered or closed a connection.
+    /// Continues the vote on a member's death, if its probe has failed and it only waits for a
+    /// ping. Called when the member has answered a ping or closed a connection, and when the wait
+    /// is over.
     pub fn connection_changed(
         &mut self,
         cx: &mut SeedContext<'_>,
         deaths: &DeathDetector,
         peer: Addr,
     ) {
-        if let Some((key, error)) = self.failed_probes.remove(&peer) {
-            self.ping_deadlines.cancel(&peer);
-            let pinged = self.open.get(&key).and_then(|vote| vote.pinged);
-            if pinged.is_some_and(|at| cx.turn.now.since(at) > 2 * cx.probe_time(&peer)) {
-                // This seed has paused, and its probe says nothing about the present.
-                return self.probe(cx, key);
-            }
-            self.conclude(cx, deaths, key, &Err(error));
-            cx.events.push(SeedEvent::VoteProbeEnded);
+        let Some(FailedProbe { key, error }) = self.failed_probes.remove(&peer) else { return };
+        self.ping_deadlines.cancel(&peer);
+
+        // If the ping is this old, this seed has paused, and its probe proves nothing about the
+        // present.
+        let pinged = self.open.get(&key).and_then(|vote| vote.pinged);
+        if pinged.is_some_and(|at| cx.turn.now.since(at) > 2 * cx.probe_time(&peer)) {
+            return self.probe(cx, key);
         }
+
+        self.conclude(cx, deaths, key, &Err(error));
+        cx.events.push(SeedEvent::VoteProbeEnded);
     }
 
-    /// Begins the waiting probes for which there is room. Stops at the first change that has waited
-    /// too long.
+    /// Begins the queued probes of joins and leaves for which there is room.
+    ///
+    /// A change is rejected if it has waited too long, or if its probe has to make room for
+    /// another. This function then returns, and [`SeedEvent::VoteProbeEnded`] has it called again.
     pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(next) = self.queue.next(cx.turn.now) {
-            let (key, objection, conn) = match next {
+            let (key, objection) = match next {
                 NextProbe::Begin(key) => {
                     self.probe(cx, key);
                     continue;
                 }
-                NextProbe::TooLate(key) => (Some(key), Objection::TooManyProposals, None),
+                NextProbe::TooLate(key) => (key, Objection::TooManyProposals),
                 NextProbe::End(conn) => {
-                    (self.probes.remove(&conn), Objection::SlowAnswer, Some(conn))
+                    let Some(key) = self.probes.remove(&conn) else { continue };
+                    (key, Objection::SlowAnswer)
                 }
             };
-            if let Some(OpenVote { change, ballots, .. }) = key.and_then(|key| self.remove(&key)) {
-                cx.turn.over_limit(Limit::Judgements, Some(change.peer));
-                if let Some(conn) = conn {
-                    cx.turn.close(conn);
-                }
-                self.vote(cx, &change, ballots, Err(objection));
-                cx.events.push(SeedEvent::VoteProbeEnded);
-                return;
+            let Some(OpenVote { change, ballots, .. }) = self.remove(&key) else { continue };
+
+            cx.turn.over_limit(Limit::Judgements, Some(change.peer));
+            if let NextProbe::End(conn) = next {
+                cx.turn.close(conn);
             }
+            self.vote(cx, &change, ballots, Err(objection));
+            cx.events.push(SeedEvent::VoteProbeEnded);
+            return;
         }
     }
 
@@ -344,13 +422,19 @@ impl Judge {
     ) {
         let took = self.queue.end(conn).map(|began| cx.turn.now.since(began)).unwrap_or_default();
         let Some(key) = self.probes.remove(&conn) else { return };
+
         if result.is_ok() && took > cx.electorate.probe_timeout() {
             // The peer may be far away. A later probe has no patience, and needs an allowance.
-            cx.connections.limits.add_handshake(cx.turn.now, key.1, took);
+            cx.connections.limits.add_handshake(cx.turn.now, key.peer, took);
         }
+
         self.conclude(cx, deaths, key, result);
     }
 
+    /// Votes on the change `key` according to the `result` of the probe of its peer.
+    ///
+    /// The accept of a death may need more evidence. The vote then stays open for the answer to a
+    /// ping or for a second probe, and this function is called again.
     fn conclude(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -360,6 +444,7 @@ impl Judge {
     ) {
         let Some(vote) = self.remove(&key) else { return };
         let change = &vote.change;
+
         if let Some(record) = cx.registry.committed(change).cloned() {
             // The commit of another proposer arrived during the probe, so no vote is needed.
             for BallotId { proposer, .. } in vote.ballots {
@@ -367,35 +452,49 @@ impl Judge {
             }
             return;
         }
+
         if let Ok(welcome) = result {
             cx.log.clocks.observe(&mut cx.turn, change.peer, welcome.clock);
         }
+
         // The registry may have changed during the probe.
         let objection = Self::objection(cx, deaths, change)
             .or_else(|| Objection::for_want_of_room(cx.electorate, cx.registry, change));
-        let mut outcome = objection.map_or_else(|| judge_answer(cx.registry, change, result), Err);
-        if let (Ok(_), Some(pinged), Err(error)) = (&outcome, vote.pinged, result) {
-            let conns = cx.connections.of_member(cx.registry, key.1);
-            let deadline = pinged + cx.probe_time(&key.1);
-            if conns.iter().any(|(_, last_message)| pinged < *last_message) {
-                outcome = Err(Objection::AnswersPings);
-            } else if !conns.is_empty()
-                && cx.turn.now < deadline
-                && !self.failed_probes.contains_key(&key.1)
-            {
-                self.failed_probes.insert(key.1, (key, error.clone()));
-                self.ping_deadlines.set(key.1, deadline);
-                return self.insert(key, vote);
+        let mut outcome = match objection {
+            Some(objection) => Err(objection),
+            None => judge_answer(cx.registry, change, result),
+        };
+
+        // A member that fails the probe is still alive if it answers over an open connection.
+        if outcome.is_ok()
+            && let Some(pinged) = vote.pinged
+            && let Err(error) = result
+        {
+            match ping_result(cx, key.peer, pinged) {
+                PingResult::Answered => outcome = Err(Objection::AnswersPings),
+                PingResult::AwaitedUntil(deadline)
+                    if !self.failed_probes.contains_key(&key.peer) =>
+                {
+                    self.failed_probes.insert(key.peer, FailedProbe { key, error: error.clone() });
+                    self.ping_deadlines.set(key.peer, deadline);
+                    return self.insert(key, vote);
+                }
+                PingResult::AwaitedUntil(_) | PingResult::Unanswered => {}
             }
         }
-        if key.0 != ChangeKind::Dead
-            || outcome.is_err()
-            || vote.is_second_probe
-            || !self.count_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry)
-        {
-            self.vote(cx, &vote.change, vote.ballots, outcome);
-            return;
+
+        // If many members are reported dead at once, this seed's own network may be at fault. Then
+        // a death needs a second failed probe.
+        let accepts_death = key.kind == ChangeKind::Dead && outcome.is_ok();
+        let needs_second_probe = accepts_death
+            && !vote.is_second_probe
+            && self.count_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry);
+        if !needs_second_probe {
+            return self.vote(cx, &vote.change, vote.ballots, outcome);
         }
+
+        // A refused connection shows that the network works. Otherwise a short fault gets time to
+        // pass.
         self.insert(key, OpenVote { is_second_probe: true, ..vote });
         if *result == Err(OpenError::Unreachable) {
             self.probe(cx, key);
@@ -404,8 +503,9 @@ impl Judge {
         }
     }
 
-    /// Drops old reports. Returns whether many members were reported dead within one suspect timeout.
-    /// Then this seed's own network may be at fault, and one failed probe is not enough.
+    /// Drops old reports. Returns whether there is a wave: at least [`WAVE`] members, and more than
+    /// a third of all, were reported dead within `window`. Then this seed's own network may be at
+    /// fault, and one failed probe is not enough.
     fn count_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
         // Expire old reports only at intervals. With thousands of deaths, a scan per death would
         // take most of the seed's time.
@@ -413,17 +513,24 @@ impl Judge {
             self.accused_swept = now;
             self.accused.retain(|_, at| now.since(*at) < window);
         }
-        let (accused, members) = (self.accused.len(), registry.size());
+
+        let accused = self.accused.len();
+        let members = registry.size();
         if accused < WAVE || accused * 3 <= members {
             return false;
         }
+
         // The one-third threshold includes members that the wave already removed. Counting them is
         // slow, so it is done only if they could change the result.
-        let gone = || self.accused.keys().filter(|peer| registry.alive(peer).is_none()).count();
-        accused * 2 > members || accused * 3 > members + gone()
+        if accused * 2 > members {
+            return true;
+        }
+        let removed = self.accused.keys().filter(|peer| registry.alive(peer).is_none()).count();
+        accused * 3 > members + removed
     }
 
-    /// Logs a vote, and sends it to all ballots that wait for it.
+    /// Logs this seed's vote on a change, and reports it for all ballots that wait for it.
+    /// `outcome` is the reason to accept the change, or the objection.
     fn vote(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -434,21 +541,30 @@ impl Judge {
         let known = cx.registry.last_incarnation(cx.turn.now, &change.peer);
         let accept = outcome.is_ok();
         let reason = outcome.unwrap_or_else(|objection| objection.to_string());
-        let (on, peer, incarnation) = (change.kind, change.peer, change.incarnation);
-        let outcome = format!("{incarnation} {accept} {reason}");
-        let event = Event::Vote { on, peer, accept, reason: reason.clone(), incarnation };
         self.drop_old_accepts(cx.turn.now);
+
+        // The log treats votes with the same summary as repetitions.
+        let Change { kind, peer, incarnation, .. } = *change;
+        let summary = format!("{incarnation} {accept} {reason}");
+        let event = Event::Vote { on: kind, peer, accept, reason: reason.clone(), incarnation };
+
         let vote: Vote = if accept {
-            cx.log_accept(event, on.words(), peer, &outcome);
+            cx.log_accept(event, kind.words(), peer, &summary);
+            // The accept also supports a record of this change whose signatures could not be
+            // checked.
             cx.electorate.vouch(change);
-            let (key, at) = (key(change), cx.turn.now);
-            self.accepts.insert(key, RecentAccept { at, reason: reason.clone(), known });
-            self.accepts_by_age.push_back((at, key));
+
+            // Further proposals of the change get this accept without another probe.
+            let at = cx.turn.now;
+            self.accepts.insert(key(change), RecentAccept { at, reason: reason.clone(), known });
+            self.accepts_by_age.push_back((at, key(change)));
+
             Ok(Accept { reason, signature: cx.electorate.sign_accept(change) })
         } else {
-            cx.log_step(event, on.words(), peer, &outcome);
+            cx.log_step(event, kind.words(), peer, &summary);
             Err(reason)
         };
+
         for ballot in ballots {
             cx.events.push(SeedEvent::Voted { ballot, vote: vote.clone(), known });
         }
@@ -464,6 +580,21 @@ impl Judge {
                 self.accepts.remove(&key);
             }
         }
+    }
+}
+
+/// Checks for an answer of a member whose open connections were pinged at the time `pinged`. Any
+/// message counts as one.
+fn ping_result(cx: &SeedContext<'_>, member: Addr, pinged: Time) -> PingResult {
+    let conns = cx.connections.of_member(cx.registry, member);
+    let deadline = pinged + cx.probe_time(&member);
+
+    if conns.iter().any(|(_, last_message)| pinged < *last_message) {
+        PingResult::Answered
+    } else if !conns.is_empty() && cx.turn.now < deadline {
+        PingResult::AwaitedUntil(deadline)
+    } else {
+        PingResult::Unanswered
     }
 }
 

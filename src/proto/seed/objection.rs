@@ -1,4 +1,5 @@
-//! Every reason for a seed to vote against a change: from its registry, and from the answer to a probe.
+//! Every reason for a seed to vote against a change: from its registry, and from the answer to a
+//! probe.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::{OpenError, OpenResult};
 use crate::proto::membership::change::{Change, ChangeKind};
-use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
+use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, Registry, Status};
 use crate::proto::message::{Refused, Role, Welcome};
 
 /// Judges a change by the answer to a probe. Returns the reason to accept it, or the objection.
@@ -21,16 +22,21 @@ pub(super) fn judge_answer(
     change: &Change,
     result: &OpenResult,
 ) -> Result<String, Objection> {
+    // Some failures do not show whether the peer runs, such as a fault of this seed or another
+    // protocol version. They lead to a rejection. So does a joining peer that belongs to another
+    // network.
     match result {
-        Err(error @ OpenError::Refused(refusal))
-            if error.proves_nothing()
-                || change.kind == ChangeKind::Join && refusal.reason.is_of_a_stranger() =>
-        {
-            return Err(Objection::RefusedProbe(refusal.reason));
+        Err(error @ OpenError::Refused(refusal)) => {
+            let is_foreign_join =
+                change.kind == ChangeKind::Join && refusal.reason.is_of_a_stranger();
+            if error.proves_nothing() || is_foreign_join {
+                return Err(Objection::RefusedProbe(refusal.reason));
+            }
         }
         Err(error) if error.proves_nothing() => return Err(Objection::CannotProbe),
         _ => {}
     }
+
     // Another process may have taken over the address of a member. Then the answer does not show
     // that the member runs.
     let owner = if change.kind == ChangeKind::Join { None } else { registry.alive(&change.peer) };
@@ -38,9 +44,11 @@ pub(super) fn judge_answer(
         welcome.is_of(Role::Peer, change.peer)
             && owner.is_none_or(|record| record.can_be(welcome.identity))
     });
+
     match change.kind {
         ChangeKind::Join if *result == Err(OpenError::TimedOut) => Err(Objection::Late),
         ChangeKind::Join => judge_join(change, answer),
+        // A member that has moved must be gone from its old address, like a dead one.
         ChangeKind::Leave if change.is_move() => judge_death(answer, result)
             .map(|seen| format!("it has come back at another address; {seen}")),
         ChangeKind::Leave => judge_leave(change, answer),
@@ -48,10 +56,12 @@ pub(super) fn judge_answer(
     }
 }
 
+/// Accepts a join if the peer has answered in the incarnation and with the identity that it claims.
 fn judge_join(change: &Change, answer: Option<&Welcome>) -> Result<String, Objection> {
     let silence =
         if change.peer.ip().is_loopback() { Objection::OnLoopback } else { Objection::Unreachable };
     let answer = answer.ok_or(silence)?;
+
     if answer.leaving {
         Err(Objection::IsLeaving)
     } else if answer.incarnation != change.incarnation {
@@ -63,6 +73,7 @@ fn judge_join(change: &Change, answer: Option<&Welcome>) -> Result<String, Objec
     }
 }
 
+/// Accepts a leave if the peer itself has answered that it is leaving.
 fn judge_leave(change: &Change, answer: Option<&Welcome>) -> Result<String, Objection> {
     let answer = answer.ok_or(Objection::NoAnswer)?;
     if answer.incarnation != change.incarnation {
@@ -74,6 +85,7 @@ fn judge_leave(change: &Change, answer: Option<&Welcome>) -> Result<String, Obje
     }
 }
 
+/// Accepts a death unless the member has answered. The reason describes how the probe has failed.
 fn judge_death(answer: Option<&Welcome>, result: &OpenResult) -> Result<&'static str, Objection> {
     if answer.is_some() {
         return Err(Objection::IsAlive);
@@ -157,6 +169,8 @@ pub(super) enum Objection {
 }
 
 impl fmt::Display for Objection {
+    /// Writes the reason as it appears in this seed's vote, in the log and in the denial for the
+    /// peer.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let words = match self {
             Objection::NoRegistry { reachable, others } => {
@@ -230,20 +244,25 @@ impl fmt::Display for Objection {
 }
 
 impl Objection {
-    /// Returns an objection that needs no probe. `evidence` counts the reports of a death; `None`
-    /// if a seed has found the death itself.
+    /// Returns an objection that needs no probe, because it follows from the address of the peer or
+    /// from the registry. `None` means that the probe decides.
+    ///
+    /// `now` is the machine's own time, and `wall` that of the wall clock. `evidence` counts the
+    /// reports of a death; `None` if a seed has found the death itself.
     pub fn before_probe(
-        (electorate, registry): (&Electorate, &SeedRegistry),
-        (now, wall): (Time, Time),
+        electorate: &Electorate,
+        registry: &SeedRegistry,
+        now: Time,
+        wall: Time,
         change: &Change,
         evidence: Option<Evidence>,
     ) -> Option<Self> {
-        let objection = Self::to_address(electorate, registry, change);
-        if objection.is_some() {
-            return objection;
+        if let Some(objection) = Self::to_address(electorate, registry, change) {
+            return Some(objection);
         }
-        let record = registry.get(&change.peer);
-        if let Some(record) = record
+
+        // The incarnation must not be outdated.
+        if let Some(record) = registry.get(&change.peer)
             && record.incarnation > change.incarnation
         {
             return Some(Objection::LaterIncarnation(record.incarnation));
@@ -253,36 +272,49 @@ impl Objection {
         {
             return Some(Objection::Dropped);
         }
+
+        // An incarnation is the start time of a peer, so one in the far future shows a wrong clock.
         if change.incarnation > wall.millis().saturating_add(MAX_AHEAD_MILLIS) {
             let ahead = change.incarnation.saturating_sub(wall.millis());
-            let (seed, peer) = (electorate.me(), change.peer);
-            return Some(Objection::FromFuture { ahead, seed, peer });
+            return Some(Objection::FromFuture { ahead, seed: electorate.me(), peer: change.peer });
         }
-        let too_few = |evidence: Option<Evidence>| {
-            let few = evidence.filter(|evidence| evidence.reporters < evidence.needed);
-            few.map(Objection::TooFewReporters)
-        };
-        let same = record.filter(|record| record.incarnation == change.incarnation);
-        let is_another = |record: &&Record| match change.kind {
+
+        Self::to_transition(electorate, registry, now, change, evidence)
+    }
+
+    /// Returns an objection if a change does not fit this seed's record of the same incarnation, or
+    /// if it is a death with too few reports in `evidence`.
+    fn to_transition(
+        electorate: &Electorate,
+        registry: &SeedRegistry,
+        now: Time,
+        change: &Change,
+        evidence: Option<Evidence>,
+    ) -> Option<Self> {
+        let record =
+            registry.get(&change.peer).filter(|record| record.incarnation == change.incarnation);
+        let is_another_process = record.is_some_and(|record| match change.kind {
             // The peer may have registered over a plain link, and now register again over an
             // encrypted one.
             ChangeKind::Join => !record.can_be(change.identity),
             ChangeKind::Leave | ChangeKind::Dead => record.identity != change.identity,
-        };
-        match (change.kind, same.map(|record| record.status)) {
+        });
+        let too_few_reporters = evidence
+            .filter(|evidence| evidence.reporters < evidence.needed)
+            .map(Objection::TooFewReporters);
+
+        match (change.kind, record.map(|record| record.status)) {
             (ChangeKind::Join | ChangeKind::Leave, Some(Status::Dead)) => {
                 Some(Objection::AlreadyDead)
             }
             (ChangeKind::Join, Some(Status::Left)) => Some(Objection::AlreadyLeft),
-            (_, Some(Status::Alive)) if same.as_ref().is_some_and(is_another) => {
-                Some(Objection::AnotherProcess)
-            }
+            (_, Some(Status::Alive)) if is_another_process => Some(Objection::AnotherProcess),
             (ChangeKind::Join | ChangeKind::Leave, _) => None,
-            (ChangeKind::Dead, Some(Status::Alive)) => too_few(evidence),
+            (ChangeKind::Dead, Some(Status::Alive)) => too_few_reporters,
             // This seed could not verify the votes that admitted the member, so it has no record of
             // it. It still votes by its probe. Otherwise the other seeds might never reach a quorum
             // to remove the member.
-            (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few(evidence),
+            (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few_reporters,
             // Another seed may run on an old copy of its disk, in which the member is alive. That
             // seed can learn of the death only through a new vote.
             (ChangeKind::Dead, None)
@@ -294,6 +326,8 @@ impl Objection {
         }
     }
 
+    /// Returns an objection if no peer can have the address in a change, or if the change is wrong
+    /// about a move of the member to another address.
     fn to_address(
         electorate: &Electorate,
         registry: &SeedRegistry,
@@ -305,6 +339,8 @@ impl Objection {
         if change.peer.is_of_name() {
             return Some(Objection::HostName);
         }
+
+        // The old address of a member that has moved ends with a leave, and not with a death.
         let has_moved = || registry.moved_to(&change.peer).is_some();
         match change.kind {
             ChangeKind::Leave if change.is_move() && !has_moved() => Some(Objection::NotMoved),
@@ -319,8 +355,12 @@ impl Objection {
         registry: &SeedRegistry,
         change: &Change,
     ) -> Option<Self> {
-        let (max, max_of_source) = electorate.max_members();
-        if change.kind != ChangeKind::Join || registry.alive(&change.peer).is_some() {
+        // A member that restarts needs no further room.
+        let adds_member = change.kind == ChangeKind::Join && registry.alive(&change.peer).is_none();
+        let max = electorate.max_members();
+        let max_of_source = electorate.max_members_per_source();
+
+        if !adds_member {
             None
         } else if registry.size() >= max {
             Some(Objection::RegistryFull(max))
@@ -349,6 +389,7 @@ mod tests {
     use super::*;
     use crate::proto::base::signature::Signer;
     use crate::proto::base::signature::toy::Toy;
+    use crate::proto::membership::registry::Record;
     use crate::proto::seed::electorate::Proof;
     use crate::proto::seed::tests::fixture::{Fixture, answer, change, peer, seed};
 
@@ -412,8 +453,10 @@ mod tests {
             fixture.registry.recover(known.clone().map(|record| (peer(1), record)));
             let (reporters, identity) = (Vec::new(), None);
             let change = Change { kind, peer: peer(1), incarnation: 5, at: 1, reporters, identity };
-            let (now, layers) = (Time::from_millis(9), (&fixture.electorate, &fixture.registry));
-            let objection = Objection::before_probe(layers, (now, now), &change, evidence);
+            let now = Time::from_millis(9);
+            let Fixture { electorate, registry, .. } = &fixture;
+            let objection =
+                Objection::before_probe(electorate, registry, now, now, &change, evidence);
             assert_eq!(objection, expected, "{known:?}, {kind:?}");
         }
     }
@@ -428,8 +471,9 @@ mod tests {
         let change = Change { kind, peer: peer(1), incarnation: 5, at: 1, reporters, identity };
         let few = Evidence { reporters: 1, needed: 2 };
         let objection = |fixture: &Fixture, evidence| {
-            let (now, layers) = (Time::from_millis(9), (&fixture.electorate, &fixture.registry));
-            Objection::before_probe(layers, (now, now), &change, evidence)
+            let now = Time::from_millis(9);
+            let Fixture { electorate, registry, .. } = fixture;
+            Objection::before_probe(electorate, registry, now, now, &change, evidence)
         };
         assert_eq!(objection(&fixture, None), Some(Objection::NoMember), "nobody has sent it");
         let member = Record::plain(5, Status::Alive, 1, vec![1, 2]);

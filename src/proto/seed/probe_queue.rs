@@ -26,13 +26,20 @@ const PROBE_GIVES_WAY: Duration = Duration::from_millis(250);
 /// ballot is over.
 const MAX_PROBE_DELAY: Duration = Duration::from_secs(1);
 
+/// A join or leave that waits for its probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct WaitingChange {
+    since: Time,
+    key: ChangeKey,
+}
+
 /// The probes that are under way, and the changes that wait for one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ProbeQueue {
     /// Start of each probe. Connection numbers rise, so the first one is the oldest.
     under_way: SortedMap<Conn, Time>,
-    /// The waiting changes of each IP, with the time at which each began to wait.
-    waiting: SortedMap<IpAddr, VecDeque<(Time, ChangeKey)>>,
+    /// The waiting changes of each IP, oldest first.
+    waiting: SortedMap<IpAddr, VecDeque<WaitingChange>>,
     waiting_count: usize,
     /// The IP whose queue was served last.
     last: Option<IpAddr>,
@@ -63,13 +70,13 @@ impl ProbeQueue {
         self.under_way.insert(conn, now);
     }
 
-    /// Returns when the probe began.
+    /// Frees the slot of a probe. Returns when the probe began.
     pub fn end(&mut self, conn: Conn) -> Option<Time> {
         self.under_way.remove(&conn)
     }
 
     pub fn wait(&mut self, now: Time, key: ChangeKey) {
-        self.waiting.entry(key.1.ip()).or_default().push_back((now, key));
+        self.waiting.entry(key.peer.ip()).or_default().push_back(WaitingChange { since: now, key });
         self.waiting_count += 1;
     }
 
@@ -78,14 +85,22 @@ impl ProbeQueue {
         if self.waiting_count == 0 {
             return None;
         }
-        let oldest = self.under_way.first_key_value().map(|(_, began)| *began + PROBE_GIVES_WAY);
-        if self.under_way.len() >= MAX_PROBES { oldest } else { Some(Time::default()) }
+        if self.under_way.len() < MAX_PROBES {
+            // A slot is free, so the step is due at once.
+            return Some(Time::default());
+        }
+        self.under_way.first_key_value().map(|(_, began)| *began + PROBE_GIVES_WAY)
     }
 
+    /// Takes the next step for the waiting changes. `None` if no change waits, or if no slot can be
+    /// freed yet.
     pub fn next(&mut self, now: Time) -> Option<NextProbe> {
         if self.waiting_count == 0 {
             return None;
         }
+
+        // If all slots are busy, the oldest probe gives way once a running peer would have
+        // answered.
         if self.under_way.len() >= MAX_PROBES {
             let (conn, began) = self.under_way.first_key_value()?;
             let conn = *conn;
@@ -95,21 +110,24 @@ impl ProbeQueue {
             self.under_way.remove(&conn);
             return Some(NextProbe::End(conn));
         }
-        let (since, key) = self.take_waiting()?;
+
+        let WaitingChange { since, key } = self.take_waiting()?;
         let is_late = now.since(since) > MAX_PROBE_DELAY;
         Some(if is_late { NextProbe::TooLate(key) } else { NextProbe::Begin(key) })
     }
 
     /// Takes the oldest change of the next IP in round-robin order.
-    fn take_waiting(&mut self) -> Option<(Time, ChangeKey)> {
+    fn take_waiting(&mut self) -> Option<WaitingChange> {
         let after = self.last.map_or(Unbounded, Excluded);
         let next = self.waiting.range((after, Unbounded)).next();
-        let ip = *next.or_else(|| self.waiting.first_key_value())?.0;
+        let (&ip, _) = next.or_else(|| self.waiting.first_key_value())?;
+
         let queue = self.waiting.get_mut(&ip)?;
         let first = queue.pop_front();
         if queue.is_empty() {
             self.waiting.remove(&ip);
         }
+
         self.waiting_count -= usize::from(first.is_some());
         self.last = Some(ip);
         first
@@ -122,7 +140,8 @@ mod tests {
     use crate::proto::membership::change::ChangeKind;
 
     fn waiting(ip: u8, port: u16) -> ChangeKey {
-        (ChangeKind::Join, ([10, 0, 0, ip], port).into(), 1, None)
+        let peer = ([10, 0, 0, ip], port).into();
+        ChangeKey { kind: ChangeKind::Join, peer, incarnation: 1, identity: None }
     }
 
     #[test]

@@ -399,7 +399,7 @@ impl Proposals {
 
         let Some(ballot) = self.close(ballot) else { return };
         for request in ballot.requests {
-            self.answer_committed(cx, request, key.0, &key.1);
+            self.answer_committed(cx, request, key.kind, &key.peer);
         }
     }
 
@@ -781,7 +781,8 @@ mod tests {
         let mut bench = Bench::new();
         bench.join(0, 7);
         let ballot = bench.proposals.counts().0;
-        let join = (ChangeKind::Join, peer(0), 1, None);
+        let join =
+            ChangeKey { kind: ChangeKind::Join, peer: peer(0), incarnation: 1, identity: None };
         bench
             .fixture
             .registry

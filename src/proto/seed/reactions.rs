@@ -168,7 +168,7 @@ impl SeedParts {
         if status != Status::Alive {
             self.links.remove(&peer);
         }
-        let key: ChangeKey = (ChangeKind::to(status), peer, incarnation, identity);
+        let key = ChangeKey { kind: ChangeKind::to(status), peer, incarnation, identity };
         self.proposals.committed_elsewhere(cx, &key);
     }
 
