@@ -7,8 +7,8 @@
 //! - A member has long been silent, or has closed its connection, and does not answer a probe.
 //!   Neighbours usually detect a death sooner, but a mass failure can take them down as well.
 //!
-//! In the last two cases members are asked first (`inquiries`). Each seed still votes by its own probe,
-//! so no member that answers is removed.
+//! In the last two cases members are asked first (`inquiries`). Each seed still votes by its own
+//! probe, so no member that answers is removed.
 
 use std::time::Duration;
 
@@ -44,11 +44,13 @@ const CASE_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_MEMBER_PROBES: usize = 512;
 /// Retry delay for unanswered probes. It is long enough for a process to start.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
-/// Time after a start with a registry in which joins put this seed's own probes off. It ends, because joins may never pause.
+/// Time after a start with a registry in which joins put this seed's own probes of members off. It
+/// is limited, because joins may never pause.
 const RETURN_TIME: Duration = Duration::from_secs(300);
-/// Time for each member by which a join puts them off. A small network returns at once, and its deaths should not wait.
+/// Time for each member by which a join puts those probes off. A small network returns at once, and
+/// its deaths should not wait.
 const RETURN_PAUSE_A_MEMBER: Duration = Duration::from_millis(20);
-/// Maximum time by which one join puts them off.
+/// Maximum time by which one join puts those probes off.
 const MAX_RETURN_PAUSE: Duration = Duration::from_secs(20);
 /// Number of unanswered probes after which other members are asked.
 const MAX_FAILURES: u32 = 3;
@@ -84,6 +86,7 @@ pub(super) struct DeathReport {
 /// The reports of members. The first report of a death opens a case.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
+    /// For each open case, the members that have reported the death.
     reporters: SortedMap<MemberId, SortedSet<Addr>>,
     /// For each member, the number of undecided deaths that it has reported.
     counts: SortedMap<Addr, usize>,
@@ -91,6 +94,7 @@ struct Reports {
 }
 
 impl Reports {
+    /// Drops the case of a member. Its reports no longer count towards the limits of their senders.
     fn close(&mut self, member: MemberId) {
         self.deadlines.cancel(&member);
         for reporter in self.reporters.remove(&member).unwrap_or_default() {
@@ -106,22 +110,20 @@ impl Reports {
     /// Number of reporters needed: two, or fewer if there are not that many other members. Members
     /// that are reported dead themselves do not count as possible reporters.
     fn needed(&self, registry: &Registry, peer: &Addr) -> usize {
-        let is_accused = |peer: &Addr, incarnation| {
-            self.reporters.contains_key(&MemberId { peer: *peer, incarnation })
-        };
-        registry
-            .members()
-            .filter(|(member, record)| *member != peer && !is_accused(member, record.incarnation))
-            .take(2)
-            .count()
-            .max(1)
+        let others = registry.members().filter(|(member, _)| *member != peer);
+        let possible_reporters = others.filter(|(member, record)| {
+            let member = MemberId { peer: **member, incarnation: record.incarnation };
+            !self.reporters.contains_key(&member)
+        });
+        possible_reporters.take(2).count().max(1)
     }
 
     /// Reported deaths that may need fewer reporters after the latest report. `needed` drops only
     /// when nearly all members are reported dead.
     fn affected(&self, registry: &Registry) -> impl Iterator<Item = MemberId> {
-        let is_small = registry.size() <= self.reporters.len() + 2;
-        self.reporters.keys().copied().filter(move |_| is_small)
+        let are_nearly_all_reported = registry.size() <= self.reporters.len() + 2;
+        let cases = if are_nearly_all_reported { Some(self.reporters.keys()) } else { None };
+        cases.into_iter().flatten().copied()
     }
 }
 
@@ -130,6 +132,7 @@ impl Reports {
 struct Suspect {
     peer: Addr,
     incarnation: Incarnation,
+    /// Number of unanswered probes that count towards [`MAX_FAILURES`].
     failures: u32,
     /// Whether the member has closed its connection. Then its host is up, and a refused connection
     /// shows that the process has ended.
@@ -137,6 +140,11 @@ struct Suspect {
 }
 
 impl Suspect {
+    /// A suspect for which a single unanswered probe is enough.
+    fn with_one_probe_left(peer: Addr, incarnation: Incarnation) -> Self {
+        Self { peer, incarnation, failures: MAX_FAILURES - 1, has_closed: false }
+    }
+
     /// Its record, unless the member has restarted or is gone.
     fn record(self, registry: &Registry) -> Option<&Record> {
         registry.alive(&self.peer).filter(|record| record.incarnation == self.incarnation)
@@ -146,24 +154,26 @@ impl Suspect {
 /// This seed's own probes of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct MemberProbes {
+    /// Members to probe as soon as there is room.
     waiting: Vec<Suspect>,
     /// Silent members. They are probed after all others, and only once.
     silent: SortedMap<Addr, Incarnation>,
     under_way: SortedMap<Conn, Suspect>,
+    /// Members whose last probe got no answer.
     unanswered: Vec<Suspect>,
     /// Time at which the members without an answer are probed again.
     again: Option<Time>,
 }
 
 impl MemberProbes {
+    /// Takes the next member to probe. `None` if none waits, or too many probes are under way.
     fn next(&mut self) -> Option<Suspect> {
         if self.under_way.len() >= MAX_MEMBER_PROBES {
             return None;
         }
         self.waiting.pop().or_else(|| {
             let (peer, incarnation) = self.silent.pop_first()?;
-            let failures = MAX_FAILURES - 1;
-            Some(Suspect { peer, incarnation, failures, has_closed: false })
+            Some(Suspect::with_one_probe_left(peer, incarnation))
         })
     }
 
@@ -172,9 +182,12 @@ impl MemberProbes {
         self.again.get_or_insert(now + PROBE_AGAIN);
     }
 
-    /// Handles a probe without an answer. Returns whether it was the last one.
+    /// Counts a probe without an answer. Returns true if it was the last one, and otherwise
+    /// schedules the next.
     fn failed(&mut self, now: Time, mut suspect: Suspect, was_refused: bool) -> bool {
-        suspect.failures += if suspect.has_closed && was_refused { MAX_FAILURES } else { 1 };
+        let has_process_ended = suspect.has_closed && was_refused;
+        suspect.failures += if has_process_ended { MAX_FAILURES } else { 1 };
+
         let is_dead = suspect.failures >= MAX_FAILURES;
         if !is_dead {
             self.retry(now, suspect);
@@ -186,31 +199,37 @@ impl MemberProbes {
 /// The members that are silent or have closed their connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Absences {
+    /// For each silent member, the time from which its silence counts.
     silent_since: SortedMap<Addr, Time>,
-    /// Members that fell silent over an open connection. A process that ends closes it, so a refused
-    /// probe of these may come from a firewall.
+    /// Members that fell silent over an open connection. A process that ends closes it, so a
+    /// refused probe of these may come from a firewall.
     cut_off: SortedSet<Addr>,
+    /// Time of the last search for silent members.
     searched: Time,
     /// Members whose connection has ended, and the time to probe them.
     closed: SortedSet<(Time, Addr)>,
+    /// Time of the last check whether such members have come back.
     closed_searched: Time,
 }
 
-/// The members that have sent something lately, with the time of the last message of each.
-struct Present(SortedMap<Addr, Time>);
+/// The connected members. One is *present* if it has sent a message within [`PRESENT`].
+struct Present {
+    last_messages: SortedMap<Addr, Time>,
+}
 
 impl Present {
+    /// `messages` has an entry for each connection. The latest one of a member counts.
     fn new(messages: impl Iterator<Item = (Addr, Time)>) -> Self {
         let mut latest: SortedMap<Addr, Time> = SortedMap::new();
         for (peer, at) in messages {
             let known = latest.entry(peer).or_insert(at);
             *known = at.max(*known);
         }
-        Self(latest)
+        Self { last_messages: latest }
     }
 
     fn contains(&self, now: Time, peer: &Addr) -> bool {
-        self.0.get(peer).is_some_and(|at| now.since(*at) < PRESENT)
+        self.last_messages.get(peer).is_some_and(|at| now.since(*at) < PRESENT)
     }
 }
 
@@ -234,9 +253,10 @@ fn turn_of(peer: &Addr, SeedRank { index, seeds }: SeedRank) -> u32 {
 }
 
 impl Absences {
-    fn closed(&mut self, now: Time, peer: Addr, of: SeedRank) {
+    /// Schedules the probe of a member whose connection has ended. The seeds take turns.
+    fn closed(&mut self, now: Time, peer: Addr, rank: SeedRank) {
         self.cut_off.remove(&peer);
-        let turn = turn_of(&peer, of).saturating_add(1);
+        let turn = turn_of(&peer, rank).saturating_add(1);
         self.closed.insert((now + AFTER_CLOSE.saturating_mul(turn), peer));
     }
 
@@ -244,48 +264,62 @@ impl Absences {
         self.closed.first().map(|(at, _)| (self.closed_searched + GATHER).max(*at))
     }
 
-    /// Returns the silent members to probe now. `messages` has the time of each connected member's
-    /// last message. A member is skipped if one of its neighbours has recently sent this seed a
-    /// message. The member may only be cut off from the seeds. If it is dead, that neighbour will
-    /// report the death.
+    /// Searches for members that have long been silent, and returns those that this seed should
+    /// probe now. `messages` has the time of each connected member's last message. `rank` is this
+    /// seed's position in the seed list.
+    ///
+    /// A member is skipped if one of its neighbours has recently sent this seed a message. The
+    /// member may only be cut off from the seeds. If it is dead, that neighbour will report the
+    /// death.
     fn silent(
         &mut self,
         now: Time,
         registry: &Registry,
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
-        of: SeedRank,
+        rank: SeedRank,
     ) -> Vec<MemberId> {
         if now.since(self.searched) < SEARCH_INTERVAL {
             return Vec::new();
         }
         self.searched = now;
+
+        // Forget the members that are gone, and those that are no longer cut off.
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
         self.silent_since.retain(|peer, _| registry.alive(peer).is_some());
         self.cut_off.retain(|peer| registry.alive(peer).is_some() && !is_present(peer));
+
         let mut due = Vec::new();
         for (peer, record) in registry.members() {
             if is_present(peer) {
                 self.silent_since.remove(peer);
                 continue;
             }
-            let last = present.0.get(peer).copied();
-            self.cut_off.extend(last.map(|_| *peer));
-            let since = self.silent_since.entry(*peer).or_insert(last.unwrap_or(now));
-            if now.since(*since) >= PRESENT + STAGGER.saturating_mul(turn_of(peer, of)) {
-                // Restart the silence timer, so the member is not probed again in every search.
-                *since = now;
-                if !neighbours(peer).iter().any(is_present) {
-                    due.push(MemberId { peer: *peer, incarnation: record.incarnation });
-                }
+
+            // Only a member with an open connection has a last message.
+            let last_message = present.last_messages.get(peer).copied();
+            if last_message.is_some() {
+                self.cut_off.insert(*peer);
+            }
+
+            // Each seed waits for a different time, so usually only one probes the member.
+            let since = self.silent_since.entry(*peer).or_insert(last_message.unwrap_or(now));
+            if now.since(*since) < PRESENT + STAGGER.saturating_mul(turn_of(peer, rank)) {
+                continue;
+            }
+
+            // Restart the silence timer, so the member is not probed again in every search.
+            *since = now;
+            if !neighbours(peer).iter().any(is_present) {
+                due.push(MemberId { peer: *peer, incarnation: record.incarnation });
             }
         }
         due
     }
 
     /// Returns the members to probe now because they have closed their connections and not come
-    /// back.
+    /// back. `messages` has the time of each connected member's last message.
     fn disconnected(
         &mut self,
         now: Time,
@@ -298,16 +332,17 @@ impl Absences {
             && at <= now
         {
             self.closed.pop_first();
-            due.extend(
-                registry
-                    .alive(&peer)
-                    .map(|record| MemberId { peer, incarnation: record.incarnation }),
-            );
+            if let Some(record) = registry.alive(&peer) {
+                due.push(MemberId { peer, incarnation: record.incarnation });
+            }
         }
         if due.is_empty() {
             // No member is left to probe, so skip the scan of all connections.
             return due;
         }
+
+        // A member that has sent a message lately is back. If a neighbour of it has, that neighbour
+        // will report a death.
         self.closed_searched = now;
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
@@ -357,45 +392,56 @@ impl DeathDetector {
         self.next_timer().map(|(at, _)| at)
     }
 
-    /// Handles the first timer that is due.
+    /// Handles the first timer that is due. `links` has the neighbours of each member.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         match self.next_timer() {
             Some((_, Wake::Reports)) => {
+                // No report of that death has arrived for a long time.
                 if let Some((_, member)) = self.reports.deadlines.due(cx.turn.now) {
                     self.reports.close(member);
                 }
             }
             Some((_, Wake::Probes)) => {
+                // The members that have not answered are probed again.
                 self.probes.again = None;
                 self.probes.waiting.append(&mut self.probes.unanswered);
                 cx.events.push(SeedEvent::ProbesWaiting);
             }
-            Some((_, Wake::Absences)) => {
-                let registry = &*cx.registry;
-                let (messages, neighbours) =
-                    (last_messages(cx), |peer: &Addr| links.neighbours(peer));
-                let due = self.absences.disconnected(cx.turn.now, registry, messages, neighbours);
-                let suspect = |MemberId { peer, incarnation }| Suspect {
-                    peer,
-                    incarnation,
-                    failures: 0,
-                    has_closed: true,
-                };
-                if cx.voting.may_vote {
-                    self.probes.waiting.extend(due.into_iter().map(suspect));
-                }
-                cx.events.push(SeedEvent::ProbesWaiting);
-            }
+            Some((_, Wake::Absences)) => self.probe_disconnected(cx, links),
             Some((_, Wake::Inquiries)) => self.inquiries.wake(cx),
             None => {}
         }
     }
 
+    /// Queues probes of the members that have closed their connections and not come back. A seed
+    /// that may not vote yet drops them instead.
+    fn probe_disconnected(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
+        let neighbours = |peer: &Addr| links.neighbours(peer);
+        let due =
+            self.absences.disconnected(cx.turn.now, cx.registry, last_messages(cx), neighbours);
+
+        if cx.voting.may_vote {
+            for MemberId { peer, incarnation } in due {
+                self.probes.waiting.push(Suspect {
+                    peer,
+                    incarnation,
+                    failures: 0,
+                    has_closed: true,
+                });
+            }
+        }
+        cx.events.push(SeedEvent::ProbesWaiting);
+    }
+
     // Reports of members.
 
-    /// Records a member's report that another member is dead.
+    /// Records a member's report that another member is dead. The reports of one death form a
+    /// *case*. [`Self::review`] then proposes the death if the case has enough reporters.
     pub fn report(&mut self, cx: &mut SeedContext<'_>, report: &DeathReport) {
         let DeathReport { conn, reporter, dead, incarnation } = *report;
+
+        // The report has to name a member in its present incarnation. If this seed does not know
+        // that incarnation, the reporter is sent what the registry has instead.
         match cx.registry.get(&dead) {
             Some(record) if record.incarnation == incarnation && record.status == Status::Alive => {
             }
@@ -413,17 +459,24 @@ impl DeathDetector {
                 return refuse(cx, report, "it is no member");
             }
         }
-        let member = MemberId { peer: dead, incarnation };
-        let open = self.reports.reporters.get(&member);
+
         if reporter == dead {
             return refuse(cx, report, "it reports itself");
-        } else if cx.registry.alive(&reporter).is_none() {
+        }
+        if cx.registry.alive(&reporter).is_none() {
             return refuse(cx, report, "the reporter is not a member");
-        } else if open.is_none() && self.reports.reporters.len() >= MAX_CASES {
+        }
+
+        // The cases are limited in all, and for each reporter, so that one member cannot fill the
+        // table.
+        let member = MemberId { peer: dead, incarnation };
+        let case = self.reports.reporters.get(&member);
+        if case.is_none() && self.reports.reporters.len() >= MAX_CASES {
             cx.turn.over_limit(Limit::Cases, Some(reporter));
             return refuse(cx, report, "too many reports are being checked");
         }
-        if !open.is_some_and(|reporters| reporters.contains(&reporter)) {
+        let is_repeated = case.is_some_and(|reporters| reporters.contains(&reporter));
+        if !is_repeated {
             let count = self.reports.counts.entry(reporter).or_default();
             if *count >= MAX_REPORTS {
                 cx.turn.over_limit(Limit::Reports, Some(reporter));
@@ -431,31 +484,35 @@ impl DeathDetector {
             }
             *count += 1;
         }
+
         self.reports.reporters.entry(member).or_default().insert(reporter);
         self.reports.deadlines.set(member, cx.turn.now + CASE_LIFETIME);
         cx.events.push(SeedEvent::DeathReported { peer: dead, incarnation });
-        let reported =
-            |MemberId { peer, incarnation }| SeedEvent::DeathReported { peer, incarnation };
-        cx.events.extend(self.reports.affected(cx.registry).map(reported));
+
+        // The reported member no longer counts as a possible reporter, so other cases may now need
+        // fewer.
+        for MemberId { peer, incarnation } in self.reports.affected(cx.registry) {
+            cx.events.push(SeedEvent::DeathReported { peer, incarnation });
+        }
     }
 
     /// Proposes a death if enough members have reported it, unless a vote on it `is_under_way`.
     pub fn review(
         &self,
         cx: &mut SeedContext<'_>,
-        MemberId { peer, incarnation }: MemberId,
+        member: MemberId,
         is_under_way: impl Fn(&ChangeKey) -> bool,
     ) {
-        let mut change = death(cx, MemberId { peer, incarnation }, Vec::new());
+        let mut change = death(cx, member, Vec::new());
         if is_under_way(&key(&change)) {
             return;
         }
-        let Some(reporters) = self.reports.reporters.get(&MemberId { peer, incarnation }) else {
-            return;
-        };
-        let members = reporters.iter().filter(|member| cx.registry.alive(member).is_some());
-        change.reporters = members.copied().collect();
-        if change.reporters.len() >= self.reports.needed(cx.registry, &peer) {
+        let Some(reporters) = self.reports.reporters.get(&member) else { return };
+
+        // A reporter counts only while it is a member itself.
+        let living = reporters.iter().filter(|reporter| cx.registry.alive(reporter).is_some());
+        change.reporters = living.copied().collect();
+        if change.reporters.len() >= self.reports.needed(cx.registry, &member.peer) {
             cx.events.push(SeedEvent::Propose { change, request: None });
         }
     }
@@ -463,45 +520,39 @@ impl DeathDetector {
     /// Counts the members that have reported a death to this seed or to the proposer.
     pub fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
         let mut reporters: SortedSet<Addr> = change.reporters.iter().copied().collect();
-        if let Some(here) = self
-            .reports
-            .reporters
-            .get(&MemberId { peer: change.peer, incarnation: change.incarnation })
-        {
+        let member = MemberId { peer: change.peer, incarnation: change.incarnation };
+        if let Some(here) = self.reports.reporters.get(&member) {
             reporters.extend(here.iter());
         }
-        let counts =
-            |reporter: &&Addr| **reporter != change.peer && registry.alive(reporter).is_some();
-        let reporters = reporters.iter().filter(counts).count();
+
+        let others = reporters.iter().filter(|reporter| **reporter != change.peer);
+        let reporters = others.filter(|reporter| registry.alive(reporter).is_some()).count();
         Evidence { reporters, needed: self.reports.needed(registry, &change.peer) }
     }
 
     /// Discards the reports of a death that was voted down, so another proposal needs new reports.
     /// If this seed detected the death itself and too few seeds voted, it probes the member again.
     pub fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
-        let Change { peer, incarnation, reporters, .. } = &decision.change;
-        let (peer, incarnation) = (*peer, *incarnation);
+        let Change { peer, incarnation, .. } = decision.change;
         self.reports.close(MemberId { peer, incarnation });
+
+        // A seed that has found a death itself is its first reporter.
+        let is_own = decision.change.reporters.first() == Some(&cx.electorate.me());
         let quorum = cx.electorate.network().quorum();
         let rejects = decision.votes.iter().filter(|vote| !vote.accept).count();
         let lacked_answers = cx.electorate.count() >= quorum + rejects;
-        let is_own = reporters.first() == Some(&cx.electorate.me());
         if is_own && lacked_answers && cx.connections.connected() >= quorum {
-            let failures = MAX_FAILURES - 1;
-            let suspect = Suspect { peer, incarnation, failures, has_closed: false };
-            self.probes.retry(cx.turn.now, suspect);
+            self.probes.retry(cx.turn.now, Suspect::with_one_probe_left(peer, incarnation));
         }
     }
 
-    /// Discards the death reports that a new record of `peer` makes obsolete.
+    /// Discards the death reports that a new record of `peer` makes obsolete: those about earlier
+    /// incarnations, and those about this one if it has left or died.
     pub fn settle(&mut self, peer: Addr, incarnation: Incarnation, status: Status) {
         let range = MemberId { peer, incarnation: 0 }..=MemberId { peer, incarnation };
-        let settled = self
-            .reports
-            .reporters
-            .range(range)
-            .map(|(member, _)| *member)
-            .filter(|reported| reported.incarnation < incarnation || status != Status::Alive);
+        let cases = self.reports.reporters.range(range).map(|(member, _)| *member);
+        let settled =
+            cases.filter(|case| case.incarnation < incarnation || status != Status::Alive);
         for member in settled.collect::<Vec<_>>() {
             self.reports.close(member);
         }
@@ -519,6 +570,9 @@ impl DeathDetector {
             has_closed: false,
         };
         self.probes.waiting = registry.members().map(suspect).collect();
+
+        // All members may be restarting too, as after a power cut. For some time their joins put
+        // further probes off.
         if !registry.is_empty() {
             *self.returns_until = cx.turn.now + RETURN_TIME;
             let keys = vec![
@@ -527,11 +581,13 @@ impl DeathDetector {
             ];
             cx.turn.note(Severity::Info, "registry recovered", keys);
         }
+
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 
-    /// Notes a request to join. While the members return after a power cut, the missing ones are probably still starting. Probes
-    /// and votes on their deaths would only delay them. Members can report a death as always.
+    /// Notes a request to join. While the members return after a power cut, the missing ones are
+    /// probably still starting. Probes and votes on their deaths would only delay them. Members can
+    /// report a death as always.
     pub fn join_requested(&mut self, cx: &SeedContext<'_>) {
         if cx.turn.now < *self.returns_until {
             let members = u32::try_from(cx.registry.size()).unwrap_or(u32::MAX);
@@ -540,14 +596,17 @@ impl DeathDetector {
         }
     }
 
-    /// Searches for members that have been silent for too long.
+    /// Searches for members that have been silent for too long, and queues their probes.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         if cx.turn.now < *self.put_off_until {
             return;
         }
-        let of = SeedRank::of(cx);
-        let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
-        let silent = self.absences.silent(cx.turn.now, cx.registry, messages, neighbours, of);
+
+        let neighbours = |peer: &Addr| links.neighbours(peer);
+        let rank = SeedRank::of(cx);
+        let silent =
+            self.absences.silent(cx.turn.now, cx.registry, last_messages(cx), neighbours, rank);
+
         self.probes
             .silent
             .extend(silent.into_iter().map(|member| (member.peer, member.incarnation)));
@@ -556,8 +615,7 @@ impl DeathDetector {
 
     /// Notes that the connection of a member has ended.
     pub fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
-        let of = SeedRank::of(cx);
-        self.absences.closed(cx.turn.now, peer, of);
+        self.absences.closed(cx.turn.now, peer, SeedRank::of(cx));
     }
 
     /// Whether a connection is a probe of a member.
@@ -571,6 +629,7 @@ impl DeathDetector {
             if suspect.record(cx.registry).is_none() {
                 continue;
             }
+
             // After a power cut the members start together with this seed.
             let is_after_start = suspect.failures == 0 && !suspect.has_closed;
             let conn = if is_after_start {
@@ -582,7 +641,11 @@ impl DeathDetector {
         }
     }
 
-    /// Handles the result of a probe. Asks other members once its retries are used up.
+    /// Handles the result of a probe that this seed has made to find out whether a member still
+    /// runs.
+    ///
+    /// A member that does not answer is probed again. After its last probe, other members are asked
+    /// about it, because the fault may be between this seed and that member.
     pub fn probe_ended(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: &OpenResult) {
         let Some(suspect) = self.probes.under_way.remove(&conn) else { return };
         if *result == Err(OpenError::Local) {
@@ -590,22 +653,23 @@ impl DeathDetector {
             self.probes.retry(cx.turn.now, suspect);
             return;
         }
-        let member = MemberId { peer: suspect.peer, incarnation: suspect.incarnation };
-        let is_answer = |record: &Record| match result {
-            Ok(welcome) => {
-                welcome.is_of(Role::Peer, suspect.peer) && record.can_be(welcome.identity)
-            }
-            Err(error) => error.proves_nothing(),
-        };
+
+        // The probe no longer matters if the member has restarted or is gone meanwhile.
         let record = suspect.record(cx.registry);
-        let was_refused = *result == Err(OpenError::Unreachable);
-        if record.is_some_and(|record| !is_answer(record))
-            && self.probes.failed(cx.turn.now, suspect, was_refused)
-        {
-            let is_cut_off = self.absences.cut_off.contains(&member.peer);
-            let has_ended = *result != Err(OpenError::TimedOut) && !is_cut_off;
-            self.inquiries.open(cx, member, has_ended);
+        let has_failed = record.is_some_and(|record| !may_be_running(suspect.peer, record, result));
+        if has_failed {
+            let was_refused = *result == Err(OpenError::Unreachable);
+            let was_last_probe = self.probes.failed(cx.turn.now, suspect, was_refused);
+            if was_last_probe {
+                // Any failure but a timeout shows that the process has ended. The exception is a
+                // member that fell silent over an open connection: a firewall may refuse the probe.
+                let is_cut_off = self.absences.cut_off.contains(&suspect.peer);
+                let has_ended = *result != Err(OpenError::TimedOut) && !is_cut_off;
+                let member = MemberId { peer: suspect.peer, incarnation: suspect.incarnation };
+                self.inquiries.open(cx, member, has_ended);
+            }
         }
+
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 
@@ -628,6 +692,16 @@ impl DeathDetector {
     }
 }
 
+/// Whether the member with this record has answered a probe, or the failure of the probe proves
+/// nothing. The answer of another process at its address does not count.
+fn may_be_running(peer: Addr, record: &Record, result: &OpenResult) -> bool {
+    match result {
+        Ok(welcome) => welcome.is_of(Role::Peer, peer) && record.can_be(welcome.identity),
+        Err(error) => error.proves_nothing(),
+    }
+}
+
+/// Logs why a report of a death does not count.
 fn refuse(cx: &mut SeedContext<'_>, report: &DeathReport, reason: &str) {
     cx.note_refused_report(|| {
         vec![

@@ -1,5 +1,9 @@
-//! Asks members about a member that this seed does not reach. The fault may be between the seeds and
-//! that member, so this seed's own silence removes nobody (docs/design/failure-detection.md).
+//! Asks members about a member that this seed does not reach. The fault may be between the seeds
+//! and that member, so this seed's failed probes alone remove nobody
+//! (docs/design/failure-detection.md).
+//!
+//! Each such member has a *case*. In a *round* of that case, up to two members probe it and report
+//! the result.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -38,11 +42,13 @@ struct Case {
     was_silent: bool,
     /// The connections whose answers are missing.
     asked: Vec<Conn>,
-    /// The result of this round so far, and the members that have not reached it.
+    /// The result of this round so far.
     sighting: Sighting,
+    /// The members whose probes in this round had a result.
     witnesses: Vec<Addr>,
 }
 
+/// The open cases, and the members that can be asked about them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Inquiries {
     cases: SortedMap<Addr, Case>,
@@ -54,6 +60,7 @@ pub(super) struct Inquiries {
     timers: Timers<Addr>,
     /// The connections of present members, which are asked in turn.
     present: VecDeque<Conn>,
+    /// Time at which `present` was made.
     listed: Time,
 }
 
@@ -65,12 +72,16 @@ impl Inquiries {
     /// Handles the timer that is due first.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         let Some((_, peer)) = self.timers.due(cx.turn.now) else { return };
-        if self.cases.get(&peer).is_some_and(|case| case.asked.is_empty()) {
+
+        let is_between_rounds = self.cases.get(&peer).is_some_and(|case| case.asked.is_empty());
+        if is_between_rounds {
             self.waiting.push_back(peer);
         } else {
+            // The round ends without the missing answers.
             self.rounds -= 1;
             self.conclude(cx, peer);
         }
+
         self.ask_next(cx);
     }
 
@@ -84,7 +95,8 @@ impl Inquiries {
         }
     }
 
-    /// Handles an answer that `from` has sent over `conn`.
+    /// Handles the result of a probe of `peer`, which the member `from` has sent over `conn`. It
+    /// counts only if that connection was asked. The last answer ends the round.
     pub fn answered(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -95,9 +107,13 @@ impl Inquiries {
     ) {
         let case = self.cases.get_mut(&peer).filter(|case| case.asked.contains(&conn));
         let Some(case) = case else { return };
+
         case.asked.retain(|other| *other != conn);
         case.sighting = case.sighting.max(sighting);
-        case.witnesses.extend((sighting != Sighting::Unknown).then_some(from));
+        if sighting != Sighting::Unknown {
+            case.witnesses.push(from);
+        }
+
         if case.asked.is_empty() {
             self.rounds -= 1;
             self.timers.cancel(&peer);
@@ -106,49 +122,68 @@ impl Inquiries {
         }
     }
 
-    /// Begins as many rounds as the limit allows.
+    /// Begins rounds for the waiting cases, as many as the limit allows. In a round, other members
+    /// are asked to probe the member that this seed does not reach.
     fn ask_next(&mut self, cx: &mut SeedContext<'_>) {
-        let (now, within) = (cx.turn.now, cx.electorate.probe_timeout());
+        let now = cx.turn.now;
         if !self.waiting.is_empty() && now.since(self.listed) >= LIST_LASTS {
-            let is_present = |(_, last): &(Conn, Time)| now.since(*last) < PRESENT;
-            let present = cx.connections.of_members(cx.registry).filter(is_present);
-            (self.present, self.listed) = (present.map(|(conn, _)| conn).collect(), now);
-            // Otherwise the same two members would be asked in every search.
-            let turn = usize::try_from(now.millis()).unwrap_or(0) % self.present.len().max(1);
-            self.present.rotate_left(turn);
+            self.list_present(cx);
         }
-        let most = (MAX_ROUNDS_PER_MEMBER * self.present.len().max(1)).min(MAX_ROUNDS);
-        while self.rounds < most
+
+        let max_rounds = (MAX_ROUNDS_PER_MEMBER * self.present.len().max(1)).min(MAX_ROUNDS);
+        while self.rounds < max_rounds
             && let Some(peer) = self.waiting.pop_front()
         {
             let Some(case) = self.cases.get_mut(&peer) else { continue };
-            let own = cx.connections.of_member(cx.registry, peer);
-            let is_back = own.iter().any(|(_, last)| now.since(*last) < PRESENT);
+
+            // The case is over if the member has sent a message lately, has restarted or is gone.
+            let conns = cx.connections.of_member(cx.registry, peer);
+            let is_back = conns.iter().any(|(_, last_message)| now.since(*last_message) < PRESENT);
             let record = cx.registry.alive(&peer);
             if is_back || record.is_none_or(|record| record.incarnation != case.incarnation) {
                 self.cases.remove(&peer);
                 continue;
             }
+
+            // The present members are asked in turn. Without any, the round ends at once.
             case.asked = self.present.iter().copied().take(WITNESSES).collect();
             self.present.rotate_left(case.asked.len());
             if case.asked.is_empty() {
                 self.conclude(cx, peer);
                 continue;
             }
+
+            let within = cx.electorate.probe_timeout();
             cx.turn.send_many(case.asked.clone(), Inquiry::Question { peer, within });
             self.timers.set(peer, now + cx.probe_time(&peer) * ROUND_PROBES + cx.seeds_allowance());
             self.rounds += 1;
         }
     }
 
-    /// Ends a round.
+    /// Lists the members that can be asked: those that have sent a message within [`PRESENT`].
+    fn list_present(&mut self, cx: &SeedContext<'_>) {
+        let now = cx.turn.now;
+        let members = cx.connections.of_members(cx.registry);
+        let present = members.filter(|(_, last_message)| now.since(*last_message) < PRESENT);
+        self.present = present.map(|(conn, _)| conn).collect();
+        self.listed = now;
+
+        // The time chooses the first member. Otherwise the same two would be asked in every search.
+        let first = usize::try_from(now.millis()).unwrap_or(0) % self.present.len().max(1);
+        self.present.rotate_left(first);
+    }
+
+    /// Ends a round: keeps the member with a warning, schedules a second round, or proposes its
+    /// death.
     fn conclude(&mut self, cx: &mut SeedContext<'_>, peer: Addr) {
         let Some(case) = self.cases.remove(&peer) else { return };
         let Case { incarnation, has_ended, was_silent, sighting, witnesses, .. } = case;
+
         match sighting {
             Sighting::Reached => warn(cx, peer, "other members reach it"),
             Sighting::Unknown if !has_ended => warn(cx, peer, "no member could be asked about it"),
-            // A member may pause for as long as its neighbours would allow.
+            // A member may pause for as long as its neighbours would allow. So silence counts only
+            // if a second round finds it again after that time.
             Sighting::Silent if !was_silent && !has_ended => {
                 let case = Case { incarnation, was_silent: true, ..Case::default() };
                 self.cases.insert(peer, case);
@@ -172,8 +207,8 @@ pub(super) fn death(
     reporters: Vec<Addr>,
 ) -> Change {
     let identity = cx.registry.alive(&peer).and_then(|record| record.identity);
-    let (kind, at) = (ChangeKind::Dead, cx.turn.wall().millis());
-    Change { kind, peer, incarnation, at, reporters, identity }
+    let at = cx.turn.wall().millis();
+    Change { kind: ChangeKind::Dead, peer, incarnation, at, reporters, identity }
 }
 
 /// Warns once a minute that members stay which this seed does not reach.
