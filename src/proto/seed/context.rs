@@ -100,6 +100,7 @@ impl SeedContext<'_> {
 
     /// Learns the round trip to a process from its answer to a ping.
     pub fn pong_received(&mut self, from: Addr, number: u64) {
+        // The number of a ping is the time at which it was sent, by this seed's wall clock.
         let sample = self.turn.wall().since(Time::from_micros(number));
         self.connections.limits.add_round_trip(self.turn.now, from, sample);
     }
@@ -116,7 +117,8 @@ impl SeedContext<'_> {
 
     fn open_probe(&mut self, peer: Addr, patience: Duration) -> Conn {
         let conn = self.connections.next_conn();
-        let (hello, within) = (self.electorate.hello(Purpose::Probe), self.probe_time(&peer));
+        let hello = self.electorate.hello(Purpose::Probe);
+        let within = self.probe_time(&peer);
         self.turn.open(conn, peer, hello.into(), within, patience);
         conn
     }
@@ -144,29 +146,32 @@ impl SeedContext<'_> {
         self.turn.log(event.aside_unless(is_news));
     }
 
-    /// Refuses a caller. If the caller has another seed list, the answer includes the seeds in
-    /// force.
+    /// Refuses a caller, and logs that. If the caller has another seed list, the answer includes
+    /// the seeds in force.
     pub fn refuse(&mut self, conn: Conn, hello: &Hello, reason: Refused) {
+        let in_force = if reason == Refused::SeedList { self.electorate.seeds() } else { &[] };
+        let calls_as_seed = hello.role == Role::Seed && hello.purpose == Purpose::Council;
+
         let mut keys =
             vec![("from", hello.from.to_string()), ("reason", reason.words().to_owned())];
-        let others = if reason == Refused::SeedList { self.electorate.seeds() } else { &[] };
-        if !others.is_empty() {
-            keys.push(("in-force", Addr::join(others)));
+        if !in_force.is_empty() {
+            keys.push(("in-force", Addr::join(in_force)));
         }
-        if reason == Refused::WrongRole
-            && (hello.role, hello.purpose) == (Role::Seed, Purpose::Council)
-        {
-            let advice = advice::CALLER_NOT_LISTED;
-            keys.push(("advice", advice.to_owned()));
+        if reason == Refused::WrongRole && calls_as_seed {
+            keys.push(("advice", advice::CALLER_NOT_LISTED.to_owned()));
         }
+
         // Only a seed with a network names its seeds, which keeps the caller from founding another.
-        let named = if self.electorate.network().is_assumed() { 0 } else { MAX_NAMED };
-        let others = others.iter().take(named).copied().collect();
+        let max_named = if self.electorate.network().is_assumed() { 0 } else { MAX_NAMED };
+        let named = in_force.iter().take(max_named).copied().collect();
+
+        // Any process may call any number of times, so repetitions and floods are no warnings.
         let is_news = self.log.repeats.should_log(self.turn.now, reason.words(), hello.from, "");
-        let is_logged = is_news && self.allow_line_about(&hello.from);
-        let severity = if is_logged { Severity::Warn } else { Severity::Debug };
+        let is_warning = is_news && self.allow_line_about(&hello.from);
+        let severity = if is_warning { Severity::Warn } else { Severity::Debug };
         self.turn.note(severity, "link refused", keys);
-        self.turn.refuse(conn, reason, others);
+
+        self.turn.refuse(conn, reason, named);
     }
 
     /// Logs that a seed could not be reached, if an operator can fix the cause. A seed that is
@@ -181,10 +186,10 @@ impl SeedContext<'_> {
             }
             _ => return,
         };
+
         let mut keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
         if matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole) {
-            let advice = advice::CALLED_LACKS_SEED;
-            keys.push(("advice", advice.to_owned()));
+            keys.push(("advice", advice::CALLED_LACKS_SEED.to_owned()));
         }
         self.note_change(Severity::Warn, what, seed, reason, keys);
     }

@@ -28,6 +28,8 @@ use crate::proto::message::{
 };
 
 impl SeedParts {
+    /// Passes an input from the host to the part that handles it. The caller then delivers the
+    /// events that the part has reported.
     pub(super) fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<ToSeedMachine>) {
         match input {
             Input::Start => self.start(cx),
@@ -37,7 +39,7 @@ impl SeedParts {
             Input::Received { conn, message } => self.received(cx, conn, message),
             Input::Closed { conn } => self.closed(cx, conn),
             Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
-            // `handle` takes these, which run no timers.
+            // `SeedMachine::handle` takes these itself, because they run no timers.
             Input::ClockSet { .. }
             | Input::DiskRoom(_)
             | Input::DiskSynced(_)
@@ -50,6 +52,7 @@ impl SeedParts {
             }
             Input::Command(ToSeedMachine::Base(command)) => match command {
                 SeedCommand::Stop => {
+                    // Releases of locks may still wait for their write.
                     self.claims.write_delayed(cx);
                     cx.turn.stopped();
                 }
@@ -59,6 +62,8 @@ impl SeedParts {
                 self.lists.configure(cx, read, identities);
             }
             Input::Command(ToSeedMachine::Seeds(AboutSeeds::Reached { seed, at })) => {
+                // The host has reached a seed with a host name. The processes that have dialled
+                // this seed can try that address, too.
                 if cx.electorate.network_mut().add_reached(seed, at) {
                     let news = ListNews::Addresses(vec![(seed, at)]);
                     cx.turn.send_many(cx.connections.incoming(), news);
@@ -67,52 +72,89 @@ impl SeedParts {
         }
     }
 
-    /// Answers a process that has opened a connection.
+    /// Answers the hello of a process that has opened a connection: a peer, another seed, or a
+    /// process that probes this seed. The caller is either refused, or welcomed and sent what it
+    /// lacks.
     fn incoming(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
-        let (me, is_rival) = (cx.electorate.me(), adoption::is_rival(cx, hello));
-        let refused = match (hello.purpose, hello.role) {
-            _ if hello.from == me => Some(Refused::Myself),
-            _ if is_rival => None,
-            _ if cx.electorate.refusal(hello).is_some() => Some(Refused::SeedList),
-            (Purpose::Probe, _) | (Purpose::Membership, Role::Peer) => None,
-            (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
-                Some(Refused::WrongIdentity)
-            }
-            (Purpose::Council, Role::Seed)
-                if cx.connections.contains(&hello.from) || self.lists.admits(cx, hello) =>
-            {
-                None
-            }
-            _ => Some(Refused::WrongRole),
-        };
-        if let Some(reason) = refused {
+        // A rival is a seed that has founded a second network although this seed had one.
+        let is_rival = adoption::is_rival(cx, hello);
+        if let Some(reason) = self.refusal(cx, hello, is_rival) {
             cx.refuse(conn, hello, reason);
             return;
         }
-        // A process that only probes this seed has not proven its address.
+
+        // A process that only probes this seed has not proven its address, so its clock is ignored.
         if hello.purpose != Purpose::Probe {
             cx.log.clocks.observe(&mut cx.turn, hello.from, hello.clock);
         }
-        let (role, from) = (Role::Seed, me);
-        let welcome =
-            Welcome { role, from, incarnation: 0, leaving: false, clock: 0, identity: None };
+        let welcome = Welcome {
+            role: Role::Seed,
+            from: cx.electorate.me(),
+            incarnation: 0,
+            leaving: false,
+            clock: 0,
+            identity: None,
+        };
         cx.turn.welcome(conn, welcome);
+
+        // A rival only learns of the earlier network, so that it can give its own up.
         if is_rival {
-            let (founders, lists) =
-                (self.bootstrap.founders(), cx.electorate.network().lists_after(0));
+            let founders = self.bootstrap.founders();
+            let lists = cx.electorate.network().lists_after(0);
             cx.connections.add_foreign_call(conn, hello.from);
             return cx.turn.send(conn, ListNews::Earlier { founders, lists });
         }
+
         if hello.purpose != Purpose::Probe {
             send_lists(cx, conn, hello);
         }
         match hello.purpose {
             Purpose::Membership => {
-                let (peer, identity, last_message) = (hello.from, hello.identity, cx.turn.now);
-                cx.connections.set_peer(conn, PeerSession { peer, identity, last_message });
+                let session = PeerSession {
+                    peer: hello.from,
+                    identity: hello.identity,
+                    last_message: cx.turn.now,
+                };
+                cx.connections.set_peer(conn, session);
             }
             Purpose::Council => self.seed_called(cx, conn, hello),
+            // A probe ends with the welcome.
             _ => cx.turn.close(conn),
+        }
+    }
+
+    /// Returns the reason to refuse a process that has opened a connection, or `None` to welcome
+    /// it. A caller that applies to become a seed may be noted as an applicant.
+    fn refusal(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        hello: &Hello,
+        is_rival: bool,
+    ) -> Option<Refused> {
+        if hello.from == cx.electorate.me() {
+            return Some(Refused::Myself);
+        }
+
+        // The seed list of a caller shows whether it belongs to another network. A rival does, but
+        // it has to learn of this one.
+        if is_rival {
+            return None;
+        }
+        if cx.electorate.refusal(hello).is_some() {
+            return Some(Refused::SeedList);
+        }
+
+        match (hello.purpose, hello.role) {
+            (Purpose::Probe, _) | (Purpose::Membership, Role::Peer) => None,
+            (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
+                Some(Refused::WrongIdentity)
+            }
+            (Purpose::Council, Role::Seed) => {
+                let is_admitted =
+                    cx.connections.contains(&hello.from) || self.lists.admits(cx, hello);
+                if is_admitted { None } else { Some(Refused::WrongRole) }
+            }
+            _ => Some(Refused::WrongRole),
         }
     }
 
@@ -124,6 +166,8 @@ impl SeedParts {
         cx.connections.add_call(&mut cx.turn, Remote { conn, addr: seed }, hello.identity);
         // That seed is evidently running, so dial it without waiting for the backoff.
         cx.connections.dial(&mut cx.turn, cx.electorate, seed);
+
+        // The votes on locks go first, so a seed that has compared its registry also has the votes.
         if let Some(table) = self.claims.table(cx.turn.now) {
             cx.turn.send(conn, table);
         }
@@ -134,19 +178,27 @@ impl SeedParts {
                 cx.turn.send(conn, intent);
             }
         }
+
         for frame in self.links.all() {
             cx.turn.send(conn, Council::LinkReports(frame));
         }
+
         let list = cx.electorate.network().told_number();
-        self.proposals.messages(list).for_each(|propose| cx.turn.send(conn, propose));
+        for propose in self.proposals.messages(list) {
+            cx.turn.send(conn, propose);
+        }
     }
 
-    /// Handles the result of an attempt to open a connection.
+    /// Handles the result of this seed's attempt to open a connection. That is a probe for a vote,
+    /// a probe of a member that may be dead, or a dial of another seed.
     fn opened(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: OpenResult) {
-        let (is_for_vote, is_for_death) = (self.judge.is_probe(conn), self.deaths.is_probe(conn));
+        // A probe needs only the handshake.
+        let is_for_vote = self.judge.is_probe(conn);
+        let is_for_death = self.deaths.is_probe(conn);
         if (is_for_vote || is_for_death) && result.is_ok() {
             cx.turn.close(conn);
         }
+
         if is_for_vote {
             self.judge.probe_ended(cx, &self.deaths, conn, &result);
             cx.events.push(SeedEvent::VoteProbeEnded);
@@ -156,20 +208,24 @@ impl SeedParts {
             self.deaths.probe_ended(cx, conn, &result);
             return;
         }
+
         match cx.connections.opened(&mut cx.turn, cx.electorate.network_mut(), conn, result) {
             DialResult::Seed { seed, clock } => {
                 cx.log.clocks.observe(&mut cx.turn, seed, clock);
                 let keys = vec![("seed", seed.to_string())];
                 cx.turn.note(Severity::Info, "seed connected", keys);
+                // The answer may have pinned the identity of that seed. Connections with another
+                // one are closed.
                 cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
             }
             DialResult::Failed { seed, error } => {
                 cx.note_unreachable(seed, &error);
                 self.bootstrap.dial_failed(cx, seed, &error);
-                let is_unwanted =
-                    matches!(error, OpenError::Refused(it) if it.reason == Refused::WrongRole);
+
+                // A removed seed waits for the list in force. This refusal shows that the other
+                // seed has a list without this one, and has forgotten the earlier lists.
+                let is_unwanted = matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole);
                 if is_unwanted && self.lists.awaits_list(cx.electorate) {
-                    // That seed has a list without this one, and has forgotten the earlier ones.
                     self.lists.retire(cx);
                 }
             }
@@ -177,6 +233,8 @@ impl SeedParts {
         }
     }
 
+    /// Handles the end of a connection. A peer leaves the lines for locks, and a member may have
+    /// died.
     fn closed(&mut self, cx: &mut SeedContext<'_>, conn: Conn) {
         match cx.connections.closed(&mut cx.turn, conn) {
             Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) => {
@@ -193,85 +251,103 @@ impl SeedParts {
         }
     }
 
+    /// Handles a message according to the session of its connection. A message that does not belong
+    /// there is a breach of the protocol, and closes the connection.
     fn received(&mut self, cx: &mut SeedContext<'_>, conn: Conn, message: Envelope) {
         let Some(session) = cx.connections.session(conn) else { return };
+
         let result = match (session, message) {
             (session, Base(Message::Ping(number))) => {
+                // The number of a ping is the sender's wall clock.
                 cx.log.clocks.observe_ping(&mut cx.turn, session.with(), number);
                 cx.turn.send(conn, Message::Pong(number));
                 Ok(())
             }
-            (SeedSession::ToSeed(seed), message) => {
-                cx.connections.received(cx.turn.now, &seed);
-                match message {
-                    Base(Message::Council(message)) => self.seed_message(cx, seed, message),
-                    Base(Message::Reconfiguration(message)) => {
-                        self.lists.received(cx, &self.bootstrap, seed, message);
-                        Ok(())
-                    }
-                    Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
-                    Base(Message::Pong(number)) => {
-                        cx.pong_received(seed, number);
-                        Ok(())
-                    }
-                    Envelope::ListNews(news) => {
-                        self.lists.news_received(cx, &self.bootstrap, seed, news);
-                        Ok(())
-                    }
-                    Envelope::DiskStalled(is_stalled) => {
-                        cx.connections.disk_reported(&seed, is_stalled);
-                        Ok(())
-                    }
-                    _ => Err(Breach),
-                }
-            }
+            (SeedSession::ToSeed(seed), message) => self.received_from_seed(cx, seed, message),
             (SeedSession::FromPeer(session), message) => {
-                let session = PeerSession { last_message: cx.turn.now, ..session };
-                cx.connections.set_peer(conn, session);
-                match message {
-                    Base(Message::ToSeed(message)) => {
-                        self.peer_message(cx, conn, &session, message)
-                    }
-                    Envelope::ToVoter { list, message } => self.claims.peer_message(
-                        cx,
-                        Remote { conn, addr: session.peer },
-                        session.is_member(cx.registry),
-                        self.bootstrap.founded(),
-                        list,
-                        message,
-                    ),
-                    Envelope::ListNews(ListNews::Forgotten(lists)) => {
-                        self.lists.forgotten_received(cx, &lists);
-                        Ok(())
-                    }
-                    Envelope::Slow(report) if report.peer == session.peer => {
-                        if session.is_member(cx.registry) {
-                            self.slow_members.add(cx.turn.now, *report);
-                        }
-                        Ok(())
-                    }
-                    Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
-                        self.deaths.answered(cx, conn, session.peer, peer, sighting);
-                        Ok(())
-                    }
-                    Base(Message::Pong(number)) => {
-                        cx.pong_received(session.peer, number);
-                        self.judge.connection_changed(cx, &self.deaths, session.peer);
-                        Ok(())
-                    }
-                    _ => Err(Breach),
-                }
+                self.received_from_peer(cx, conn, session, message)
             }
+            // Any process can dial this seed and claim to be a seed. So the messages of a seed
+            // count only over the connection that this seed has opened.
             (SeedSession::FromSeed(_), Base(Message::Pong(_))) => Ok(()),
             (SeedSession::FromSeed(_), _) => Err(Breach),
         };
+
         if result.is_err() {
             cx.turn.close_for_breach(conn, Some(session.with()));
             self.closed(cx, conn);
         }
     }
 
-    /// Handles the message of a peer.
+    /// Passes a message from a seed that this seed has dialled to the part that handles it. Fails
+    /// if seeds do not send such a message, or if it is malformed.
+    fn received_from_seed(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        seed: Addr,
+        message: Envelope,
+    ) -> Result<(), Breach> {
+        cx.connections.received(cx.turn.now, &seed);
+
+        match message {
+            Base(Message::Council(message)) => self.seed_message(cx, seed, message)?,
+            Base(Message::Reconfiguration(message)) => {
+                self.lists.received(cx, &self.bootstrap, seed, message);
+            }
+            Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message)?,
+            Base(Message::Pong(number)) => cx.pong_received(seed, number),
+            Envelope::ListNews(news) => self.lists.news_received(cx, &self.bootstrap, seed, news),
+            Envelope::DiskStalled(is_stalled) => cx.connections.disk_reported(&seed, is_stalled),
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Passes a message from a peer to the part that handles it. Fails if this peer may not send
+    /// such a message, or if it is malformed.
+    fn received_from_peer(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        session: PeerSession,
+        message: Envelope,
+    ) -> Result<(), Breach> {
+        // The message is a sign of life.
+        let session = PeerSession { last_message: cx.turn.now, ..session };
+        cx.connections.set_peer(conn, session);
+
+        match message {
+            Base(Message::ToSeed(message)) => self.peer_message(cx, conn, &session, message)?,
+            Envelope::ToVoter { list, message } => {
+                let from = Remote { conn, addr: session.peer };
+                let is_member = session.is_member(cx.registry);
+                let founded = self.bootstrap.founded();
+                self.claims.peer_message(cx, from, is_member, founded, list, message)?;
+            }
+            Envelope::ListNews(ListNews::Forgotten(lists)) => {
+                self.lists.forgotten_received(cx, &lists);
+            }
+            // A peer may report only its own slowness.
+            Envelope::Slow(report) if report.peer == session.peer => {
+                if session.is_member(cx.registry) {
+                    self.slow_members.add(cx.turn.now, *report);
+                }
+            }
+            Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
+                self.deaths.answered(cx, conn, session.peer, peer, sighting);
+            }
+            Base(Message::Pong(number)) => {
+                cx.pong_received(session.peer, number);
+                // A vote on the death of this member may wait for the answer.
+                self.judge.connection_changed(cx, &self.deaths, session.peer);
+            }
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Handles a peer's message about membership: a report of its links or of a death, or a
+    /// request. Fails if the peer acts in the name of another member.
     fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -279,9 +355,12 @@ impl SeedParts {
         session: &PeerSession,
         message: ToSeed,
     ) -> Result<(), Breach> {
+        // Any process can claim an address. If a member lives there, only a process with that
+        // member's identity may report for it.
         let peer = session.peer;
-        let owner = cx.registry.alive(&peer);
-        let is_owner = owner.is_none_or(|record| record.can_be(session.identity));
+        let member = cx.registry.alive(&peer);
+        let is_owner = member.is_none_or(|record| record.can_be(session.identity));
+
         match message {
             ToSeed::Links { number, neighbours } => {
                 if is_owner {
@@ -299,6 +378,8 @@ impl SeedParts {
                 Ok(())
             }
             request => {
+                // While the members return after a power cut, this seed puts its search for dead
+                // ones off.
                 if matches!(request, ToSeed::Register { .. }) {
                     self.deaths.join_requested(cx);
                 }
@@ -307,18 +388,22 @@ impl SeedParts {
         }
     }
 
-    /// Handles a message from a seed or candidate, received on a connection that this seed opened.
+    /// Handles a message about the registry from another seed, or from a candidate that may become
+    /// one. It has arrived on a connection that this seed opened. Fails if the message is
+    /// malformed.
     fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
         message: Council,
     ) -> Result<(), Breach> {
-        let by = |ballot| BallotId { proposer: seed, ballot };
-        let ours = cx.electorate.network().told_number();
+        let ballot_id = |ballot| BallotId { proposer: seed, ballot };
+        let own_list = cx.electorate.network().told_number();
         let is_seed = cx.electorate.is_seed(&seed);
+
         match message {
-            // A process that is not yet a seed may only take part in registry comparisons.
+            // The steps of a comparison of registries. A candidate may take part in these, and in
+            // nothing else.
             Council::Compare { count, digest, standing: stage, founders, list } => {
                 self.list_number_received(cx, &seed, list);
                 if founders.len() > MAX_FOUNDERS {
@@ -338,31 +423,40 @@ impl SeedParts {
                 self.sync.holdings_received(cx, &seed, leaves, more);
             }
             Council::Records { mut records, wanted, done } => {
-                records.retain(|_| is_seed);
+                // A candidate may request records, but its own do not count.
+                if !is_seed {
+                    records.clear();
+                }
                 self.sync.records_received(cx, seed, records, &wanted, done);
             }
             _ if !is_seed => {}
+
             // A vote counts only under the seed list under which it was given. A seed with an older
             // list is sent the new one, and then the proposal again.
             Council::Propose { list, .. } | Council::Vote { list, .. }
-                if list != ours && cx.electorate.flaw() != Flaw::StaleVotes => {}
-            Council::Committed { list, .. } if list > ours => {}
+                if list != own_list && cx.electorate.flaw() != Flaw::StaleVotes => {}
+            Council::Committed { list, .. } if list > own_list => {}
+
+            // The steps of a ballot.
             Council::Propose { ballot, change, .. } => {
-                self.judge.judge(cx, &self.deaths, change, by(ballot));
+                self.judge.judge(cx, &self.deaths, change, ballot_id(ballot));
             }
             Council::Vote { ballot, accept, reason, known, signature, .. } => {
                 let vote = if accept { Ok(Accept { reason, signature }) } else { Err(reason) };
                 self.proposals.vote_received(cx, ballot, seed, vote, known);
             }
             Council::Commit { ballot, peer, record, decision } => {
-                self.sync.commit_received(cx, by(ballot), peer, record, decision);
+                self.sync.commit_received(cx, ballot_id(ballot), peer, record, decision);
             }
             Council::Committed { ballot, .. } => self.proposals.acknowledged(cx, ballot, seed),
+
+            // The steps that remove the records of members that are long gone.
             Council::Expire { round, records } => {
                 self.sync.expire_received(cx, seed, round, records);
             }
             Council::Expired { round } => self.sync.expired_received(cx, &seed, round),
             Council::Forget(lives) => registry_sync::remove(cx, lives),
+
             Council::LinkReports(reports) => {
                 for report in reports {
                     self.links.add(cx.registry, report);
@@ -377,11 +471,15 @@ impl SeedParts {
     fn list_number_received(&mut self, cx: &mut SeedContext<'_>, seed: &Addr, number: u64) {
         let before = cx.connections.set_list(seed, number);
         let ours = cx.electorate.network().told_number();
+        let has_caught_up = number == ours && before != number;
+
         if number < ours {
             let lists = cx.electorate.network().lists_after(number);
             cx.send(seed, Reconfiguration::InForce(lists));
-        } else if number == ours && before != number && cx.electorate.is_listed() {
-            self.proposals.messages(ours).for_each(|propose| cx.send(seed, propose));
+        } else if has_caught_up && cx.electorate.is_listed() {
+            for propose in self.proposals.messages(ours) {
+                cx.send(seed, propose);
+            }
         }
     }
 }

@@ -150,6 +150,7 @@ impl SeedMachine {
     pub fn new(config: SeedConfig, rng_seed: u64) -> Self {
         let electorate = Electorate::new(config);
         let others = electorate.seeds().iter().copied().filter(|seed| *seed != electorate.me());
+
         let parts = SeedParts {
             proposals: Proposals::default(),
             judge: Judge::default(),
@@ -163,6 +164,7 @@ impl SeedMachine {
             links: ReportedLinks::default(),
             slow_members: IgnoredInEq::default(),
         };
+
         Self {
             connections: SeedConnections::new(others, electorate.probe_timeout(), rng_seed),
             registry: SeedRegistry::default(),
@@ -187,8 +189,11 @@ impl SeedMachine {
     ) -> Self {
         self.registry.recover(records);
         let registry = &*self.registry;
-        registry.iter().for_each(|(peer, _)| self.parts.sync.record_changed(registry, peer));
+        for (peer, _) in registry.iter() {
+            self.parts.sync.record_changed(registry, peer);
+        }
         self.writes.set_recovered(!registry.is_empty());
+
         self.voting.stage = stage;
         self.parts.bootstrap.recover(stage, founders);
         self
@@ -198,7 +203,10 @@ impl SeedMachine {
     /// outdated. Then it starts empty, as a process that wants to become a seed.
     #[must_use]
     pub fn with_lists(mut self, kept: KeptLists) -> Self {
-        let before = (self.electorate.clone(), self.parts.lists.clone());
+        let electorate_before = self.electorate.clone();
+        let lists_before = self.parts.lists.clone();
+
+        // `--force-new-network` adds a list after those on disk.
         let forced = self.electorate.forced(kept.lists.last());
         self.parts.lists.recover(&kept);
         self.electorate.follow(kept.lists.into_iter().chain(forced).collect());
@@ -206,9 +214,15 @@ impl SeedMachine {
             self.connections.set_seeds(&self.electorate);
             return self;
         }
-        (self.electorate, self.parts.lists) = before;
-        (self.registry, self.writes) = (SeedRegistry::default(), PendingWrites::outdated());
-        (self.parts.bootstrap, self.parts.sync, self.parts.claims) = Default::default();
+
+        // This seed was removed. It drops all that was restored, and its start clears the disk.
+        self.electorate = electorate_before;
+        self.parts.lists = lists_before;
+        self.registry = SeedRegistry::default();
+        self.writes = PendingWrites::outdated();
+        self.parts.bootstrap = Bootstrap::default();
+        self.parts.sync = RegistrySync::default();
+        self.parts.claims = ClaimVotes::default();
         self.voting = Voting::default();
         self
     }
@@ -287,12 +301,13 @@ impl SeedParts {
             (self.sync.wake_at(), Part::Sync),
             (self.lists.wake_at(), Part::Lists),
         ];
-        let set = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
+
         // Of timers due at the same time, `min_by_key` returns the first in the list.
-        set.min_by_key(|(at, _)| *at)
+        let running = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
+        running.min_by_key(|(at, _)| *at)
     }
 
-    /// Makes a part handle its timer.
+    /// Makes a part handle its timer, which is due.
     fn wake(&mut self, cx: &mut SeedContext<'_>, part: Part) {
         match part {
             Part::Connections => match cx.connections.due(cx.turn.now) {
@@ -331,9 +346,11 @@ impl SeedParts {
         }
     }
 
-    /// Begins the periodic comparison of registries, and looks for silent processes.
+    /// Does the periodic work of a seed. It begins a comparison of registries, which is also its
+    /// heartbeat for the other seeds, and it looks for silent processes.
     fn compare(&mut self, cx: &mut SeedContext<'_>) {
         cx.connections.compare_later(cx.turn.now);
+
         self.send_claims(cx);
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
@@ -343,6 +360,7 @@ impl SeedParts {
         for frame in self.links.take_unsent() {
             cx.broadcast(Council::LinkReports(frame));
         }
+
         cx.connections.close_silent(&mut cx.turn);
         self.claims.drop_absent(cx, None);
         self.lists.check_obstacles(cx);
@@ -354,6 +372,7 @@ impl SeedParts {
 
 /// Drains the event queue depth-first: any events that a handler reports run before the next one.
 fn handle_events(parts: &mut SeedParts, cx: &mut SeedContext<'_>) {
+    // The queue is used as a stack, so each group of new events is reversed to keep its order.
     cx.events.reverse();
     while let Some(event) = cx.events.pop() {
         let queued = cx.events.len();
@@ -363,11 +382,14 @@ fn handle_events(parts: &mut SeedParts, cx: &mut SeedContext<'_>) {
 }
 
 impl SeedMachine {
+    /// Handles a jump of the wall clock. `turn` has its new offset from the machine's own time.
     fn clock_set(&mut self, turn: &mut SeedTurn<'_>) {
-        let by = turn.ahead.saturating_sub(std::mem::replace(&mut *self.ahead, turn.ahead)) / 1_000;
-        self.log.clocks.own_clock_set(by);
-        if by.unsigned_abs() >= CORRECTION {
-            turn.note(Severity::Info, "clock set", vec![("by", offset_words(by))]);
+        let jump_millis = turn.ahead.saturating_sub(*self.ahead) / 1_000;
+        *self.ahead = turn.ahead;
+        self.log.clocks.own_clock_set(jump_millis);
+
+        if jump_millis.unsigned_abs() >= CORRECTION {
+            turn.note(Severity::Info, "clock set", vec![("by", offset_words(jump_millis))]);
             // Other processes may have logged that this clock is wrong. A ping carries the
             // corrected time.
             turn.send_many(self.connections.incoming(), Message::Ping(turn.wall().micros()));
@@ -380,12 +402,15 @@ impl StateMachine for SeedMachine {
     type Reply = Infallible;
     type Change = SeedWrite;
 
+    /// Handles one input, and then all timers that are due. The events that the parts report are
+    /// delivered after the input and after each timer.
     fn handle(
         &mut self,
         now: Time,
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
+        // These inputs concern no part, and run no timers.
         match input {
             Input::ClockSet { ahead } => {
                 return self.clock_set(&mut SeedTurn { now, ahead, effects });
@@ -393,11 +418,14 @@ impl StateMachine for SeedMachine {
             Input::DiskRoom(_) | Input::DiskSynced(_) | Input::Arriving { .. } => return,
             _ => {}
         }
-        // A timer that is this late shows that the process was asleep.
+
+        // A timer that is this late shows that the process was asleep. The other seeds have not
+        // been silent then: their messages may wait unread.
         if self.wake_at().is_some_and(|due| now.since(due) > OVERSLEPT) {
             self.connections.mark_awake(now);
             self.log.clocks.pause_after_sleep(now);
         }
+
         let parts = &mut self.parts;
         let cx = &mut SeedContext {
             turn: SeedTurn { now, ahead: *self.ahead, effects },
@@ -411,6 +439,7 @@ impl StateMachine for SeedMachine {
         };
         parts.input(cx, input);
         handle_events(parts, cx);
+
         while let Some((at, part)) = parts.next_timer(cx.connections)
             && at <= now
         {

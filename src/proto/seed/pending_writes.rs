@@ -22,12 +22,7 @@ use crate::proto::message::seed::AcceptorState;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
-    Record {
-        peer: Addr,
-        record: Record,
-        ballot: Option<BallotId>,
-        decision: Option<Box<Decision>>,
-    },
+    Record { peer: Addr, record: Record, ballot: Option<BallotId>, decision: Option<Box<Decision>> },
     /// This seed's bootstrap stage.
     Stage(BootstrapStage),
     /// Founder marks: unique numbers from the seeds that founded this network.
@@ -37,84 +32,62 @@ pub(super) enum PendingWrite {
     /// Seed lists that are or were in force.
     Lists(Vec<SeedList>),
     /// This seed's promise or accept of the next seed list, and the answer to send afterwards.
-    Acceptor {
-        state: Box<AcceptorState>,
-        to: Addr,
-        answer: Box<Reconfiguration>,
-    },
+    Acceptor { state: Box<AcceptorState>, to: Addr, answer: Box<Reconfiguration> },
     /// The modification time of the CONFIG that was read last.
     Config(u64),
     /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
-    Retire {
-        stop: bool,
-    },
+    Retire { stop: bool },
     /// A barrier that writes nothing. Once it completes, every record received from `seed` is
     /// durable. `seed` has reported `stage`.
-    Compared {
-        seed: Addr,
-        stage: BootstrapStage,
-    },
+    Compared { seed: Addr, stage: BootstrapStage },
     /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
     /// acknowledged.
-    Expired {
-        seed: Addr,
-        round: u64,
-    },
+    Expired { seed: Addr, round: u64 },
     /// This seed's vote on which member holds a claim, and the answers to send afterwards.
-    Claim {
-        claim: StoredClaim,
-        answers: Vec<(Conn, ToClaimant)>,
-    },
+    Claim { claim: StoredClaim, answers: Vec<(Conn, ToClaimant)> },
     /// The last holders of a name, or their deletion.
     LastHolders(Arc<str>, Option<LastHolders>),
+    /// The holders of names that this seed may have missed or forgotten.
     HoldersMissed(MissedHolders),
     /// Deletes an unheld claim. `token_bound` is the highest fencing token of all deleted claims.
-    ForgetClaim {
-        name: Arc<str>,
-        token_bound: u64,
-    },
+    ForgetClaim { name: Arc<str>, token_bound: u64 },
     /// The removal of the record of a member that left or died long ago.
-    Forget {
-        peer: Addr,
-        incarnation: Incarnation,
-    },
+    Forget { peer: Addr, incarnation: Incarnation },
 }
 
 impl PendingWrite {
     /// A record for which no ballot waits.
-    pub fn record(entry: (Addr, Record)) -> Self {
-        let (peer, record) = entry;
+    pub fn record(peer: Addr, record: Record) -> Self {
         PendingWrite::Record { peer, record, ballot: None, decision: None }
     }
 
-    fn keep(&self) -> Option<SeedWrite> {
+    /// The change that the host makes on disk for this write, without the data that only the next
+    /// step needs. `None` for a barrier, which writes nothing.
+    fn disk_change(&self) -> Option<SeedWrite> {
         let change = match self {
+            PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => return None,
+
+            // `SeedChange` is a released type that cannot grow, so these two are not part of it.
             PendingWrite::LastHolders(name, holders) => {
                 return Some(SeedWrite::LastHolders(Arc::clone(name), holders.clone()));
             }
             PendingWrite::HoldersMissed(missed) => return Some(SeedWrite::HoldersMissed(*missed)),
-            PendingWrite::Record { peer, record, .. } => {
-                Some(SeedChange::Record(*peer, record.clone()))
-            }
-            PendingWrite::Stage(stage) => Some(SeedChange::Standing(*stage)),
-            PendingWrite::Founders(marks) => Some(SeedChange::Founders(marks.clone())),
-            PendingWrite::SetAside(number) => Some(SeedChange::SetAside(*number)),
-            PendingWrite::Lists(lists) => Some(SeedChange::Lists(lists.clone())),
-            PendingWrite::Acceptor { state, .. } => {
-                Some(SeedChange::Vow(AcceptorState::clone(state)))
-            }
-            PendingWrite::Config(written) => Some(SeedChange::Config(*written)),
-            PendingWrite::Retire { .. } => Some(SeedChange::Retire),
-            PendingWrite::Forget { peer, incarnation } => {
-                Some(SeedChange::Forget(*peer, *incarnation))
-            }
-            PendingWrite::Claim { claim, .. } => Some(SeedChange::Claim(claim.clone())),
+
+            PendingWrite::Record { peer, record, .. } => SeedChange::Record(*peer, record.clone()),
+            PendingWrite::Stage(stage) => SeedChange::Standing(*stage),
+            PendingWrite::Founders(marks) => SeedChange::Founders(marks.clone()),
+            PendingWrite::SetAside(number) => SeedChange::SetAside(*number),
+            PendingWrite::Lists(lists) => SeedChange::Lists(lists.clone()),
+            PendingWrite::Acceptor { state, .. } => SeedChange::Vow(AcceptorState::clone(state)),
+            PendingWrite::Config(written) => SeedChange::Config(*written),
+            PendingWrite::Retire { .. } => SeedChange::Retire,
+            PendingWrite::Forget { peer, incarnation } => SeedChange::Forget(*peer, *incarnation),
+            PendingWrite::Claim { claim, .. } => SeedChange::Claim(claim.clone()),
             PendingWrite::ForgetClaim { name, token_bound } => {
-                Some(SeedChange::ForgetClaim { name: Arc::clone(name), floor: *token_bound })
+                SeedChange::ForgetClaim { name: Arc::clone(name), floor: *token_bound }
             }
-            PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => None,
         };
-        change.map(SeedWrite::Base)
+        Some(SeedWrite::Base(change))
     }
 }
 
@@ -172,8 +145,12 @@ impl PendingWrites {
         }
         self.has_retired =
             writes.iter().any(|write| matches!(write, PendingWrite::Retire { stop: true }));
+
         self.last_batch += 1;
-        turn.persist(self.last_batch, writes.iter().filter_map(PendingWrite::keep).collect());
+        turn.persist(
+            self.last_batch,
+            writes.iter().filter_map(PendingWrite::disk_change).collect(),
+        );
         self.batches.insert(self.last_batch, writes);
     }
 
@@ -184,7 +161,8 @@ impl PendingWrites {
 
     /// Whether a quorum has the record of a peer on disk.
     pub fn is_settled(&self, peer: &Addr, quorum: usize) -> bool {
-        quorum <= 1 || !self.has_recovered && !self.unsettled.contains(peer)
+        let is_own_disk_enough = quorum <= 1;
+        is_own_disk_enough || (!self.has_recovered && !self.unsettled.contains(peer))
     }
 
     /// Notes a new record that `seeds` seeds have on disk, this one included.

@@ -15,7 +15,8 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::message::slowness::Slowness;
 
 impl SeedMachine {
-    /// Returns the number of names for which this seed has voted, and of the peers that wait for one.
+    /// Returns the number of names for which this seed has voted, and of the peers that wait for
+    /// one.
     pub fn claim_counts(&self) -> (usize, usize) {
         self.parts.claims.counts()
     }
@@ -123,40 +124,45 @@ impl SeedMachine {
 
     /// Whether the seed is ready for use, and why.
     pub fn readiness(&self) -> Readiness {
-        let (reachable, of) = (self.seeds_reachable(), self.seeds_configured());
+        let reachable = self.seeds_reachable();
+        let of = self.seeds_configured();
         Readiness::new(self.obstacle(), "connected to a quorum of seeds", reachable, of)
     }
 
-    /// The first condition for being ready that this seed does not meet.
+    /// The first condition for being ready that this seed does not meet. `None` if it is ready.
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        let without_others = |reason| {
-            let others = self.connections.unconnected().map(|(seed, _)| seed);
-            waiting_for(reason, &others.collect::<Vec<_>>())
-        };
-        Some(if self.connections.is_disk_stalled() {
-            Obstacle::stalled_disk()
-        } else if !self.electorate.is_listed()
-            || self.parts.bootstrap.awaits_listing(self.electorate.network())
-        {
-            Obstacle::new(ObstacleKind::Quorum, advice::NOT_LISTED)
-        } else if self.seeds_reachable() < self.electorate.network().quorum() {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                without_others("not connected to a quorum of seeds"),
-            )
-        } else if !self.has_quorum() {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                "no quorum of seeds has a disk that answers; see their logs",
-            )
-        } else if !self.is_voting() {
-            Obstacle::new(
-                ObstacleKind::Members,
-                without_others("connected to a quorum of seeds; fetching the members"),
-            )
-        } else {
-            return None;
-        })
+        if self.connections.is_disk_stalled() {
+            return Some(Obstacle::stalled_disk());
+        }
+
+        // A new seed is of no use until the others have added it to their list.
+        let network = self.electorate.network();
+        if !self.electorate.is_listed() || self.parts.bootstrap.awaits_listing(network) {
+            return Some(Obstacle::new(ObstacleKind::Quorum, advice::NOT_LISTED));
+        }
+
+        // A change needs a quorum of seeds that are connected, and whose disks answer.
+        if self.seeds_reachable() < network.quorum() {
+            let reason = self.with_unconnected_seeds("not connected to a quorum of seeds");
+            return Some(Obstacle::new(ObstacleKind::Quorum, reason));
+        }
+        if !self.has_quorum() {
+            let reason = "no quorum of seeds has a disk that answers; see their logs";
+            return Some(Obstacle::new(ObstacleKind::Quorum, reason));
+        }
+
+        if !self.is_voting() {
+            let reason =
+                self.with_unconnected_seeds("connected to a quorum of seeds; fetching the members");
+            return Some(Obstacle::new(ObstacleKind::Members, reason));
+        }
+        None
+    }
+
+    /// Adds the seeds that are not connected to the reason for an obstacle.
+    fn with_unconnected_seeds(&self, reason: &str) -> String {
+        let unconnected = self.connections.unconnected().map(|(seed, _)| seed);
+        waiting_for(reason, &unconnected.collect::<Vec<_>>())
     }
 
     /// Returns the number of connected seeds, this one included.

@@ -16,9 +16,11 @@ use crate::proto::membership::registry::{Merge, Record, Status};
 use crate::proto::message::Council;
 
 impl SeedParts {
-    /// Passes an event to the part that acts on it.
+    /// Passes an event that one part has reported to the parts that act on it. Parts do not call
+    /// each other, so this is where one step leads to the next.
     pub(super) fn event(&mut self, cx: &mut SeedContext<'_>, event: SeedEvent) {
         match event {
+            // A change of a record, from its proposal to the answer for the peer.
             SeedEvent::Propose { change, request } => self.proposals.propose(cx, change, request),
             SeedEvent::Judge { change, ballot } => {
                 self.judge.judge(cx, &self.deaths, change, ballot);
@@ -48,18 +50,25 @@ impl SeedParts {
             SeedEvent::RecordStored { peer, record, ballot, decision } => {
                 self.proposals.record_stored(cx, peer, record, ballot, decision);
             }
+
+            // Members that may be dead.
             SeedEvent::DeathReported { peer, incarnation } => {
                 let is_under_way =
                     |key: &ChangeKey| self.proposals.is_open(key) || self.judge.is_open(key);
                 self.deaths.review(cx, MemberId { peer, incarnation }, is_under_way);
             }
             SeedEvent::ProbesWaiting => {
+                // Each of these probes may lead to a vote on a death, for which the judge needs
+                // room.
                 if self.judge.has_room_for_own() {
                     self.deaths.probe_next(cx);
                 }
             }
+
+            // The bootstrap, which decides when this seed may vote.
             SeedEvent::VotingBegins => self.judge.release_held(cx),
             SeedEvent::StageChanged => {
+                // The other seeds learn the new stage from a comparison.
                 self.compare_anew(cx);
                 if cx.voting.stage == BootstrapStage::Voting {
                     self.bootstrap.begin_voting(cx);
@@ -68,7 +77,10 @@ impl SeedParts {
                 }
             }
             SeedEvent::SeedCompared | SeedEvent::WaitForSeedsEnded => self.advance(cx),
+
             SeedEvent::RemovalDue => self.sync.remove_expired(cx),
+
+            // Changes of the seed list. `StaleVotes` is a defect that only tests plant.
             SeedEvent::ListChanged => {
                 self.claims.list_changed(cx);
                 self.bootstrap.follow_list(cx);
@@ -92,16 +104,21 @@ impl SeedParts {
         }
     }
 
-    /// Continues with the step that waited until a write was on disk.
+    /// Continues with the step that waited until a write was on disk. A change takes effect and is
+    /// answered only now, because a crash could have undone it before.
     fn persisted(&mut self, cx: &mut SeedContext<'_>, write: PendingWrite) {
         match write {
             PendingWrite::Record { peer, record, ballot, decision } => {
                 if let Some(decision) = &decision {
                     self.history.add(Decision::clone(decision));
                 }
+
+                // Unless this seed has proposed the record, the seed that has sent it has it on
+                // disk, too.
                 let is_own = ballot.is_some_and(|ballot| ballot.proposer == cx.electorate.me());
-                // The seed that has sent the record has it on disk, too.
-                self.add_record(cx, peer, record.clone(), if is_own { 1 } else { 2 });
+                let at_seeds = if is_own { 1 } else { 2 };
+                self.add_record(cx, peer, record.clone(), at_seeds);
+
                 if let Some(ballot) = ballot {
                     cx.events.push(SeedEvent::RecordStored { peer, record, ballot, decision });
                 }
@@ -124,7 +141,9 @@ impl SeedParts {
             PendingWrite::Expired { seed, round } => cx.send(&seed, Council::Expired { round }),
             PendingWrite::Claim { claim, answers } => {
                 self.claims.written(cx, &claim);
-                answers.into_iter().for_each(|(conn, answer)| cx.turn.send(conn, answer));
+                for (conn, answer) in answers {
+                    cx.turn.send(conn, answer);
+                }
             }
             PendingWrite::Forget { peer, incarnation } => {
                 if cx.registry.drop_record(cx.turn.now, peer, incarnation) {
@@ -135,7 +154,10 @@ impl SeedParts {
         }
     }
 
-    /// Stores a durable record that `at_seeds` seeds have on disk. Logs it if it is a transition.
+    /// Enters a committed record into the registry, now that it is on this seed's disk. `at_seeds`
+    /// is the number of seeds that are known to have it on disk.
+    ///
+    /// A *transition*, which is a new incarnation or status, is also logged and sent to the peers.
     fn add_record(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -145,18 +167,27 @@ impl SeedParts {
     ) {
         let of = cx.electorate.seeds_at_vote(&record);
         let votes = record.voters.len();
-        let (incarnation, status, identity) = (record.incarnation, record.status, record.identity);
-        let (is_in_update, flaw) = (self.requests.has_change(&peer), cx.electorate.flaw());
+        let incarnation = record.incarnation;
+        let status = record.status;
+        let identity = record.identity;
+
+        let is_in_update = self.requests.has_change(&peer);
+        let flaw = cx.electorate.flaw();
         let added = cx.registry.add(cx.turn.wall(), peer, record, is_in_update, flaw);
         if added.merge == Merge::Nothing {
             return;
         }
         cx.writes.record_changed(peer, at_seeds, cx.quorum());
+
+        // The record may differ only in its voters or its time, or be one that this seed has
+        // dropped before. That matters only to the comparisons between seeds, and to the whole
+        // member list.
         if added.merge != Merge::Transition || added.is_stale {
             self.sync.record_changed(cx.registry, &peer);
             cx.connections.list_changed();
             return;
         }
+
         cx.turn.log(match status {
             Status::Alive => Event::RegistrationCommitted { peer, incarnation, votes, of },
             Status::Left => Event::LeaveCommitted { peer, votes, of, incarnation },
@@ -164,6 +195,8 @@ impl SeedParts {
         });
         cx.turn.log(Event::PeerList { size: cx.registry.size() });
         self.record_changed(cx, &peer, Some(status));
+
+        // The record makes some reports obsolete, and this seed's own ballot on the same change.
         self.deaths.settle(peer, incarnation, status);
         if status != Status::Alive {
             self.links.remove(&peer);

@@ -233,7 +233,8 @@ impl RegistrySync {
         if !is_all {
             self.incomplete.insert(seed, IncompleteWalk::UnderWay);
         }
-        let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
+        let mut writes: Vec<PendingWrite> =
+            records.into_iter().map(|(peer, record)| PendingWrite::record(peer, record)).collect();
         if let Some(stage) = done {
             match self.incomplete.get_mut(&seed) {
                 Some(walk) => *walk = IncompleteWalk::Ended,
@@ -319,7 +320,8 @@ impl RegistrySync {
         if records.len() != all || records.iter().any(|(_, r)| r.status == Status::Alive) {
             return;
         }
-        let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
+        let mut writes: Vec<PendingWrite> =
+            records.into_iter().map(|(peer, record)| PendingWrite::record(peer, record)).collect();
         writes.push(PendingWrite::Expired { seed, round });
         cx.persist(writes);
     }

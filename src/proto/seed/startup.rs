@@ -14,42 +14,56 @@ use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::SeedList;
 
 impl SeedParts {
-    /// Starts all parts.
+    /// Starts all parts, once the state on disk has been restored. The seed dials the other seeds,
+    /// begins the bootstrap that decides when it may vote, and probes the members that it has
+    /// restored.
     pub(super) fn start(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
         self.proposals.start(now);
         self.history.start(now);
         self.claims.start(cx);
-        let (quorum, of) = (cx.electorate.network().quorum(), cx.electorate.count());
-        cx.turn.log(Event::SeedListening { quorum, of });
+
+        let quorum = cx.electorate.network().quorum();
+        cx.turn.log(Event::SeedListening { quorum, of: cx.electorate.count() });
         warn_of_even_number(cx);
         if cx.electorate.has_forced() {
             note_forced(cx);
         }
+
+        // The data of a seed that was removed lacks all later changes. A copy is kept, and the disk
+        // is cleared.
         let is_outdated = cx.writes.is_outdated();
         if is_outdated {
             let copy = PendingWrite::SetAside(cx.turn.wall().millis());
             cx.persist(vec![copy, PendingWrite::Retire { stop: false }]);
         }
+
         self.lists.start(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
+
+        // A voting seed without a list has data from a version that did not store seed lists. The
+        // seeds of its CONFIG become the first list.
         if cx.voting.stage == BootstrapStage::Voting && cx.electorate.network().is_assumed() {
-            // The data on disk is from a version that did not store seed lists.
             let first = vec![cx.electorate.list().clone()];
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
+
         if cx.electorate.flaw() == Flaw::EmptyVoter {
+            // A defect that only tests plant: the seed votes without a registry.
             self.bootstrap.write_stage(cx, BootstrapStage::Voting);
         } else {
             self.bootstrap.start(cx);
             self.bootstrap.follow_list(cx);
         }
-        // An outdated registry shows that a network exists, which may have added this seed while it
+
+        // A removed seed waits for a seed that has the registry, instead of founding a network. An
+        // outdated registry shows that a network exists, which may have added this seed while it
         // was down.
         if self.lists.awaits_list(cx.electorate) || is_outdated {
             self.bootstrap.wait_for_holder(now);
         }
         self.advance(cx);
+
         self.deaths.start(cx);
         cx.events.push(SeedEvent::RemovalDue);
     }
@@ -64,8 +78,9 @@ impl SeedParts {
         }
     }
 
-    /// Abandons this seed's network for the earlier or forced one of `holder`.
-    /// This seed begins again empty, and adopts that network's seed list and registry.
+    /// Abandons this seed's network for that of the seed `holder`, which was founded earlier or
+    /// forced by an operator. This seed keeps a copy of its disk, begins again empty, and adopts
+    /// that network's seed `lists`. The registry follows with the next comparison.
     pub(super) fn give_up_network(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -79,11 +94,13 @@ impl SeedParts {
             ("copy", format!("registry-{number}.redb in the data directory")),
             ("advice", "members that joined since come back by themselves".to_owned()),
         ];
-        let what = match lists.last().is_some_and(SeedList::is_forced) {
-            true => "new network given up for a forced one",
-            false => "new network given up for an earlier one",
+        let what = if lists.last().is_some_and(SeedList::is_forced) {
+            "new network given up for a forced one"
+        } else {
+            "new network given up for an earlier one"
         };
         cx.turn.note(Severity::Warn, what, keys);
+
         self.restart_empty(cx, number);
         self.lists.persist_config(cx);
         self.lists.take_over(cx, holder, &lists);
@@ -100,6 +117,7 @@ impl SeedParts {
             ("copy", format!("registry-{number}.redb in the data directory")),
         ];
         cx.turn.note(Severity::Info, "removed seed applies again", keys);
+
         self.restart_empty(cx, number);
         self.lists.apply_again(cx);
         self.sync.remove_expired(cx);
@@ -110,13 +128,24 @@ impl SeedParts {
     /// the registry.
     fn restart_empty(&mut self, cx: &mut SeedContext<'_>, number: u64) {
         cx.persist(vec![PendingWrite::SetAside(number), PendingWrite::Retire { stop: false }]);
+
         cx.writes.restart();
         cx.connections.restart(&mut cx.turn);
         self.lists.restart(cx.electorate);
-        (*cx.registry, *cx.log, *cx.voting) = Default::default();
-        (self.proposals, self.judge, self.deaths, self.bootstrap) = Default::default();
-        (self.sync, self.requests, self.history, self.links) = Default::default();
+        *cx.registry = Default::default();
+        *cx.log = Default::default();
+        *cx.voting = Default::default();
+
+        self.proposals = Default::default();
+        self.judge = Default::default();
+        self.deaths = Default::default();
+        self.bootstrap = Default::default();
+        self.sync = Default::default();
+        self.requests = Default::default();
+        self.history = Default::default();
+        self.links = Default::default();
         self.claims = ClaimVotes::default();
+
         self.proposals.start(cx.turn.now);
         self.history.start(cx.turn.now);
         self.bootstrap.wait_for_holder(cx.turn.now);

@@ -47,38 +47,42 @@ impl History {
         *self.start = now;
     }
 
+    /// Keeps a decision for operators. The oldest decisions make room for it.
     pub fn add(&mut self, mut decision: Decision) {
         for vote in &mut decision.votes {
-            if vote.reason.len() > MAX_REASON {
-                vote.reason = vote.reason.chars().take(MAX_REASON).collect();
-                // Removes whole characters, which may be longer than a byte.
-                while vote.reason.len() > MAX_REASON {
-                    vote.reason.pop();
-                }
-            }
+            shorten_reason(&mut vote.reason);
         }
+
         if self.latest.len() >= LATEST {
             self.latest.pop_front();
         }
         self.latest.push_back(decision.clone());
-        let peer = decision.change.peer;
+
         // Most members have one decision only.
+        let peer = decision.change.peer;
         let decisions = self.of.entry(peer).or_insert_with(|| VecDeque::with_capacity(1));
         if decisions.len() >= MAX_OF_MEMBER {
+            // The new decision takes over the entry in `order` from the one that it replaces.
             decisions.pop_front();
         } else {
             self.order.push_back(peer);
         }
         decisions.push_back(decision);
+
+        self.drop_oldest();
+    }
+
+    /// Drops the oldest decisions beyond [`MAX_DECISIONS`], and notes up to which time the history
+    /// now has gaps.
+    fn drop_oldest(&mut self) {
         while self.order.len() > MAX_DECISIONS
             && let Some(oldest) = self.order.pop_front()
         {
-            if let Some(decisions) = self.of.get_mut(&oldest) {
-                let dropped = decisions.pop_front().map_or(0, |decision| decision.decided);
-                self.dropped = self.dropped.max(dropped);
-                if decisions.is_empty() {
-                    self.of.remove(&oldest);
-                }
+            let Some(decisions) = self.of.get_mut(&oldest) else { continue };
+            let decided = decisions.pop_front().map_or(0, |decision| decision.decided);
+            self.dropped = self.dropped.max(decided);
+            if decisions.is_empty() {
+                self.of.remove(&oldest);
             }
         }
     }
@@ -90,6 +94,7 @@ impl History {
 
     /// The time since which the history of a member is complete.
     pub fn complete_since(&self, peer: &Addr) -> Time {
+        // A member with the maximum number of decisions may have lost earlier ones.
         let decisions = self.of.get(peer).filter(|decisions| decisions.len() >= MAX_OF_MEMBER);
         let oldest = decisions.and_then(VecDeque::front).map_or(0, |decision| decision.decided);
         (*self.start).max(Time::from_millis(oldest.max(self.dropped)))
@@ -105,6 +110,17 @@ impl History {
         // The member's entries in `order` stay until they are the oldest: a search for them would
         // cost more than their memory.
         self.of.remove(peer);
+    }
+}
+
+/// Cuts the reason of a vote to [`MAX_REASON`] bytes.
+fn shorten_reason(reason: &mut String) {
+    if reason.len() > MAX_REASON {
+        *reason = reason.chars().take(MAX_REASON).collect();
+        // Removes whole characters, which may be longer than a byte.
+        while reason.len() > MAX_REASON {
+            reason.pop();
+        }
     }
 }
 
@@ -128,11 +144,12 @@ impl ReportedLinks {
 
     /// The neighbours of a peer. Both ends of a link have to report it.
     pub fn neighbours(&self, peer: &Addr) -> Vec<Addr> {
-        let has_link = |one: &Addr, other: &Addr| {
-            self.reports.get(one).is_some_and(|report| report.neighbours.contains(other))
-        };
         let reported = self.reports.get(peer).map_or(&[][..], |report| &report.neighbours);
-        reported.iter().filter(|other| has_link(other, peer)).copied().collect()
+        reported.iter().filter(|other| self.has_reported_link(other, peer)).copied().collect()
+    }
+
+    fn has_reported_link(&self, reporter: &Addr, neighbour: &Addr) -> bool {
+        self.reports.get(reporter).is_some_and(|report| report.neighbours.contains(neighbour))
     }
 
     /// Adds a report that a peer has sent to this seed.
@@ -153,11 +170,13 @@ impl ReportedLinks {
         let is_newer = self.reports.get(&report.peer).is_none_or(|known| {
             (known.incarnation, known.number) < (report.incarnation, report.number)
         });
-        if is_current && is_newer {
-            report.neighbours.truncate(MAX_NEIGHBOURS);
-            self.reports.insert(report.peer, report);
+        if !is_current || !is_newer {
+            return false;
         }
-        is_current && is_newer
+
+        report.neighbours.truncate(MAX_NEIGHBOURS);
+        self.reports.insert(report.peer, report);
+        true
     }
 
     /// Removes the report of a peer that is no longer a member.
