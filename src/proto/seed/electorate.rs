@@ -36,7 +36,13 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 const MAX_UNPROVEN: usize = 1 << 17;
 
 /// The part of a record that its voters sign.
-pub(super) type Transition = (Addr, Incarnation, Status, Option<Identity>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Transition {
+    pub peer: Addr,
+    pub incarnation: Incarnation,
+    pub status: Status,
+    pub identity: Option<Identity>,
+}
 
 /// How well the votes for a record are proven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +65,8 @@ pub(super) struct Electorate {
 }
 
 /// Returns what a seed of `list` signs when it accepts a change in `network`.
-pub(super) fn accept_statement(seeds: (&str, &SeedList), change: Transition) -> Statement {
-    let (network, list) = seeds;
-    let (peer, incarnation, status, identity) = change;
+pub(super) fn accept_statement(network: &str, list: &SeedList, change: Transition) -> Statement {
+    let Transition { peer, incarnation, status, identity } = change;
     Statement::new("vote", network, |hash| {
         hash.update(list.number.to_le_bytes());
         hash.update(list.digest());
@@ -75,7 +80,8 @@ pub(super) fn accept_statement(seeds: (&str, &SeedList), change: Transition) -> 
 }
 
 fn transition(change: &Change) -> Transition {
-    (change.peer, change.incarnation, change.kind.status(), change.identity)
+    let Change { kind, peer, incarnation, identity, .. } = *change;
+    Transition { peer, incarnation, status: kind.status(), identity }
 }
 
 impl Electorate {
@@ -172,12 +178,14 @@ impl Electorate {
     pub fn max_unread(&self) -> usize {
         let list = self.list();
         let before = self.network().list_of(list.number.saturating_sub(1)).unwrap_or(list);
-        let spare = |of: &SeedList| {
-            let removed = of.difference(&list.seeds).removed.len();
-            let own = usize::from(of.contains(&self.config.me));
-            of.quorum().saturating_sub(1 + removed + own)
-        };
-        spare(list).min(spare(before))
+        self.max_unread_under(list).min(self.max_unread_under(before))
+    }
+
+    /// As [`Self::max_unread`], for the changes that were granted under one list.
+    fn max_unread_under(&self, list: &SeedList) -> usize {
+        let removed = list.difference(self.seeds()).removed.len();
+        let own = usize::from(list.contains(&self.config.me));
+        list.quorum().saturating_sub(1 + removed + own)
     }
 
     /// Returns the reason to refuse a caller that belongs to another network.
@@ -216,10 +224,15 @@ impl Electorate {
     /// Returns the list that this seed would propose next, with these seeds.
     pub fn next_list(&self, now: u64, seeds: Vec<Addr>) -> SeedList {
         let identities = self.network().pins_of(if self.is_signing() { &seeds } else { &[] });
-        let (number, accepts) = (self.list().number + 1, Default::default());
-        let before = self.list().statement(&self.network().name).0;
-        let names = names_of(&seeds);
-        SeedList { number, since: now, before, seeds, names, identities, accepts }
+        SeedList {
+            number: self.list().number + 1,
+            since: now,
+            before: self.list().statement(&self.network().name).0,
+            names: names_of(&seeds),
+            seeds,
+            identities,
+            accepts: Default::default(),
+        }
     }
 
     // Identities and signatures.
@@ -264,15 +277,17 @@ impl Electorate {
         list: &SeedList,
         signature: Option<&Signature>,
     ) -> bool {
-        let statement = || list.statement(&self.network().name);
-        !self.is_signing()
-            || signature.is_some_and(|signature| self.has_signed(seed, 1, &statement(), signature))
+        if !self.is_signing() {
+            return true;
+        }
+        let Some(signature) = signature else { return false };
+        self.has_signed(seed, 1, &list.statement(&self.network().name), signature)
     }
 
     /// Signs this seed's vote to accept `change`. None over plain links.
     pub fn sign_accept(&self, change: &Change) -> Option<Signature> {
-        let of = (self.network().name.as_str(), self.list());
-        Some(self.signing.as_ref()?.sign(&accept_statement(of, transition(change))))
+        let signer = self.signing.as_ref()?;
+        Some(signer.sign(&accept_statement(&self.network().name, self.list(), transition(change))))
     }
 
     /// Whether an accept carries its voter's signature, so that other seeds can check it. Always
@@ -283,10 +298,12 @@ impl Electorate {
         voter: &Addr,
         signature: Option<&Signature>,
     ) -> bool {
-        let of = (self.network().name.as_str(), self.list());
-        let statement = || accept_statement(of, transition(change));
-        !self.is_signing()
-            || signature.is_some_and(|signature| self.has_signed(voter, 1, &statement(), signature))
+        if !self.is_signing() {
+            return true;
+        }
+        let Some(signature) = signature else { return false };
+        let statement = accept_statement(&self.network().name, self.list(), transition(change));
+        self.has_signed(voter, 1, &statement, signature)
     }
 
     /// Counts this seed's accept of `change` towards the matching record, if that record still
@@ -299,8 +316,7 @@ impl Electorate {
 
     /// Whether the member in `change` has an alive record that still waits in `unproven`.
     pub fn has_unproven(&self, change: &Change) -> bool {
-        let record = (change.peer, change.incarnation, Status::Alive, change.identity);
-        self.unproven.contains_key(&record)
+        self.unproven.contains_key(&Transition { status: Status::Alive, ..transition(change) })
     }
 
     // Records.
@@ -318,8 +334,12 @@ impl Electorate {
         self.network().list_of(record.list).map_or(last_voter, |list| list.seeds.len())
     }
 
-    /// Checks the votes for a record that a seed has sent. `quorum` is the quorum of the list in
-    /// force, and `enough` the number of seeds that have to vouch for the record.
+    /// Checks whether a quorum has voted for a record that the seed `sender` has sent. `quorum` is
+    /// the quorum of the list in force, and `enough` the number of seeds that have to vouch for the
+    /// record.
+    ///
+    /// A seed vouches by its signature in the record, or by sending the record. If too few have
+    /// done so, they are remembered, and a later sender can complete the proof.
     pub fn check_record(
         &mut self,
         sender: &Addr,
@@ -331,6 +351,8 @@ impl Electorate {
         if !self.is_seed(sender) {
             return Proof::Invalid;
         }
+
+        // The voters are indexes into the seed list under which the record was voted on.
         let (list, enough) = match self.network().list_of(record.list) {
             // This seed still lacks that list. The sender repeats the record later.
             None if record.list > self.list().number => return Proof::Unproven,
@@ -351,15 +373,24 @@ impl Electorate {
                 }
             }
         };
+
+        // Over plain links nothing is signed, so it is enough that the record names its voters.
         if !self.is_signing() {
             return Proof::Proven;
         }
-        let transition = (*peer, record.incarnation, record.status, record.identity);
-        let vouchers = self.vouchers(sender, transition, list.map(|list| (list, record)), enough);
+
+        let transition = Transition {
+            peer: *peer,
+            incarnation: record.incarnation,
+            status: record.status,
+            identity: record.identity,
+        };
+        let vouchers = self.vouchers(sender, transition, record, list, enough);
         if vouchers.len() >= enough {
             self.unproven.remove(&transition);
             return Proof::Proven;
         }
+
         if self.unproven.contains_key(&transition) || self.unproven.len() < MAX_UNPROVEN {
             self.unproven.insert(transition, vouchers);
         }
@@ -367,29 +398,32 @@ impl Electorate {
     }
 
     /// Collects up to `enough` seeds that vouch for a record: the sender, earlier senders, and the
-    /// voters whose signatures are valid.
+    /// voters whose signatures are valid. `list` is the seed list of the vote; without it no
+    /// signature can be checked.
     fn vouchers(
         &self,
         sender: &Addr,
         transition: Transition,
-        votes: Option<(&SeedList, &Record)>,
+        record: &Record,
+        list: Option<&SeedList>,
         enough: usize,
     ) -> SortedSet<Addr> {
         let mut vouchers = self.unproven.get(&transition).cloned().unwrap_or_default();
         vouchers.insert(*sender);
-        let Some((list, record)) = votes else { return vouchers };
-        let statement = accept_statement((&self.network().name, list), transition);
+        let Some(list) = list else { return vouchers };
+
+        let statement = accept_statement(&self.network().name, list, transition);
         let voters = record.voters.iter().filter_map(|index| list.seeds.get(usize::from(*index)));
         let mut signed: Vec<(&Addr, &Signature)> = voters.zip(&record.signatures).collect();
+
         // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
         // first, because that is cheapest.
         let own = self.signing.as_ref().map(|signer| signer.identity());
         sort_by_key(&mut signed, |(voter, _)| self.network().pin_of(voter) != own);
         for (voter, signature) in signed {
-            if vouchers.len() < enough
-                && !vouchers.contains(voter)
-                && self.has_signed(voter, usize::MAX, &statement, signature)
-            {
+            // The voter may have had any of its earlier identities at the time.
+            let is_needed = vouchers.len() < enough && !vouchers.contains(voter);
+            if is_needed && self.has_signed(voter, usize::MAX, &statement, signature) {
                 vouchers.insert(*voter);
             }
         }
@@ -445,7 +479,7 @@ mod tests {
     }
 
     fn statement(network: &Network, change: &Change) -> Statement {
-        accept_statement((&network.name, network.list()), transition(change))
+        accept_statement(&network.name, network.list(), transition(change))
     }
 
     /// The record of a change. Each voter is paired with the seed whose key has made the signature.
@@ -489,8 +523,8 @@ mod tests {
         let all_of = |network: &Network| {
             let of = |port: u16, incarnation, status, identity| {
                 let peer = ([127, 0, 0, 1], port).into();
-                let transition = (peer, incarnation, status, identity);
-                accept_statement((&network.name, network.list()), transition).0
+                let transition = Transition { peer, incarnation, status, identity };
+                accept_statement(&network.name, network.list(), transition).0
             };
             [
                 of(6000, 7, Status::Alive, None),

@@ -70,6 +70,16 @@ impl SeedSession {
             SeedSession::FromPeer(session) => session.peer,
         }
     }
+
+    /// The time of the last message, if the process at the other end is a member.
+    fn last_message_of_member(&self, registry: &Registry) -> Option<Time> {
+        match self {
+            SeedSession::FromPeer(session) if session.is_member(registry) => {
+                Some(session.last_message)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A peer that dialled this seed.
@@ -99,21 +109,37 @@ pub(super) enum ConnectionTimer {
     Compare,
 }
 
+/// A dial that waits patiently, and so keeps its place in the queue of a busy seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct QueuedDial {
+    conn: Conn,
+    /// Time from which a further dial may be made beside this one.
+    overdue: Time,
+}
+
+/// The connections to open and to close after a change of the other seeds.
+struct SeedsReplaced {
+    to_dial: Vec<Addr>,
+    to_close: Vec<Conn>,
+}
+
 /// Another seed, or a candidate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct OtherSeed {
     /// Whether it is in the list in force. Otherwise it is a candidate.
     is_seed: bool,
-    /// A patient dial to it, and the time from which that is overdue. It keeps a place in the queue of a busy seed.
-    queued: Option<(Conn, Time)>,
-    /// A further dial without patience, while the first one is overdue. A proxy may hold that one for a seed that is gone.
+    /// This seed's first dial to it, while that is under way.
+    queued: Option<QueuedDial>,
+    /// A further dial without patience, while the first one is overdue. A proxy may hold that one
+    /// for a seed that is gone.
     dialling: Option<Conn>,
     /// This seed's open connection to it, over which its messages count.
     conn: Option<Conn>,
     /// The identity that was proved over `conn`.
     identity: Option<Identity>,
     last_message: Time,
-    /// Connections from it, or from impostors, each with its identity. Messages to it are sent over all.
+    /// Connections from it, or from impostors, each with its identity. Messages to it are sent over
+    /// all.
     calls: SortedMap<Conn, Option<Identity>>,
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
@@ -138,8 +164,27 @@ struct OtherSeed {
 }
 
 impl OtherSeed {
+    /// This seed's dials to it that are under way.
     fn dials(&self) -> impl Iterator<Item = Conn> {
-        self.queued.map(|(conn, _)| conn).into_iter().chain(self.dialling)
+        self.queued.map(|dial| dial.conn).into_iter().chain(self.dialling)
+    }
+
+    /// Begins to use a new connection to it. Forgets the failed dials, and the reports over the
+    /// last connection.
+    fn begin_connection(&mut self, now: Time, conn: Conn, identity: Option<Identity>) {
+        self.conn = Some(conn);
+        self.identity = identity;
+        self.last_message = now;
+
+        self.queued = None;
+        self.dialling = None;
+        self.failures = 0;
+        *self.failure = None;
+
+        self.stage = None;
+        self.list = 0;
+        self.walking = None;
+        self.comparing_list = None;
     }
 
     /// The other seed's bootstrap stage; `None` without a connection on which to receive its
@@ -239,9 +284,9 @@ impl SeedConnections {
 
     /// The connections that other processes have opened.
     pub fn incoming(&self) -> Vec<Conn> {
-        let is_incoming =
-            |(_, session): &(&Conn, &SeedSession)| !matches!(session, SeedSession::ToSeed(_));
-        self.open.iter().filter(is_incoming).map(|(conn, _)| *conn).collect()
+        let incoming =
+            self.open.iter().filter(|(_, session)| !matches!(session, SeedSession::ToSeed(_)));
+        incoming.map(|(conn, _)| *conn).collect()
     }
 
     fn remove(&mut self, conn: Conn) -> Option<SeedSession> {
@@ -263,28 +308,38 @@ impl SeedConnections {
     /// Closes connections with peers and seeds that have been silent for too long. A peer opens a
     /// new one when it needs it, and seeds are dialled again.
     pub fn close_silent(&mut self, turn: &mut SeedTurn<'_>) {
-        let is_silent = |session: &SeedSession| {
-            matches!(session, SeedSession::FromPeer(session)
-                if turn.now.since(session.last_message) > PEER_SILENCE)
-        };
-        let peers = self.open.iter().filter(|(_, session)| is_silent(session));
-        let peers: Vec<Conn> = peers.map(|(conn, _)| *conn).collect();
-        for conn in peers {
+        let mut silent_peers = Vec::new();
+        for (conn, session) in &self.open {
+            if let SeedSession::FromPeer(session) = session
+                && turn.now.since(session.last_message) > PEER_SILENCE
+            {
+                silent_peers.push(*conn);
+            }
+        }
+        for conn in silent_peers {
             self.remove(conn);
             turn.close(conn);
         }
-        let seeds = self.seeds.iter();
-        let seeds = seeds.filter(|(_, seed)| turn.now.since(seed.last_message) > SEED_SILENCE);
-        let seeds: Vec<(Addr, Conn)> =
-            seeds.filter_map(|(addr, seed)| Some((*addr, seed.conn?))).collect();
-        for (seed, conn) in seeds {
+
+        // A seed sends only over the connection that this seed has opened, so only that one can
+        // fall silent.
+        let mut silent_seeds = Vec::new();
+        for (addr, seed) in &self.seeds {
+            if let Some(conn) = seed.conn
+                && turn.now.since(seed.last_message) > SEED_SILENCE
+            {
+                silent_seeds.push(Remote { conn, addr: *addr });
+            }
+        }
+        for Remote { conn, addr: seed } in silent_seeds {
             turn.close(conn);
             self.remove(conn);
             self.lost(turn, conn, seed);
         }
     }
 
-    /// Restarts the silence of the other seeds, because this process has not run. Their messages may wait unread.
+    /// Restarts the silence of the other seeds, because this process has not run. Their messages
+    /// may wait unread.
     pub fn mark_awake(&mut self, now: Time) {
         for seed in self.seeds.values_mut() {
             seed.last_message = now;
@@ -293,14 +348,18 @@ impl SeedConnections {
 
     /// Closes all connections, and drops the reports of the other seeds.
     pub fn restart(&mut self, turn: &mut SeedTurn<'_>) {
+        // Removing the other seeds and adding them again resets their state.
         let others: SortedSet<Addr> = self.seeds().collect();
         let none = SortedSet::new();
-        let (_, dials) = self.replace_seeds(&none, &none, true);
+        let outgoing = self.replace_seeds(&none, &none, true).to_close;
         self.replace_seeds(&others, &none, true);
+
         self.list_sent.clear();
         self.of_peers.clear();
         let open = std::mem::take(&mut self.open).into_keys();
-        dials.into_iter().chain(open).for_each(|conn| turn.close(conn));
+        for conn in outgoing.into_iter().chain(open) {
+            turn.close(conn);
+        }
     }
 
     // Peers.
@@ -315,25 +374,25 @@ impl SeedConnections {
     /// The open connections of a member, each with the time of its last message.
     pub fn of_member(&self, registry: &Registry, member: Addr) -> Vec<(Conn, Time)> {
         let conns = self.of_peers.range((member, 0)..=(member, Conn::MAX));
-        let of_member = |&(_, conn): &(Addr, Conn)| match self.session(conn)? {
-            SeedSession::FromPeer(it) if it.is_member(registry) => Some((conn, it.last_message)),
-            _ => None,
-        };
-        conns.filter_map(of_member).collect()
+        conns
+            .filter_map(|&(_, conn)| {
+                Some((conn, self.session(conn)?.last_message_of_member(registry)?))
+            })
+            .collect()
     }
 
     /// The open connections of all members, each with the time of its last message.
     pub fn of_members(&self, registry: &Registry) -> impl Iterator<Item = (Conn, Time)> {
-        self.open.iter().filter_map(|(conn, session)| match session {
-            SeedSession::FromPeer(it) if it.is_member(registry) => Some((*conn, it.last_message)),
-            _ => None,
-        })
+        self.open
+            .iter()
+            .filter_map(|(conn, session)| Some((*conn, session.last_message_of_member(registry)?)))
     }
 
     /// Connections of peers.
     pub fn peers(&self) -> impl Iterator<Item = Conn> {
-        let is_peer = |session: &SeedSession| matches!(session, SeedSession::FromPeer(_));
-        self.open.iter().filter(move |(_, session)| is_peer(session)).map(|(conn, _)| *conn)
+        let peers =
+            self.open.iter().filter(|(_, session)| matches!(session, SeedSession::FromPeer(_)));
+        peers.map(|(conn, _)| *conn)
     }
 
     pub fn peer_sessions(&self) -> impl Iterator<Item = &PeerSession> {
@@ -373,40 +432,48 @@ impl SeedConnections {
         self.seeds.contains_key(seed)
     }
 
-    /// Replaces the other seeds and the candidates. Returns the addresses to dial and the
-    /// connections to close.
+    /// Replaces the other seeds and the candidates, which may become seeds soon. Those that stay
+    /// keep their state. `is_listed` is whether this process is a seed itself.
+    ///
+    /// Returns the new ones, which have to be dialled, and this seed's connections to the removed
+    /// ones.
     fn replace_seeds(
         &mut self,
         seeds: &SortedSet<Addr>,
         candidates: &SortedSet<Addr>,
         is_listed: bool,
-    ) -> (Vec<Addr>, Vec<Conn>) {
+    ) -> SeedsReplaced {
         self.is_listed = is_listed;
+
         let stays = |seed: &Addr| seeds.contains(seed) || candidates.contains(seed);
         let removed: Vec<Addr> = self.seeds.keys().filter(|seed| !stays(seed)).copied().collect();
-        let mut closed = Vec::new();
+        let mut to_close = Vec::new();
         for addr in removed {
             self.timers.cancel(&ConnectionTimer::Redial(addr));
             if let Some(seed) = self.seeds.remove(&addr) {
-                closed.extend(seed.conn.into_iter().chain(seed.dials()));
+                to_close.extend(seed.conn.into_iter().chain(seed.dials()));
             }
         }
+
         let mut new = seeds.clone();
         new.extend(candidates);
         new.retain(|seed| !self.seeds.contains_key(seed));
         for addr in &new {
             self.seeds.insert(*addr, OtherSeed::default());
         }
+
+        // A candidate may have become a seed, or the reverse.
         for (addr, seed) in &mut self.seeds {
             seed.is_seed = seeds.contains(addr);
         }
-        (new.into_iter().collect(), closed)
+
+        SeedsReplaced { to_dial: new.into_iter().collect(), to_close }
     }
 
     /// Sets the other seeds from the list in force, before this seed has any connection.
     pub fn set_seeds(&mut self, electorate: &Electorate) {
-        let (me, seeds) = (electorate.me(), electorate.seeds());
-        let others = seeds.iter().copied().filter(|seed| *seed != me).collect();
+        let me = electorate.me();
+        let others = electorate.seeds().iter().copied().filter(|seed| *seed != me).collect();
         self.replace_seeds(&others, &SortedSet::new(), electorate.is_listed());
     }
 
@@ -422,12 +489,14 @@ impl SeedConnections {
         let mut seeds: SortedSet<Addr> = electorate.seeds().iter().copied().collect();
         candidates.retain(|candidate| !seeds.contains(candidate) && *candidate != me);
         let is_listed = seeds.remove(&me);
-        let (new, closed) = self.replace_seeds(&seeds, &candidates, is_listed);
-        for conn in closed {
+
+        let SeedsReplaced { to_dial, to_close } =
+            self.replace_seeds(&seeds, &candidates, is_listed);
+        for conn in to_close {
             self.remove(conn);
             turn.close(conn);
         }
-        for seed in new {
+        for seed in to_dial {
             self.dial(turn, electorate, seed);
         }
     }
@@ -436,19 +505,24 @@ impl SeedConnections {
     pub fn dial(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate, addr: Addr) {
         let conn = self.next_conn();
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
-        let is_in_time = seed.queued.is_some_and(|(_, overdue)| turn.now < overdue);
+        let is_in_time = seed.queued.is_some_and(|dial| turn.now < dial.overdue);
         if seed.conn.is_some() || seed.dialling.is_some() || is_in_time {
             return;
         }
+
+        // The first dial waits patiently, to keep its place in the queue of a busy seed. But a
+        // proxy may hold it for a seed that is gone. So once it is overdue, further dials without
+        // patience are made beside it.
         let within = self.limits.of_dial(turn.now, &addr);
         let patience = if seed.queued.is_some() {
             seed.dialling = Some(conn);
             Duration::ZERO
         } else {
-            seed.queued = Some((conn, turn.now + within));
+            seed.queued = Some(QueuedDial { conn, overdue: turn.now + within });
             self.timers.set(ConnectionTimer::Redial(addr), turn.now + within);
             self.limits.queue_patience()
         };
+
         turn.open(conn, addr, electorate.hello(Purpose::Council).into(), within, patience);
         self.limits.begin_dial(turn.now, conn, addr);
     }
@@ -461,7 +535,8 @@ impl SeedConnections {
         self.compare_later(turn.now);
     }
 
-    /// Handles the result of an attempt to open a connection to a seed.
+    /// Handles the result of a dial of another seed. If that seed has answered, its messages count
+    /// over this connection from now on. Otherwise it is dialled again after a pause.
     pub fn opened(
         &mut self,
         turn: &mut SeedTurn<'_>,
@@ -470,6 +545,8 @@ impl SeedConnections {
         result: OpenResult,
     ) -> DialResult {
         self.limits.end_dial(turn.now, conn, result.as_ref().err());
+
+        // The dial may have been given up meanwhile.
         let found = self.seeds.iter_mut().find(|(_, seed)| seed.dials().any(|dial| dial == conn));
         let Some((addr, seed)) = found else {
             if result.is_ok() {
@@ -479,22 +556,25 @@ impl SeedConnections {
         };
         let addr = *addr;
         seed.dialling.take_if(|dial| *dial == conn);
-        seed.queued.take_if(|(dial, _)| *dial == conn);
-        let opened = match network.check_answer(addr, result, || turn.close(conn)) {
+        seed.queued.take_if(|dial| dial.conn == conn);
+
+        // `check_answer` turns an answer with the wrong identity into an error.
+        let failed = match network.check_answer(addr, result, || turn.close(conn)) {
             Ok(welcome) if welcome.is_of(Role::Seed, addr) => {
-                seed.dials().for_each(|other| turn.close(other));
-                (seed.queued, seed.dialling) = (None, None);
+                for other_dial in seed.dials() {
+                    turn.close(other_dial);
+                }
                 self.timers.cancel(&ConnectionTimer::Redial(addr));
-                (seed.conn, seed.identity) = (Some(conn), welcome.identity);
-                (seed.stage, seed.walking, seed.comparing_list) = (None, None, None);
-                (seed.list, seed.failures, *seed.failure) = (0, 0, None);
-                seed.last_message = turn.now;
+                seed.begin_connection(turn.now, conn, welcome.identity);
                 self.open.insert(conn, SeedSession::ToSeed(addr));
+
+                // A slow handshake may have waited in a queue. A ping measures the real round trip.
                 if self.limits.was_slow(&addr) {
                     turn.send(conn, Message::Ping(turn.wall().micros()));
                 }
                 return DialResult::Seed { seed: addr, clock: welcome.clock };
             }
+            // Another process listens at that address.
             Ok(welcome) => {
                 turn.close(conn);
                 let keys = vec![
@@ -509,8 +589,9 @@ impl SeedConnections {
                 DialResult::Failed { seed: addr, error }
             }
         };
+
         self.redial_later(turn.now, addr);
-        opened
+        failed
     }
 
     /// Adds an incoming connection that claims to be from the seed `addr`. At `MAX_CALLS`, it
@@ -526,6 +607,7 @@ impl SeedConnections {
                 self.remove(newest);
             }
         }
+
         self.open.insert(conn, SeedSession::FromSeed(addr));
         if self.is_disk_stalled {
             turn.send(conn, Envelope::DiskStalled(true));
@@ -537,7 +619,9 @@ impl SeedConnections {
         self.open.insert(conn, SeedSession::FromSeed(addr));
     }
 
-    /// Brings the connections with seeds into line with the pins, after either has changed.
+    /// Closes the connections with seeds whose identity differs from the one that is *pinned*,
+    /// which means expected, for their address. Called after the connections or the pins have
+    /// changed.
     pub fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
         let mut refused = Vec::new();
         for (addr, seed) in &self.seeds {
@@ -549,6 +633,7 @@ impl SeedConnections {
             let calls = seed.calls.iter().filter(|(_, identity)| !network.can_be(addr, **identity));
             refused.extend(calls.map(|(conn, _)| *conn));
         }
+
         self.close(turn, refused);
     }
 
@@ -565,6 +650,7 @@ impl SeedConnections {
         }
     }
 
+    /// Schedules the next dial of a seed. The pause grows with each failure.
     fn redial_later(&mut self, now: Time, addr: Addr) {
         let jitter = self.random.random_range(0.5..1.0);
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
@@ -573,6 +659,7 @@ impl SeedConnections {
         self.timers.set(ConnectionTimer::Redial(addr), now + pause.mul_f64(jitter));
     }
 
+    /// Handles the end of a connection with a seed. If this seed has opened it, it dials again.
     fn lost(&mut self, turn: &mut SeedTurn<'_>, conn: Conn, addr: Addr) {
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
         seed.calls.remove(&conn);
@@ -611,8 +698,9 @@ impl SeedConnections {
         turn.send_many(calls.collect(), message);
     }
 
-    fn count(&self, is: impl Fn(&OtherSeed) -> bool) -> usize {
-        let others = self.seeds.values().filter(|seed| seed.is_seed && is(seed));
+    /// Counts this process if it is a seed, and the other seeds that meet a condition.
+    fn count(&self, condition: impl Fn(&OtherSeed) -> bool) -> usize {
+        let others = self.seeds.values().filter(|seed| seed.is_seed && condition(seed));
         usize::from(self.is_listed) + others.count()
     }
 
@@ -626,10 +714,12 @@ impl SeedConnections {
         self.count(OtherSeed::is_reachable)
     }
 
-    /// Number of connected seeds whose disks answer, this one included. Only these can commit a change.
+    /// Number of connected seeds whose disks answer, this one included. Only these can commit a
+    /// change.
     pub fn working(&self) -> usize {
-        let own = usize::from(self.is_listed && self.is_disk_stalled);
-        self.count(|seed| seed.is_connected() && seed.stalled != seed.conn) - own
+        // A report of a stalled disk counts only while its connection lasts.
+        let seeds = self.count(|seed| seed.is_connected() && seed.stalled != seed.conn);
+        seeds - usize::from(self.is_listed && self.is_disk_stalled)
     }
 
     pub fn is_disk_stalled(&self) -> bool {
@@ -721,10 +811,9 @@ impl SeedConnections {
 
     /// Whether a seed can be sent messages, and has all granted changes.
     pub fn is_voting(&self, seed: &Addr) -> bool {
-        let is = |seed: &OtherSeed| {
+        self.seeds.get(seed).is_some_and(|seed| {
             seed.is_reachable() && seed.reported() == Some(BootstrapStage::Voting)
-        };
-        self.seeds.get(seed).is_some_and(is)
+        })
     }
 
     /// Whether all other seeds can be sent messages, and have all granted changes.
@@ -734,7 +823,8 @@ impl SeedConnections {
 
     /// Sets the number of the seed list in force at a seed. Returns the previous number.
     pub fn set_list(&mut self, seed: &Addr, list: u64) -> u64 {
-        self.seeds.get_mut(seed).map_or(list, |seed| std::mem::replace(&mut seed.list, list))
+        let Some(seed) = self.seeds.get_mut(seed) else { return list };
+        std::mem::replace(&mut seed.list, list)
     }
 
     /// Number of the seed list in force at a seed; `None` if that seed cannot send messages to this
@@ -746,11 +836,9 @@ impl SeedConnections {
     /// Whether any other seed reports a seed list in force. A seed that votes has one, even if the
     /// message with its number was lost.
     pub fn is_list_in_force_elsewhere(&self) -> bool {
-        let votes = Some(BootstrapStage::Voting);
-        self.seeds
-            .values()
-            .filter(|seed| seed.conn.is_some())
-            .any(|seed| seed.list > 0 || seed.stage == votes || seed.compared == votes)
+        let voting = Some(BootstrapStage::Voting);
+        let mut connected = self.seeds.values().filter(|seed| seed.conn.is_some());
+        connected.any(|seed| seed.list > 0 || seed.stage == voting || seed.compared == voting)
     }
 
     // Comparisons with the other seeds.
@@ -795,7 +883,8 @@ impl SeedConnections {
     #[cfg(test)]
     pub fn connect(&mut self, conn: Conn, addr: Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(&addr) {
-            (seed.conn, seed.stage) = (Some(conn), Some(stage));
+            seed.conn = Some(conn);
+            seed.stage = Some(stage);
             seed.calls.insert(conn, None);
         }
     }

@@ -37,13 +37,24 @@ const MAX_DROPPED: usize = 1 << 17;
 
 /// The owner of an address: an IPv4 address, or the first 64 bits of an IPv6 address. An IPv6
 /// customer usually has all addresses with the same first 64 bits.
-type SourceKey = (bool, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct SourceKey {
+    is_ipv6: bool,
+    bits: u64,
+}
 
 fn source(peer: &Addr) -> SourceKey {
     match peer.ip().to_canonical() {
-        IpAddr::V4(ip) => (false, ip.to_bits().into()),
-        IpAddr::V6(ip) => (true, (ip.to_bits() >> 64) as u64),
+        IpAddr::V4(ip) => SourceKey { is_ipv6: false, bits: ip.to_bits().into() },
+        IpAddr::V6(ip) => SourceKey { is_ipv6: true, bits: (ip.to_bits() >> 64) as u64 },
     }
+}
+
+/// The last incarnation of a peer whose record was dropped, and the time of that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct DroppedLife {
+    incarnation: Incarnation,
+    at: Time,
 }
 
 /// The last incarnation of each peer whose record was dropped within [`RETENTION`]. The votes on
@@ -51,24 +62,27 @@ fn source(peer: &Addr) -> SourceKey {
 /// bring the member back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct DroppedLives {
-    last: SortedMap<Addr, (Incarnation, Time)>,
+    last: SortedMap<Addr, DroppedLife>,
     /// Expiry queue for `last`: when each peer's record was dropped, oldest first. A peer occurs
     /// once per dropped record.
     order: VecDeque<(Time, Addr)>,
 }
 
 impl DroppedLives {
+    /// Remembers a dropped record. Entries that are too old or too many are forgotten first.
     fn add(&mut self, now: Time, peer: Addr, incarnation: Incarnation) {
         while let Some((at, oldest)) = self.order.front().copied()
             && (self.order.len() >= MAX_DROPPED || now.since(at) >= RETENTION)
         {
             self.order.pop_front();
-            if self.last.get(&oldest).is_some_and(|(_, last)| *last == at) {
+            // A later record of that peer may have been dropped since.
+            if self.last.get(&oldest).is_some_and(|life| life.at == at) {
                 self.last.remove(&oldest);
             }
         }
-        let last = self.last.get(&peer).map_or(0, |(last, _)| *last).max(incarnation);
-        self.last.insert(peer, (last, now));
+
+        let earlier = self.last.get(&peer).map_or(0, |life| life.incarnation);
+        self.last.insert(peer, DroppedLife { incarnation: earlier.max(incarnation), at: now });
         self.order.push_back((now, peer));
     }
 }
@@ -117,6 +131,8 @@ impl SeedRegistry {
         }
     }
 
+    /// Updates the count of the peer's source and the cached member list after a change of its
+    /// record.
     fn changed(&mut self, peer: &Addr, was_member: bool) {
         let is_member = self.registry.alive(peer).is_some();
         if is_member && !was_member {
@@ -130,13 +146,14 @@ impl SeedRegistry {
                 self.sources.remove(&source(peer));
             }
         }
+
         if self.registry.len() <= FRESH_LIST {
             self.list.clear();
         }
     }
 
-    /// Adds a record that is on disk. `is_in_update` is true if the record of `peer` is already
-    /// queued for sending to all peers.
+    /// Merges a record that is on disk into the registry, and returns what has changed.
+    /// `is_in_update` is true if the record of `peer` is already queued for sending to all peers.
     pub fn add(
         &mut self,
         now: Time,
@@ -147,7 +164,9 @@ impl SeedRegistry {
     ) -> Added {
         let was_member = self.registry.alive(&peer).is_some();
         let is_stale = record.is_expired(now) && self.registry.get(&peer).is_none();
+
         let merge = if flaw == Flaw::UnversionedRegistry {
+            // A defect that only tests plant: the last record wins, whatever its incarnation.
             let known = self.registry.get(&peer);
             let is_same = known.is_some_and(|known| known.same_transition(&record));
             self.registry.replace(peer, record);
@@ -158,11 +177,14 @@ impl SeedRegistry {
         if merge != Merge::Nothing {
             self.changed(&peer, was_member);
         }
-        if (merge == Merge::Detail || is_stale) && !is_in_update {
-            // Sending changes to the peers invalidates the cached list. This change is not sent, so
-            // invalidate the list here.
+
+        // Sending changes to the peers invalidates the cached list. Such a change is not sent, so
+        // invalidate the list here.
+        let is_kept_from_peers = merge == Merge::Detail || is_stale;
+        if is_kept_from_peers && !is_in_update {
             self.list.clear();
         }
+
         Added { merge, is_stale }
     }
 
@@ -181,8 +203,8 @@ impl SeedRegistry {
 
     /// The last incarnation of a peer whose record was dropped; 0 if there was none.
     pub fn last_dropped(&self, now: Time, peer: &Addr) -> Incarnation {
-        let last = self.dropped.last.get(peer).filter(|(_, at)| now.since(*at) < RETENTION);
-        last.map_or(0, |(incarnation, _)| *incarnation)
+        let life = self.dropped.last.get(peer).filter(|life| now.since(life.at) < RETENTION);
+        life.map_or(0, |life| life.incarnation)
     }
 
     /// Whether the record of this incarnation or of a later one was dropped.
@@ -213,11 +235,13 @@ impl SeedRegistry {
     /// Turns the death of a member into a leave if the member has come back at another address in a
     /// later incarnation.
     pub fn death_or_move(&self, change: Change) -> Change {
-        let is_member = self.registry.alive(&change.peer).is_some_and(|record| {
-            record.incarnation == change.incarnation && change.kind == ChangeKind::Dead
-        });
+        let member = self.registry.alive(&change.peer);
+        let is_members_death = change.kind == ChangeKind::Dead
+            && member.is_some_and(|record| record.incarnation == change.incarnation);
+
         match self.registry.moved_to(&change.peer) {
-            Some(home) if is_member => {
+            // A leave with a reporter is a move, and that reporter is the new address.
+            Some(home) if is_members_death => {
                 Change { kind: ChangeKind::Leave, reporters: vec![home], ..change }
             }
             _ => change,
@@ -229,6 +253,7 @@ impl SeedRegistry {
     pub fn leaves_of_former_addresses(&self, now: Time, home: &Addr) -> Vec<Change> {
         let Some(record) = self.registry.alive(home) else { return Vec::new() };
         let Some(identity) = record.identity else { return Vec::new() };
+
         let lives = self.registry.lives_of(identity);
         let former = lives.filter(|(_, incarnation)| *incarnation < record.incarnation);
         let leave = |(peer, incarnation)| Change {

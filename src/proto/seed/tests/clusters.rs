@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::super::electorate::accept_statement;
+use super::super::electorate::{Transition, accept_statement};
 use super::*;
 use crate::net::codec;
 use crate::proto::base::protocol_version::HIGHEST;
@@ -470,8 +470,11 @@ fn records_of_long_gone_members_are_removed_once_all_seeds_have_them() {
 /// A record of `peer` in which seed `by` has made the signatures of both seeds 0 and 1.
 fn forged(network: &Network, by: usize, peer: Addr, status: Status) -> Record {
     let record = alive(1).with(|facts| facts.status = status);
-    let statement =
-        accept_statement((&network.name, network.list()), (peer, record.incarnation, status, None));
+    let statement = accept_statement(
+        &network.name,
+        network.list(),
+        Transition { peer, incarnation: record.incarnation, status, identity: None },
+    );
     record.with(|facts| facts.signatures = vec![signer(by).sign(&statement); 2].into())
 }
 
