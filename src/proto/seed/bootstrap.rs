@@ -5,8 +5,8 @@
 //! has to recover every change that was ever granted. Each granted change is on the disks of a
 //! quorum, and this seed may have been part of that quorum. So it reads the registries of n-Q+1
 //! other seeds, for n seeds and a quorum of Q. At least one of them has the change. Only seeds with
-//! `BootstrapStage::Voting` count. If there are too few of them, this seed has to reach all other seeds,
-//! and read the registry of each one that votes.
+//! `BootstrapStage::Voting` count. If there are too few of them, this seed has to reach all other
+//! seeds, and read the registry of each one that votes.
 //!
 //! In a new network all disks are empty. Then a quorum of seeds founds the network in two steps:
 //! each seed first writes to disk that it takes part, and votes only after a quorum has done so.
@@ -42,8 +42,8 @@ const FOUNDING_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time for which an empty seed waits for the others after `--force-new-network`. It is long,
 /// because one of the other seeds has the registry.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time after a refusal by a listed seed with a network, in which an empty seed founds none. It covers the
-/// restart of that seed with a new CONFIG.
+/// Time after a refusal by a listed seed with a network, in which an empty seed founds none. It
+/// covers the restart of that seed with a new CONFIG.
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
 /// Maximum age of a network that a seed abandons for an earlier or a forced one.
 const YOUNG: Duration = Duration::from_secs(86_400);
@@ -93,6 +93,7 @@ pub(super) struct Bootstrap {
     refused_until: Time,
     /// Whether a listed seed has refused this one, because its list in force lacks it.
     was_refused: bool,
+    /// Number of merges with separately founded networks in this run.
     merges: usize,
 }
 
@@ -139,17 +140,25 @@ impl Bootstrap {
         }
     }
 
-    /// Handles a failed dial of another seed. One that names its seeds in a refusal has a network.
+    /// Handles a failed dial of a seed in CONFIG, while this seed has not received a list in force.
+    ///
+    /// A seed that names its own seeds in its refusal has a network. This seed then founds no
+    /// second one for [`REFUSAL_TIME`].
     pub fn dial_failed(&mut self, cx: &mut SeedContext<'_>, seed: Addr, error: &OpenError) {
         if !cx.electorate.network().is_assumed() || !cx.electorate.is_seed(&seed) {
             return;
         }
-        self.was_refused |=
-            matches!(error, OpenError::Refused(Refusal { reason: Refused::WrongRole, .. }));
+
+        // That seed does not admit this one as a seed.
+        if matches!(error, OpenError::Refused(Refusal { reason: Refused::WrongRole, .. })) {
+            self.was_refused = true;
+        }
+
         if let OpenError::Refused(Refusal { reason: Refused::SeedList, others }) = error
             && !others.is_empty()
         {
-            (self.refused_until, self.was_refused) = (cx.turn.now + REFUSAL_TIME, true);
+            self.refused_until = cx.turn.now + REFUSAL_TIME;
+            self.was_refused = true;
             let advice = advice::LISTED_SEED_HAS_NETWORK;
             cx.warn_once("seed list refused", seed, advice, |_| {
                 vec![
@@ -159,6 +168,8 @@ impl Bootstrap {
                 ]
             });
         }
+
+        // The next bootstrap step may have waited for the result of this dial.
         cx.events.push(SeedEvent::SeedCompared);
     }
 
@@ -175,46 +186,57 @@ impl Bootstrap {
         self.need_all(now + HOLDER_TIMEOUT);
     }
 
+    /// Makes a founding need all seeds, and not only a quorum, until this time.
     fn need_all(&mut self, until: Time) {
         self.needs_all_until = until;
         self.timers.set(BootstrapTimer::Found, until);
     }
 
-    /// Takes the next bootstrap step, if any. Called when another seed has reported its bootstrap
-    /// stage, or when that seed's records have been stored here. Returns the stage to write next.
+    /// Takes the next step towards this seed's first vote, if any. Called when another seed has
+    /// reported its bootstrap stage, or when that seed's records have been stored here.
+    ///
+    /// Returns the stage that the caller has to write next. `None` if this seed has to wait, or
+    /// votes now.
     #[must_use]
     pub fn advance(&mut self, cx: &mut SeedContext<'_>) -> Option<BootstrapStage> {
         // If other seeds have a list in force, this seed has to receive that list first. With only
         // its CONFIG it would found a second network.
         let lacks_list =
             cx.electorate.network().is_assumed() && cx.connections.is_list_in_force_elsewhere();
-        // A history may arrive in parts. The seeds of an earlier list may lack the latest records.
-        let own = Some(cx.electorate.network().told_number());
+        // The history of seed lists may arrive in parts. The seeds of an earlier list may lack the
+        // latest records.
+        let own_list = Some(cx.electorate.network().told_number());
         let is_behind = cx.voting.stage == BootstrapStage::Fresh
-            && cx.electorate.seeds().iter().any(|seed| cx.connections.list_at(seed) > own);
+            && cx.electorate.seeds().iter().any(|seed| cx.connections.list_at(seed) > own_list);
         if cx.voting.may_vote || lacks_list || is_behind {
             return None;
         }
+
         let others = cx.connections.stages();
-        let now = cx.turn.now;
-        let needs_all =
-            now < self.needs_all_until && others.iter().any(|other| other.reported.is_none());
-        let may_have_network = now < self.refused_until
-            || now < self.awaits_dials_until && cx.connections.awaits_first_answer();
-        let may_found = !needs_all && !may_have_network && cx.electorate.is_listed();
         let quorum = cx.electorate.network().quorum();
-        let stage = cx.voting.stage;
-        match self.next_step(stage, &others, quorum, cx.electorate.max_unread()) {
+        match self.next_step(cx.voting.stage, &others, quorum, cx.electorate.max_unread()) {
             BootstrapStep::Wait => {}
-            BootstrapStep::Advance(BootstrapStage::Founding) if !may_found => {}
+            BootstrapStep::Advance(BootstrapStage::Founding) if !self.may_found(cx, &others) => {}
             BootstrapStep::Vote => self.begin_voting(cx),
             BootstrapStep::Advance(stage) => return Some(stage),
         }
         None
     }
 
-    /// Decides the next step from the bootstrap stages of all other seeds. Up to `max_unread` of
-    /// their registries may stay unread.
+    /// Whether this seed may found a network now. It waits while one of the `others` may have a
+    /// network already.
+    fn may_found(&self, cx: &SeedContext<'_>, others: &[SeedStage]) -> bool {
+        let now = cx.turn.now;
+        let awaits_all =
+            now < self.needs_all_until && others.iter().any(|other| other.reported.is_none());
+        let awaits_dial = now < self.awaits_dials_until && cx.connections.awaits_first_answer();
+        let was_just_refused = now < self.refused_until;
+
+        cx.electorate.is_listed() && !awaits_all && !awaits_dial && !was_just_refused
+    }
+
+    /// Decides the next step of a seed that may not vote yet, from its own `stage` on disk and the
+    /// stages of all other seeds. Up to `max_unread` of their registries may stay unread.
     fn next_step(
         &self,
         stage: BootstrapStage,
@@ -222,38 +244,36 @@ impl Bootstrap {
         quorum: usize,
         max_unread: usize,
     ) -> BootstrapStep {
+        use BootstrapStage::{Founding, Fresh, Voting};
+
+        // A later stage is still being written.
         if self.next_stage > stage {
             return BootstrapStep::Wait;
         }
-        let count = |wanted: &[BootstrapStage]| {
-            let is =
-                |other: &&SeedStage| other.reported.is_some_and(|stage| wanted.contains(&stage));
-            others.iter().filter(is).count()
-        };
-        let (voting, founding) = (BootstrapStage::Voting, BootstrapStage::Founding);
+
+        // Each `+ 1` counts this seed.
         match stage {
-            BootstrapStage::Voting => {
+            // The disk is intact. A comparison with a quorum avoids votes on changes that are
+            // committed already.
+            Voting => {
                 let compared = others.iter().filter(|other| other.compared.is_some()).count();
                 if compared + 1 >= quorum { BootstrapStep::Vote } else { BootstrapStep::Wait }
             }
-            BootstrapStage::Founding if count(&[founding, voting]) + 1 >= quorum => {
-                BootstrapStep::Advance(voting)
+
+            // A founder votes once a quorum has written to disk that it takes part.
+            Founding if count_in(others, &[Founding, Voting]) + 1 >= quorum => {
+                BootstrapStep::Advance(Voting)
             }
-            BootstrapStage::Founding => BootstrapStep::Wait,
-            BootstrapStage::Fresh => {
-                let read = others.iter().filter(|other| other.compared == Some(voting)).count();
-                let voters = count(&[voting]);
-                let has_reached_all = others.iter().all(|other| other.reported.is_some());
-                let is_read = |other: &SeedStage| {
-                    other.reported != Some(voting) || other.compared == Some(voting)
-                };
-                let has_read_all_voters =
-                    has_reached_all && voters > 0 && others.iter().all(is_read);
-                let has_read_enough = read > 0 && others.len() - read <= max_unread;
-                if has_read_enough || has_read_all_voters {
-                    BootstrapStep::Advance(voting)
-                } else if voters == 0 && count(&[BootstrapStage::Fresh, founding]) + 1 >= quorum {
-                    BootstrapStep::Advance(founding)
+            Founding => BootstrapStep::Wait,
+
+            // The disk is empty. This seed recovers the registry from voting seeds. If there are
+            // none, a quorum founds a new network.
+            Fresh => {
+                let has_voters = count_in(others, &[Voting]) > 0;
+                if has_read_all_changes(others, max_unread) {
+                    BootstrapStep::Advance(Voting)
+                } else if !has_voters && count_in(others, &[Fresh, Founding]) + 1 >= quorum {
+                    BootstrapStep::Advance(Founding)
                 } else {
                     BootstrapStep::Wait
                 }
@@ -261,7 +281,8 @@ impl Bootstrap {
         }
     }
 
-    /// Persists a later bootstrap stage, which takes effect once it is durable.
+    /// Persists a later bootstrap stage, which takes effect once it is durable. The seed list and
+    /// the founder marks, which identify the network, are written before it.
     pub fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
@@ -270,13 +291,16 @@ impl Bootstrap {
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
         self.next_stage = stage;
+
+        // A founder makes a mark of its own. Marks are unique: no seed starts twice in one
+        // microsecond, and each has its own index.
         let mut marks: SortedSet<u64> = SortedSet::new();
         if stage == BootstrapStage::Founding {
-            // Marks are unique: no seed starts twice in one microsecond, and each has its own
-            // index.
-            let (at, index) = (cx.turn.wall().micros(), cx.electorate.own_index());
-            marks.insert(at.saturating_mul(MARK_FACTOR).saturating_add(u64::from(index)));
+            let at = cx.turn.wall().micros();
+            let index = u64::from(cx.electorate.own_index());
+            marks.insert(at.saturating_mul(MARK_FACTOR).saturating_add(index));
         }
+
         for other in cx.connections.stages() {
             // While founding, adopt marks only from other founding seeds, since a voting seed
             // belongs to an earlier founding. When starting to vote, adopt all marks. That is safe:
@@ -285,10 +309,12 @@ impl Bootstrap {
                 marks.extend(other.founders);
             }
         }
+
         self.add_founders(cx, &marks);
         cx.persist(vec![PendingWrite::Stage(stage)]);
     }
 
+    /// Adds and persists the founder marks that are new, unless they would exceed [`MAX_FOUNDERS`].
     fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &SortedSet<u64>) {
         let new: Vec<u64> = marks.difference(&self.founders).copied().collect();
         if !new.is_empty() && self.founders.len() + new.len() <= MAX_FOUNDERS {
@@ -300,6 +326,7 @@ impl Bootstrap {
     /// Enters a bootstrap stage that has become durable.
     pub fn stage_persisted(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let before = std::mem::replace(&mut cx.voting.stage, stage);
+
         let what = match stage {
             BootstrapStage::Fresh => "waiting for other seeds",
             BootstrapStage::Founding => "founding a new network",
@@ -308,6 +335,7 @@ impl Bootstrap {
         let records = cx.registry.len().to_string();
         let keys = vec![("before", before.words().to_owned()), ("records", records)];
         cx.turn.note(Severity::Info, what, keys);
+
         cx.events.push(SeedEvent::StageChanged);
     }
 
@@ -320,7 +348,8 @@ impl Bootstrap {
 
     // Conflicts with networks that other seeds have founded.
 
-    /// Handles the founding marks of another seed's registry.
+    /// Handles the founder marks that another seed reports with its `stage` and its number of
+    /// `records`. The marks identify the founding of a network, and a greater one is later.
     ///
     /// If both seeds vote and their foundings share no mark, a majority of the seeds has lost its
     /// disks and has founded the network again. The next comparison merges the two registries.
@@ -334,24 +363,25 @@ impl Bootstrap {
         theirs: &[u64],
     ) {
         cx.connections.set_founders(&seed, theirs);
+
+        let Some(our_latest) = self.founders.last() else { return };
+        let Some(their_latest) = theirs.iter().max() else { return };
         let both_vote =
             cx.voting.stage == BootstrapStage::Voting && stage == BootstrapStage::Voting;
-        let (Some(ours), Some(latest)) = (self.founders.last(), theirs.iter().max()) else {
-            return;
-        };
-        if self.merges >= MAX_MERGES
-            || !both_vote
-            || theirs.iter().any(|mark| self.founders.contains(mark))
-        {
+        let is_conflict = both_vote && !theirs.iter().any(|mark| self.founders.contains(mark));
+
+        // Each merge may cost a copy of the registry, and a lying seed could cause any number.
+        if !is_conflict || self.merges >= MAX_MERGES {
             return;
         }
         self.merges += 1;
+
         let mut keys = vec![
             ("seed", seed.to_string()),
             ("records", records.to_string()),
             ("here", cx.registry.len().to_string()),
         ];
-        if ours < latest {
+        if our_latest < their_latest {
             let number = cx.turn.wall().millis();
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
             keys.push((
@@ -364,11 +394,13 @@ impl Bootstrap {
         } else {
             cx.turn.note(Severity::Warn, "a seed holds records of an earlier network", keys);
         }
+
+        // With a shared mark, the next report is no conflict any more.
         self.add_founders(cx, &theirs.iter().copied().collect());
     }
 
-    /// Whether this seed abandons its network for the forced one that `seed` reports. No seed has signed
-    /// that list. Over plain links it is adopted like any other.
+    /// Whether this seed abandons its network for the forced one that `seed` reports. No seed has
+    /// signed that list. Over plain links it is adopted like any other.
     pub fn gives_way_to_forced(
         &self,
         cx: &SeedContext<'_>,
@@ -393,18 +425,21 @@ impl Bootstrap {
         is_later && self.may_give_way(cx, seed)
     }
 
-    /// Empty seeds may found a network before they reach the listed seed that has one. But the word of that
-    /// seed could be a forgery. So this seed gives up its network only if that is less than a day old, has
-    /// never changed its seeds, and has no member for which the other seed has voted. A seed that does not
-    /// vote yet always gives its network up.
+    /// Whether this seed's network may be given up for that of `seed`.
+    ///
+    /// Empty seeds may found a network before they reach the listed seed that has one. But the
+    /// report of that seed could be a forgery. So this seed gives up its network only if that is
+    /// less than a day old, has never changed its seeds, and has no member for which the other seed
+    /// has voted. A seed that does not vote yet always gives its network up.
     fn may_give_way(&self, cx: &SeedContext<'_>, seed: &Addr) -> bool {
         let network = cx.electorate.network();
-        let has_voted = |index: u16| {
+        let has_first_list = network.told_number() == 1;
+        let has_no_vote = network.list().index_of(seed).is_some_and(|index| {
             let mut records = cx.registry.iter().filter(|(_, record)| record.list == 1);
-            records.any(|(_, record)| record.voters.contains(&index))
-        };
-        let has_no_vote = network.list().index_of(seed).is_some_and(|index| !has_voted(index));
-        network.told_number() == 1
+            !records.any(|(_, record)| record.voters.contains(&index))
+        });
+
+        has_first_list
             && self.is_young(cx)
             && (has_no_vote || cx.voting.stage != BootstrapStage::Voting)
     }
@@ -425,6 +460,27 @@ impl Bootstrap {
     pub fn set_founders(&mut self, marks: &[u64]) {
         self.founders.extend(marks);
     }
+}
+
+/// Number of other seeds that have reported one of these stages.
+fn count_in(others: &[SeedStage], stages: &[BootstrapStage]) -> usize {
+    others.iter().filter_map(|other| other.reported).filter(|stage| stages.contains(stage)).count()
+}
+
+/// Whether a seed with an empty disk has read enough registries of voting seeds to have every
+/// granted change that is left. Up to `max_unread` of the `others` may stay unread.
+fn has_read_all_changes(others: &[SeedStage], max_unread: usize) -> bool {
+    let voting = Some(BootstrapStage::Voting);
+    let read = others.iter().filter(|other| other.compared == voting).count();
+    if read > 0 && others.len() - read <= max_unread {
+        return true;
+    }
+
+    // If too few seeds vote for that, this seed has to reach all, and read each one that votes.
+    let has_reached_all = others.iter().all(|other| other.reported.is_some());
+    let has_voters = others.iter().any(|other| other.reported == voting);
+    let mut voters = others.iter().filter(|other| other.reported == voting);
+    has_reached_all && has_voters && voters.all(|voter| voter.compared == voting)
 }
 
 #[cfg(test)]

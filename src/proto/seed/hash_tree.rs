@@ -23,6 +23,14 @@ pub(super) const EMPTY: Fingerprint = [0; 12];
 /// Fingerprints by the number of a branch or leaf.
 pub(super) type Fingerprints = Vec<(u16, Vec<Fingerprint>)>;
 
+/// The difference between this seed's records and those of another seed.
+pub(super) struct RecordDifference {
+    /// The records that the other seed lacks.
+    pub lacking: Vec<(Addr, Record)>,
+    /// The fingerprints of the records that this seed lacks, by leaf.
+    pub wanted: Fingerprints,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Leaf {
     /// Members in this leaf, in the order of their addresses.
@@ -42,6 +50,7 @@ pub(super) struct HashTree {
     root: Option<[u8; 32]>,
 }
 
+/// The number of the leaf that holds a peer's record.
 fn leaf_of(peer: &Addr) -> u16 {
     let mut hash = Sha256::new();
     hash_addr(&mut hash, peer);
@@ -49,6 +58,7 @@ fn leaf_of(peer: &Addr) -> u16 {
     u16::from_le_bytes([whole[0], whole[1]]) % LEAVES
 }
 
+/// The numbers of the leaves below a branch.
 fn leaves_of(branch: u16) -> Range<u16> {
     let first = (branch % FAN) * FAN;
     first..first + FAN
@@ -62,10 +72,11 @@ fn shorten(hash: Sha256) -> Fingerprint {
 }
 
 impl HashTree {
-    /// Updates the tree after a change of a peer's record.
+    /// Updates the tree after a peer's record was added to the registry, changed or removed.
     pub fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
         let index = leaf_of(peer);
         let leaf = self.leaves.entry(index).or_default();
+
         match (leaf.peers.binary_search(peer), registry.get(peer).is_some()) {
             (Err(at), true) => {
                 // In a small registry most leaves have one peer, but a vector allocates room for
@@ -80,9 +91,10 @@ impl HashTree {
             }
             (Ok(_), true) | (Err(_), false) => {}
         }
+
+        // The fingerprints from this leaf up to the root are computed again when they are needed.
         leaf.fingerprint = None;
-        let is_empty = leaf.peers.is_empty();
-        if is_empty {
+        if leaf.peers.is_empty() {
             self.leaves.remove(&index);
         }
         self.branches.remove(&(index / FAN));
@@ -109,8 +121,11 @@ impl HashTree {
         if self.leaves.range(leaves_of(branch)).next().is_none() {
             return EMPTY;
         }
+
         let mut hash = Sha256::new();
-        self.leaves(registry, branch).iter().for_each(|leaf| hash.update(leaf));
+        for leaf in self.leaves(registry, branch) {
+            hash.update(leaf);
+        }
         *self.branches.entry(branch).or_insert(shorten(hash))
     }
 
@@ -126,8 +141,11 @@ impl HashTree {
         if let Some(root) = self.root {
             return root;
         }
+
         let mut hash = Sha256::new();
-        self.branches(registry).iter().for_each(|branch| hash.update(branch));
+        for branch in self.branches(registry) {
+            hash.update(branch);
+        }
         let root = hash.finalize().into();
         self.root = Some(root);
         root
@@ -161,14 +179,22 @@ impl HashTree {
         if theirs.len() != usize::from(FAN) {
             return Err(Breach);
         }
+
         let ours = self.branches(registry);
-        let differing = (0..FAN).zip(ours.iter().zip(theirs)).filter(|(_, (a, b))| a != b);
-        let leaves = |(branch, _)| (branch, self.leaves(registry, branch));
-        Ok(differing.map(leaves).collect())
+        let mut differing = Fingerprints::new();
+        for (branch, (ours, theirs)) in (0..FAN).zip(ours.iter().zip(theirs)) {
+            if ours != theirs {
+                differing.push((branch, self.leaves(registry, branch)));
+            }
+        }
+        Ok(differing)
     }
 
     /// Returns the fingerprints of all records in the leaves that differ from those of another
-    /// seed. They are split into frames, each with a "more follow" flag.
+    /// seed. `theirs` has that seed's leaves by branch.
+    ///
+    /// The result is split into frames of about `a_frame` fingerprints, each with a "more follow"
+    /// flag.
     ///
     /// # Errors
     ///
@@ -179,45 +205,47 @@ impl HashTree {
         theirs: &Fingerprints,
         a_frame: usize,
     ) -> Result<Vec<(Fingerprints, bool)>, Breach> {
-        let is_valid = |(branch, leaves): &(u16, Vec<Fingerprint>)| {
-            *branch < FAN && leaves.len() == usize::from(FAN)
-        };
-        if theirs.len() > usize::from(FAN) || !theirs.iter().all(is_valid) {
+        let fits_tree = theirs.len() <= usize::from(FAN)
+            && theirs
+                .iter()
+                .all(|(branch, leaves)| *branch < FAN && leaves.len() == usize::from(FAN));
+        if !fits_tree {
             return Err(Breach);
         }
+
         let mut records: Fingerprints = Vec::new();
         for (branch, theirs) in theirs {
             let ours = self.leaves(registry, *branch);
-            let leaves = leaves_of(*branch).zip(ours.iter().zip(theirs));
-            for (index, _) in leaves.filter(|(_, (ours, theirs))| ours != theirs) {
-                let prints = self.records(registry, index).map(|(print, ..)| print);
-                records.push((index, prints.collect()));
+            for (index, (ours, theirs)) in leaves_of(*branch).zip(ours.iter().zip(theirs)) {
+                if ours != theirs {
+                    let prints = self.records(registry, index).map(|(print, ..)| print);
+                    records.push((index, prints.collect()));
+                }
             }
         }
+
         Ok(with_more(frames(records, a_frame, |(_, prints)| 1 + prints.len())).collect())
     }
 
-    /// Compares the records in some leaves with another seed's. Returns the records that the other
-    /// seed lacks, and the fingerprints of the records that this seed lacks.
-    pub fn compare_records(
-        &self,
-        registry: &Registry,
-        theirs: Fingerprints,
-    ) -> (Vec<(Addr, Record)>, Fingerprints) {
+    /// Compares the records in some leaves with another seed's. `theirs` has the fingerprints of
+    /// that seed's records by leaf.
+    pub fn compare_records(&self, registry: &Registry, theirs: Fingerprints) -> RecordDifference {
         let mut lacking = Vec::new();
         let mut wanted: Fingerprints = Vec::new();
         for (index, theirs) in theirs {
-            let mut theirs: SortedSet<Fingerprint> = theirs.into_iter().collect();
+            let mut unmatched: SortedSet<Fingerprint> = theirs.into_iter().collect();
             for (print, peer, record) in self.records(registry, index) {
-                if !theirs.remove(&print) {
+                let is_shared = unmatched.remove(&print);
+                if !is_shared {
                     lacking.push((peer, record.clone()));
                 }
             }
-            if !theirs.is_empty() {
-                wanted.push((index, theirs.into_iter().collect()));
+
+            if !unmatched.is_empty() {
+                wanted.push((index, unmatched.into_iter().collect()));
             }
         }
-        (lacking, wanted)
+        RecordDifference { lacking, wanted }
     }
 
     /// Returns the records with these fingerprints.
@@ -293,7 +321,7 @@ mod tests {
         let mut frames = tree.compare_leaves(&one, &leaves, 1_000).unwrap();
         let (held, more) = frames.pop().unwrap();
         assert!(!more && frames.is_empty());
-        let (lacking, wanted) = theirs.compare_records(&other, held);
+        let RecordDifference { lacking, wanted } = theirs.compare_records(&other, held);
         assert_eq!(lacking, [(peer(7), record(1))]);
         assert_eq!(tree.find(&one, &wanted), [(peer(8), record(1))]);
         assert!(theirs.compare_branches(&other, &[]).is_err());

@@ -24,7 +24,7 @@ use super::bootstrap::Bootstrap;
 use super::context::SeedContext;
 use super::electorate::Proof;
 use super::event::SeedEvent;
-use super::hash_tree::{Fingerprints, HashTree};
+use super::hash_tree::{Fingerprints, HashTree, RecordDifference};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
@@ -54,6 +54,7 @@ pub type Held = (u64, [u8; 32]);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Removal {
     round: u64,
+    /// The members whose records are removed, each with its incarnation.
     lives: Vec<(Addr, Incarnation)>,
     /// Seeds that have not acknowledged the records.
     waiting: SortedSet<Addr>,
@@ -123,8 +124,9 @@ impl RegistrySync {
         Council::Compare { count, digest, standing: stage, founders, list }
     }
 
-    /// Handles another seed's record count and root hash. If they differ from this seed's, a hash
-    /// tree walk begins.
+    /// Handles the summary of another seed's registry: its record count and root hash in `held`,
+    /// and its bootstrap `stage`. If the summary differs from this seed's, a walk down the hash
+    /// tree finds the records that differ.
     ///
     /// Only the seed with the lower address walks, because two walks would send every record twice.
     /// If that is the other seed, this seed sends its root hash at once to trigger the walk.
@@ -136,19 +138,23 @@ impl RegistrySync {
         held: Held,
         stage: BootstrapStage,
     ) {
+        // The sender may be a mere candidate for the next seed list, which counts for no quorum.
         let is_seed = cx.electorate.is_seed(&seed);
         if is_seed {
             self.held.insert(seed, held);
         }
         cx.connections.set_stage(&seed, stage);
+
         if held == self.held(cx) {
+            // The registries are equal, so the comparison is complete.
             cx.connections.mark_same_records(&seed);
             if is_seed {
                 cx.writes.mark_same_records(seed, cx.quorum());
             }
             cx.connections.compared(&seed, stage);
         } else if cx.electorate.me() < seed {
-            if cx.connections.begin_walk(cx.turn.now, &seed) {
+            let is_new_walk = cx.connections.begin_walk(cx.turn.now, &seed);
+            if is_new_walk {
                 self.walk_begun(&seed);
                 let branches = self.tree.branches(cx.registry);
                 cx.send(&seed, Council::Branches(branches));
@@ -157,6 +163,7 @@ impl RegistrySync {
             let comparison = self.next_comparison(cx, bootstrap);
             cx.send(&seed, comparison);
         }
+
         cx.events.push(SeedEvent::SeedCompared);
     }
 
@@ -203,7 +210,8 @@ impl RegistrySync {
         Ok(())
     }
 
-    /// Handles step 2 of a walk.
+    /// Handles step 2 of a walk, which brings the fingerprints of the other seed's records. Answers
+    /// with the records that it lacks, and requests those that this seed lacks.
     pub fn holdings_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -211,12 +219,16 @@ impl RegistrySync {
         leaves: Fingerprints,
         more: bool,
     ) {
-        let (lacking, wanted) = self.tree.compare_records(cx.registry, leaves);
-        send_records(cx, seed, lacking, wanted, (!more).then_some(cx.voting.stage));
+        let RecordDifference { lacking, wanted } = self.tree.compare_records(cx.registry, leaves);
+        let done = if more { None } else { Some(cx.voting.stage) };
+        send_records(cx, seed, lacking, wanted, done);
     }
 
-    /// Handles steps 3 and 4: records that this seed lacks, and fingerprints of records that the
-    /// other seed lacks.
+    /// Handles steps 3 and 4 of a comparison of registries: stores the `records` that another seed
+    /// has sent, and sends it those whose fingerprints are `wanted`.
+    ///
+    /// `done` marks that seed's last frame, and has its bootstrap stage. The comparison is complete
+    /// once all its records are on this disk.
     pub fn records_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -227,14 +239,15 @@ impl RegistrySync {
     ) {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
-        let (records, is_all) = proven(cx, seed, records);
+
         // The comparison is incomplete if records were skipped for lack of verified votes. The next
         // comparison resends those records.
-        if !is_all {
+        let ProvenRecords { records, may_prove_more } = proven(cx, seed, records);
+        if may_prove_more {
             self.incomplete.insert(seed, IncompleteWalk::UnderWay);
         }
-        let mut writes: Vec<PendingWrite> =
-            records.into_iter().map(|(peer, record)| PendingWrite::record(peer, record)).collect();
+
+        let mut writes = record_writes(records);
         if let Some(stage) = done {
             match self.incomplete.get_mut(&seed) {
                 Some(walk) => *walk = IncompleteWalk::Ended,
@@ -246,6 +259,8 @@ impl RegistrySync {
             // order, so `Compared` takes effect after all of them.
             cx.persist(writes);
         }
+
+        // The seed that has begun the walk sends the last step. It answers `done` with its own.
         let is_walker = cx.electorate.me() < seed;
         if is_walker && (done.is_some() || !wanted.is_empty()) {
             let records = self.tree.find(cx.registry, wanted);
@@ -255,7 +270,9 @@ impl RegistrySync {
 
     // Commits.
 
-    /// Handles the commit of another seed. The record becomes durable if a quorum has voted for it.
+    /// Handles a record that another seed has committed. It is written to disk if a quorum has
+    /// voted for it, and acknowledged afterwards. `decision` has the votes for the member's
+    /// history.
     pub fn commit_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -264,18 +281,23 @@ impl RegistrySync {
         record: Record,
         decision: Box<Decision>,
     ) {
-        let is_its_own = decision.change.peer == peer && decision.proposer == ballot.proposer;
+        // A record that this seed has already needs no check of its votes.
         if cx.registry.get(&peer) == Some(&record) {
             answer_known(cx, ballot, &peer, &record);
             return;
         }
-        let (records, _) = proven(cx, ballot.proposer, vec![(peer, record)]);
-        for (peer, record) in records {
-            if !answer_known(cx, ballot, &peer, &record) {
-                let (ballot, decision) = (Some(ballot), is_its_own.then(|| decision.clone()));
-                cx.persist(vec![PendingWrite::Record { peer, record, ballot, decision }]);
-            }
+
+        let mut verified = proven(cx, ballot.proposer, vec![(peer, record)]);
+        let Some((_, record)) = verified.records.pop() else { return };
+        let is_answered = answer_known(cx, ballot, &peer, &record);
+        if is_answered {
+            return;
         }
+
+        // The history takes only a decision that is about this member, and of this proposer.
+        let fits_commit = decision.change.peer == peer && decision.proposer == ballot.proposer;
+        let decision = fits_commit.then_some(decision);
+        cx.persist(vec![PendingWrite::Record { peer, record, ballot: Some(ballot), decision }]);
     }
 
     // Removals.
@@ -285,12 +307,16 @@ impl RegistrySync {
         self.remove_at
     }
 
-    /// Begins a round of removals if there are old records, and all seeds vote.
+    /// Begins a round that removes the records of members that left or died long ago.
+    ///
+    /// All seeds have to store these records first, because one that still listed such a member as
+    /// alive could bring it back. So a round begins only while all seeds vote.
     pub fn remove_expired(&mut self, cx: &mut SeedContext<'_>) {
         self.remove_at = Some(cx.turn.now + REMOVAL_INTERVAL);
         if !cx.connections.are_all_voting() || !cx.voting.may_vote {
             return;
         }
+
         let wall = cx.turn.wall();
         let expired = cx.registry.iter().filter(|(_, record)| record.is_expired(wall));
         let records: Vec<(Addr, Record)> =
@@ -298,11 +324,15 @@ impl RegistrySync {
         if records.is_empty() {
             return;
         }
+
         self.last_round += 1;
-        let (round, waiting) = (self.last_round, cx.connections.seeds().collect());
+        let round = self.last_round;
+        let waiting = cx.connections.seeds().collect();
         let lives = records.iter().map(|(peer, record)| (*peer, record.incarnation)).collect();
         self.removal = Some(Removal { round, lives, waiting });
         cx.broadcast(Council::Expire { round, records });
+
+        // A single seed has no other one to wait for.
         self.finish_removal(cx);
     }
 
@@ -315,13 +345,15 @@ impl RegistrySync {
         round: u64,
         records: Vec<(Addr, Record)>,
     ) {
-        let all = records.len();
-        let (records, _) = proven(cx, seed, records);
-        if records.len() != all || records.iter().any(|(_, r)| r.status == Status::Alive) {
+        let count = records.len();
+        let records = proven(cx, seed, records).records;
+        let are_all_proven = records.len() == count;
+        if !are_all_proven || records.iter().any(|(_, record)| record.status == Status::Alive) {
             return;
         }
-        let mut writes: Vec<PendingWrite> =
-            records.into_iter().map(|(peer, record)| PendingWrite::record(peer, record)).collect();
+
+        // The round is acknowledged once the records are on disk.
+        let mut writes = record_writes(records);
         writes.push(PendingWrite::Expired { seed, round });
         cx.persist(writes);
     }
@@ -336,15 +368,15 @@ impl RegistrySync {
         self.finish_removal(cx);
     }
 
+    /// Removes the records of the open round at all seeds, if all have acknowledged them.
     fn finish_removal(&mut self, cx: &mut SeedContext<'_>) {
-        if let Some(Removal { lives, .. }) =
-            self.removal.take_if(|removal| removal.waiting.is_empty())
-        {
-            let keys = vec![("records", lives.len().to_string())];
-            cx.turn.note(Severity::Info, "long gone members dropped", keys);
-            cx.broadcast(Council::Forget(lives.clone()));
-            remove(cx, lives);
-        }
+        let finished = self.removal.take_if(|removal| removal.waiting.is_empty());
+        let Some(Removal { lives, .. }) = finished else { return };
+
+        let keys = vec![("records", lives.len().to_string())];
+        cx.turn.note(Severity::Info, "long gone members dropped", keys);
+        cx.broadcast(Council::Forget(lives.clone()));
+        remove(cx, lives);
     }
 }
 
@@ -352,6 +384,11 @@ impl RegistrySync {
 pub(super) fn remove(cx: &mut SeedContext<'_>, lives: Vec<(Addr, Incarnation)>) {
     let forget = |(peer, incarnation)| PendingWrite::Forget { peer, incarnation };
     cx.persist(lives.into_iter().map(forget).collect());
+}
+
+/// The writes of records for which no ballot waits.
+fn record_writes(records: Vec<(Addr, Record)>) -> Vec<PendingWrite> {
+    records.into_iter().map(|(peer, record)| PendingWrite::record(peer, record)).collect()
 }
 
 /// Sends records in frames. The last one also has `wanted` and `done`.
@@ -364,6 +401,7 @@ fn send_records(
 ) {
     let most = Bound::RecordsOfFrame.applied_to(records.len(), RECORDS_A_FRAME);
     let frames = frames::<_, Vec<_>>(records, most, |_| 1);
+
     for (records, more) in with_more(frames) {
         let wanted = if more { Vec::new() } else { std::mem::take(&mut wanted) };
         let done = if more { None } else { done };
@@ -381,6 +419,7 @@ fn answer_known(cx: &mut SeedContext<'_>, ballot: BallotId, peer: &Addr, record:
     if known != record && !is_later {
         return false;
     }
+
     let BallotId { proposer, ballot } = ballot;
     if is_later && record.status == Status::Alive {
         // That incarnation is no longer alive, so the proposer must not grant its registration.
@@ -400,61 +439,64 @@ fn answer_known(cx: &mut SeedContext<'_>, ballot: BallotId, peer: &Addr, record:
 /// of disks is lost, only the remaining registries are left. Then it is enough if all seeds with an
 /// intact disk vouch for the record.
 fn vouchers_needed(cx: &SeedContext<'_>, quorum: usize) -> usize {
-    let stages = cx.connections.stages();
-    let reported: Option<Vec<BootstrapStage>> = stages.iter().map(|other| other.reported).collect();
-    match reported {
-        Some(reported) if cx.voting.stage != BootstrapStage::Voting => {
-            let with_disks =
-                reported.iter().filter(|other| **other == BootstrapStage::Voting).count();
-            with_disks.clamp(1, quorum)
-        }
-        _ => quorum,
+    if cx.voting.stage == BootstrapStage::Voting {
+        return quorum;
     }
+    let others = cx.connections.stages();
+    if others.iter().any(|other| other.reported.is_none()) {
+        return quorum;
+    }
+
+    let with_disks = others.iter().filter(|other| other.reported == Some(BootstrapStage::Voting));
+    with_disks.count().clamp(1, quorum)
 }
 
-/// Returns the records whose votes are verified, and logs those that fail verification. The
-/// returned `bool` is false if a failed record could still pass once more seeds send it.
-fn proven(
-    cx: &mut SeedContext<'_>,
-    seed: Addr,
-    mut records: Vec<(Addr, Record)>,
-) -> (Vec<(Addr, Record)>, bool) {
-    let (quorum, mut is_all) = (cx.quorum(), true);
+/// The result of [`proven`].
+struct ProvenRecords {
+    records: Vec<(Addr, Record)>,
+    /// Whether a record was left out that could still pass, as when more seeds send it.
+    may_prove_more: bool,
+}
+
+/// Selects those of the `records` from another seed for which a quorum has provably voted, and logs
+/// the others. So a lying seed can neither invent nor remove a member here.
+fn proven(cx: &mut SeedContext<'_>, seed: Addr, mut records: Vec<(Addr, Record)>) -> ProvenRecords {
+    let quorum = cx.quorum();
     let enough = vouchers_needed(cx, quorum);
+    let other_seeds = cx.electorate.count().saturating_sub(1).max(1);
     // Until this seed receives the seed list in force, it derives the quorum from CONFIG, perhaps
     // wrongly.
     let is_assumed = cx.electorate.network().is_assumed();
+
+    let mut may_prove_more = false;
     records.retain(|(peer, record)| {
+        // The votes for a member that is long gone are still valid, and would bring it back.
         if record.status == Status::Alive
             && cx.registry.has_dropped(cx.turn.now, peer, record.incarnation)
         {
             return false;
         }
+
         // With two seeds, no third seed can vouch for a record. The other seed alone is enough if
-        // the record changes no member here: it ends an unknown one, or differs only in its time
-        // and its voters.
-        let is_harmless = match cx.registry.get(peer) {
-            Some(known) => known.same_transition(record) && known.identity == record.identity,
-            None => record.status != Status::Alive,
-        };
-        let others = cx.electorate.count().saturating_sub(1).max(1);
-        let enough = if is_harmless { enough.min(others) } else { enough };
+        // the record changes no member here.
+        let is_harmless = changes_no_member(cx.registry, peer, record);
+        let enough = if is_harmless { enough.min(other_seeds) } else { enough };
         let proof = cx.electorate.check_record(&seed, peer, record, quorum, enough);
-        // A seed that replaces another one never knew that voter, and takes such records from the
-        // other seeds.
-        let is_expected =
-            matches!(proof, Proof::Unproven) && cx.voting.stage != BootstrapStage::Voting;
         let reason = match proof {
             Proof::Proven => return true,
             Proof::Unproven => {
-                is_all = false;
+                may_prove_more = true;
                 "not enough of its voters can be checked; other seeds have to tell it, too"
             }
             Proof::Invalid => {
-                is_all &= !is_assumed;
+                may_prove_more |= is_assumed;
                 "it does not name a quorum of distinct seeds"
             }
         };
+
+        // A seed that replaces another one never knew that voter, and takes such records from the
+        // other seeds. That needs no warning.
+        let is_expected = proof == Proof::Unproven && cx.voting.stage != BootstrapStage::Voting;
         let keys = vec![
             ("from", seed.to_string()),
             ("peer", peer.to_string()),
@@ -467,7 +509,17 @@ fn proven(
         }
         false
     });
-    (records, is_all)
+
+    ProvenRecords { records, may_prove_more }
+}
+
+/// Whether a record only ends an unknown member, or differs from the known record only in its time
+/// and its voters.
+fn changes_no_member(registry: &Registry, peer: &Addr, record: &Record) -> bool {
+    match registry.get(peer) {
+        Some(known) => known.same_transition(record) && known.identity == record.identity,
+        None => record.status != Status::Alive,
+    }
 }
 
 #[cfg(test)]
