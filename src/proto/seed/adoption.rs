@@ -1,8 +1,9 @@
 //! Adopts the seed lists that are in force at other nodes (docs/design/seed-list.md).
 //!
-//! A seed that merely lags gets them from the seeds that it knows. After a wipe or a restore they come
-//! from peers, or from seeds that it has forgotten. Those lists wait until a quorum of the newest one
-//! answers. Otherwise the restored seeds could retire in favour of seeds that are lost for good.
+//! A seed that merely lags gets them from the seeds that it knows. After a wipe or a restore they
+//! come from peers, or from seeds that it has forgotten. Those lists wait until a quorum of the
+//! newest one answers. Otherwise the restored seeds could retire in favour of seeds that are lost
+//! for good.
 
 use std::time::Duration;
 
@@ -23,17 +24,20 @@ use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{Hello, Purpose, Role};
 
-/// Time for which forgotten lists wait after they were last sent. A peer repeats them with each poll.
+/// Time for which forgotten lists wait after they were last sent. A peer repeats them with each
+/// poll.
 const WAITING_TIME: Duration = Duration::from_secs(30);
-/// Maximum number of times in one minute that the signatures of forgotten lists are checked. Any member may
-/// send such lists.
+/// Maximum number of times in one minute that the signatures of forgotten lists are checked. Any
+/// member may send such lists.
 const CHECKS_A_MINUTE: u32 = 120;
 
 /// The forgotten lists that wait for a quorum of their seeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Adoption {
     waiting: Checked,
+    /// Time at which a node last sent these lists.
     last_sent: IgnoredInEq<Time>,
+    /// Enforces [`CHECKS_A_MINUTE`].
     checks: IgnoredInEq<RateLimit>,
 }
 
@@ -43,65 +47,96 @@ impl Adoption {
         self.waiting.lists.last().map_or(&[], |list| &list.seeds)
     }
 
-    /// Takes lists from a node that is neither a seed in force nor in CONFIG. Returns whether they wait now.
+    /// Handles seed lists that this seed may have forgotten in a wipe or a restore. They come from
+    /// a node that is neither a seed in force nor in CONFIG.
+    ///
+    /// Returns true if the lists are new and proved. They then wait until [`Self::advance`] adopts
+    /// them.
     pub fn forgotten_received(&mut self, cx: &SeedContext<'_>, lists: &[SeedList]) -> bool {
-        let (network, signer) = (cx.electorate.network(), cx.electorate.signer());
-        let (ours, waiting) = (network.list(), self.waiting.lists.last());
+        let network = cx.electorate.network();
+        let ours = network.list();
+        let waiting = self.waiting.lists.last();
         let Some(newest) = lists.last() else { return false };
+
+        // A repetition only keeps the lists waiting.
         if waiting.is_some_and(|list| list.is_same(newest)) {
             *self.last_sent = cx.turn.now;
             return false;
         }
+
         // The operator may have decided against these lists, and changed the seeds since.
-        let is_newer = newest.number > waiting.map_or(network.told_number(), |list| list.number)
-            && (newest.since >= network.seeds_since() || newest.seeds == ours.seeds);
-        if !is_newer || !can_be_taught(lists) || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
+        let is_newer = newest.number > waiting.map_or(network.told_number(), |list| list.number);
+        let is_overruled = newest.since < network.seeds_since() && newest.seeds != ours.seeds;
+        if !is_newer || is_overruled {
             return false;
         }
-        // Over plain links nothing is signed, and any process may propose a list.
-        let is_related = |list: &SeedList| list.seeds == ours.seeds || list.follows(ours);
-        let is_trusted = signer.is_none() && lists.iter().any(is_related);
+
+        // Any member may send such lists, so the work of checking their signatures is limited.
+        if !can_be_taught(lists) || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
+            return false;
+        }
+
+        // Over plain links nothing is signed, and any process may propose a list. So the lists
+        // count if they connect to the one in force here.
+        let signer = cx.electorate.signer();
+        let is_trusted = signer.is_none()
+            && lists.iter().any(|list| list.seeds == ours.seeds || list.follows(ours));
         let backing = Backing { signer, has_sent: &|_, _| false, is_trusted: &|_| is_trusted };
         let checked = network.check(lists, &backing);
+
         let is_proved = checked.lists.last() == Some(newest);
         if is_proved {
-            (self.waiting, *self.last_sent) = (checked, cx.turn.now);
+            self.waiting = checked;
+            *self.last_sent = cx.turn.now;
         }
         is_proved
     }
 
-    /// Adopts the lists that wait, once a quorum of the newest one answers.
+    /// Adopts the forgotten lists that wait, once a quorum of the newest one answers. Without that
+    /// wait, this seed could retire in favour of seeds that are lost for good.
     pub fn advance(&mut self, cx: &mut SeedContext<'_>) {
         let Some(newest) = self.waiting.lists.last() else { return };
-        let answers =
-            |seed: &&Addr| **seed == cx.electorate.me() || cx.connections.has_reported(seed);
         if newest.number <= cx.electorate.network().told_number() {
+            // This seed has got that far in another way.
             self.waiting = Checked::default();
-        } else if newest.seeds.iter().filter(answers).count() >= newest.quorum() {
-            let has_it = |seed: Addr| cx.connections.list_at(&seed) >= Some(newest.number);
-            let only_lags = cx.connections.seeds().any(has_it);
-            let checked = std::mem::take(&mut self.waiting);
-            if !only_lags {
-                cx.broadcast(ListNews::Forgotten(checked.lists.clone()));
-                cx.events.push(SeedEvent::LossNoticed);
-            }
-            adopt(cx, checked);
+            return;
         }
+
+        let me = cx.electorate.me();
+        let answering =
+            newest.seeds.iter().filter(|seed| **seed == me || cx.connections.has_reported(seed));
+        if answering.count() < newest.quorum() {
+            return;
+        }
+
+        // If another seed in force has the list, this seed only lags. Otherwise the seeds have lost
+        // data, and the others need the lists too.
+        let only_lags =
+            cx.connections.seeds().any(|seed| cx.connections.list_at(&seed) >= Some(newest.number));
+        let checked = std::mem::take(&mut self.waiting);
+        if !only_lags {
+            cx.broadcast(ListNews::Forgotten(checked.lists.clone()));
+            cx.events.push(SeedEvent::LossNoticed);
+        }
+        adopt(cx, checked);
     }
 
-    /// Warns of lists that wait. Returns true if they are given up, because nobody sends them any more.
+    /// Warns of forgotten lists that still wait for a quorum of their seeds. Returns true if they
+    /// are given up, because no node sends them any more.
     pub fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let Some(newest) = self.waiting.lists.last() else { return false };
-        let reason = advice::LATER_LIST_SILENT;
-        let (me, seeds) = (cx.electorate.me(), Addr::join(&newest.seeds));
+
+        let me = cx.electorate.me();
+        let seeds = Addr::join(&newest.seeds);
         cx.warn_once("seed list waits", me, &seeds, |_| {
             vec![
                 ("number", newest.number.to_string()),
                 ("seeds", seeds.clone()),
                 ("by", me.to_string()),
-                ("reason", reason.to_owned()),
+                ("reason", advice::LATER_LIST_SILENT.to_owned()),
             ]
         });
+
         let is_over = cx.turn.now.since(*self.last_sent) > WAITING_TIME;
         if is_over {
             self.waiting = Checked::default();
@@ -110,7 +145,10 @@ impl Adoption {
     }
 }
 
-/// Handles the lists that are or were in force at a seed that this one knows.
+/// Handles the seed lists that are or were in force at a seed that this one knows, oldest first.
+///
+/// This seed normally adopts those that are newer than its own, and proved. But the lists may also
+/// show that this seed belongs to a second network, which it then gives up.
 pub(super) fn lists_received(
     cx: &mut SeedContext<'_>,
     bootstrap: &Bootstrap,
@@ -118,72 +156,94 @@ pub(super) fn lists_received(
     lists: Vec<SeedList>,
 ) {
     let network = cx.electorate.network();
-    // That seed was empty when it connected, and has joined a second founding. The next hellos find that out.
+
+    // Two different first lists mean two networks. That seed was empty when it connected, and has
+    // joined a second founding. The hellos of the next connections find that out.
     if let [theirs] = &lists[..]
-        && (theirs.number, network.told_number()) == (1, 1)
+        && theirs.number == 1
+        && network.told_number() == 1
         && theirs.seeds != network.seeds()
         && cx.electorate.flaw() != Flaw::EmptyVoter
     {
         return cx.connections.disconnect(&mut cx.turn, &seed);
     }
-    // Over encrypted links the history of all seeds may begin late, at a list that was trusted.
+
+    // The lists have to continue this seed's own without a gap, or votes under a missing list could
+    // not be checked. But over encrypted links the history of all seeds may begin late, at a list
+    // that was trusted.
     let is_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
     if !is_history && !network.is_continued_by(&lists) {
         return;
     }
+
     let newest = lists.last().map_or(0, |list| list.number);
     let checked = check(cx, seed, &lists);
     if network.is_disproved_by(&lists, &checked.lists) && bootstrap.is_young(cx) {
-        // The two seeds could not check each other's records.
-        cx.events
-            .extend([SeedEvent::GiveUpNetwork { holder: seed, lists }, SeedEvent::LossNoticed]);
+        // The hashes in the lists show that this seed's founding is a second one. The two seeds
+        // could not check each other's records.
+        cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
+        cx.events.push(SeedEvent::LossNoticed);
     } else if !checked.lists.is_empty() {
         adopt(cx, checked);
     } else if bootstrap.gives_way_to_forced(cx, &seed, &lists) {
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
     } else if newest > network.told_number() {
-        let reason = if network.is_assumed() {
-            advice::NEW_SEED_NOT_LISTED
-        } else {
-            advice::LIST_NOT_SIGNED
-        };
-        cx.warn_once("seed list refused", seed, reason, |_| {
-            vec![
-                ("from", seed.to_string()),
-                ("number", newest.to_string()),
-                ("reason", reason.to_owned()),
-            ]
-        });
+        warn_of_unproved_list(cx, seed, newest);
     }
 }
 
-/// Whether a caller has founded a network although this seed had one: with this seed's CONFIG, or as one
-/// of the seeds in force here.
-pub(super) fn is_rival(cx: &SeedContext<'_>, hello: &Hello) -> bool {
-    let network = cx.electorate.network();
-    (hello.purpose, hello.role, hello.list) == (Purpose::Council, Role::Seed, 1)
-        && cx.electorate.is_listed()
-        && network.objection(hello).is_some()
-        && (hello.seeds == SeedList::first(network.configured().iter().copied()).digest()
-            || !network.is_assumed() && network.list().contains(&hello.from))
+/// Warns that `seed` has sent a newer list which does not count here.
+fn warn_of_unproved_list(cx: &mut SeedContext<'_>, seed: Addr, number: u64) {
+    let is_new_seed = cx.electorate.network().is_assumed();
+    let reason = if is_new_seed { advice::NEW_SEED_NOT_LISTED } else { advice::LIST_NOT_SIGNED };
+    cx.warn_once("seed list refused", seed, reason, |_| {
+        vec![
+            ("from", seed.to_string()),
+            ("number", number.to_string()),
+            ("reason", reason.to_owned()),
+        ]
+    });
 }
 
-/// Handles the report of a listed seed that it had a network before this one was founded.
+/// Whether a caller has founded a network although this seed had one: with this seed's CONFIG, or
+/// as one of the seeds in force here.
+pub(super) fn is_rival(cx: &SeedContext<'_>, hello: &Hello) -> bool {
+    let network = cx.electorate.network();
+    let is_seed_with_first_list =
+        hello.purpose == Purpose::Council && hello.role == Role::Seed && hello.list == 1;
+    if !is_seed_with_first_list || !cx.electorate.is_listed() || network.objection(hello).is_none()
+    {
+        return false;
+    }
+
+    let has_our_config =
+        hello.seeds == SeedList::first(network.configured().iter().copied()).digest();
+    let is_our_seed = !network.is_assumed() && network.list().contains(&hello.from);
+    has_our_config || is_our_seed
+}
+
+/// Handles the report of the seed `holder` that it had a network, with these founder marks and seed
+/// lists, before this seed's was founded. This seed gives its own network up if it may. Otherwise
+/// the operator has to choose.
 pub(super) fn earlier_received(
     cx: &mut SeedContext<'_>,
     bootstrap: &Bootstrap,
     holder: Addr,
-    (founders, lists): (Vec<u64>, Vec<SeedList>),
+    founders: &[u64],
+    lists: Vec<SeedList>,
 ) {
-    let Some(theirs) = lists.last().filter(|list| list.is_well_formed() && list.contains(&holder))
-    else {
-        return;
-    };
-    let is_named =
+    // The sender has to be a seed of both networks, and in this seed's CONFIG.
+    let Some(theirs) = lists.last() else { return };
+    let is_seed_there = theirs.is_well_formed() && theirs.contains(&holder);
+    let is_seed_here =
         cx.electorate.is_seed(&holder) && cx.electorate.network().configured().contains(&holder);
-    if is_named && bootstrap.gives_way_to_earlier(cx, &holder, &founders) {
+    if !is_seed_there || !is_seed_here {
+        return;
+    }
+
+    if bootstrap.gives_way_to_earlier(cx, &holder, founders) {
         cx.events.push(SeedEvent::GiveUpNetwork { holder, lists });
-    } else if is_named {
+    } else {
         let advice = "a listed seed has another network: stop the seeds of the one to give up, remove \
                       their data directories, and start them again";
         cx.warn_once("seed list refused", holder, advice, |_| {
@@ -196,26 +256,33 @@ pub(super) fn earlier_received(
     }
 }
 
-/// Selects the lists of a known seed that count. Over plain links all do.
+/// Selects the lists of a known seed that count. Over plain links all do. Over encrypted links a
+/// list needs the support of a quorum, unless it is the latest one for which CONFIG vouches.
 pub(super) fn check(cx: &SeedContext<'_>, sender: Addr, lists: &[SeedList]) -> Checked {
-    let (network, signer) = (cx.electorate.network(), cx.electorate.signer());
-    let config = network.configured();
-    let is_configured = |list: &&SeedList| {
-        if network.is_assumed() || cx.voting.stage == BootstrapStage::Fresh {
-            // Without its disk, this seed cannot verify the signatures of seeds that were removed since.
-            list.is_near(config)
-                || network.is_assumed() && list.contains(&sender) && config.contains(&sender)
-        } else {
-            // No quorum is left under this seed's list, so the operator decides.
-            cx.connections.connected_up_to(network.told_number()) < network.quorum()
-                && network.course(None).is_request()
-                && list.seeds == config
-        }
-    };
-    let trusted = lists.iter().rfind(is_configured).map(|list| list.number);
+    let signer = cx.electorate.signer();
+    let trusted =
+        lists.iter().rfind(|list| is_backed_by_config(cx, sender, list)).map(|list| list.number);
     let is_trusted = |list: &SeedList| signer.is_none() || trusted == Some(list.number);
+
     let backing = Backing { signer, has_sent: &|by, _| *by == sender, is_trusted: &is_trusted };
-    network.check(lists, &backing)
+    cx.electorate.network().check(lists, &backing)
+}
+
+/// Whether a list from `sender` counts without a quorum of signatures, because of this seed's
+/// CONFIG.
+fn is_backed_by_config(cx: &SeedContext<'_>, sender: Addr, list: &SeedList) -> bool {
+    let network = cx.electorate.network();
+    let config = network.configured();
+
+    // Without its disk, this seed cannot verify the signatures of seeds that were removed since.
+    if network.is_assumed() || cx.voting.stage == BootstrapStage::Fresh {
+        let is_from_listed_seed = list.contains(&sender) && config.contains(&sender);
+        return list.is_near(config) || (network.is_assumed() && is_from_listed_seed);
+    }
+
+    // If no quorum is left under this seed's list, the operator decides.
+    let lacks_quorum = cx.connections.connected_up_to(network.told_number()) < network.quorum();
+    lacks_quorum && network.course(None).is_request() && list.seeds == config
 }
 
 /// Pins the identities that come with these lists, and writes the lists to disk.
@@ -224,15 +291,21 @@ pub(super) fn adopt(cx: &mut SeedContext<'_>, checked: Checked) {
     for (seed, identity) in identities {
         cx.electorate.network_mut().meet(seed, identity);
     }
-    // With this signature the peers can prove the lists to seeds that have forgotten them.
-    let me = cx.electorate.me();
-    for list in lists.iter_mut().filter(|list| list.number > 1 && !has_trusted) {
-        if list.contains(&me)
-            && let Some(signature) = cx.electorate.sign_list(list)
-        {
-            list.accepts.entry(me).or_insert(signature);
+
+    // This seed signs the lists that include it, unless one counts without a quorum. With this
+    // signature the peers can prove the lists to seeds that have forgotten them.
+    if !has_trusted {
+        let me = cx.electorate.me();
+        for list in &mut lists {
+            if list.number > 1
+                && list.contains(&me)
+                && let Some(signature) = cx.electorate.sign_list(list)
+            {
+                list.accepts.entry(me).or_insert(signature);
+            }
         }
     }
+
     cx.persist(vec![PendingWrite::Lists(lists)]);
 }
 

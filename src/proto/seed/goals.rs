@@ -1,7 +1,8 @@
-//! Chooses the list that this seed proposes next: a step towards its CONFIG, or one with new identities.
+//! Chooses the list that this seed proposes next: a step towards its CONFIG, or one with new
+//! identities.
 //!
-//! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first compare
-//! their intents.
+//! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first
+//! compare their *intents*: the seeds in the CONFIG of each, and the identities that it has pinned.
 
 use std::time::Duration;
 
@@ -16,9 +17,17 @@ use crate::proto::message::seed_lists::{Intent, ListNews};
 /// Time for which an intent counts. A seed repeats it with each comparison.
 const INTENT_TIME: Duration = Duration::from_secs(5);
 
-/// The last intent of each other seed, with the time of its arrival.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct ReceivedIntent {
+    at: Time,
+    intent: Intent,
+}
+
+/// The last intent of each other seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Goals(SortedMap<Addr, (Time, Intent)>);
+pub(super) struct Goals {
+    intents: SortedMap<Addr, ReceivedIntent>,
+}
 
 /// This seed's intent. None if no other seed can need it.
 pub(super) fn own_intent(cx: &SeedContext<'_>) -> Option<ListNews> {
@@ -40,18 +49,27 @@ fn intent_of(cx: &SeedContext<'_>) -> Intent {
 }
 
 impl Goals {
+    /// Keeps the intent of another seed. Only those of the seeds in force stay.
     pub fn received(&mut self, cx: &SeedContext<'_>, seed: Addr, intent: Intent) {
-        self.0.insert(seed, (cx.turn.now, intent));
-        self.0.retain(|seed, _| cx.electorate.is_seed(seed));
+        self.intents.insert(seed, ReceivedIntent { at: cx.turn.now, intent });
+        self.intents.retain(|seed, _| cx.electorate.is_seed(seed));
+    }
+
+    /// The intent that a seed has sent within [`INTENT_TIME`].
+    fn recent_intent(&self, now: Time, seed: &Addr) -> Option<&Intent> {
+        let received = self.intents.get(seed)?;
+        (now.since(received.at) < INTENT_TIME).then_some(&received.intent)
     }
 
     /// The seeds in force whose intent fits, this one included.
     fn sharing(&self, cx: &SeedContext<'_>, fits: impl Fn(&Intent) -> bool) -> Vec<Addr> {
-        let shares = |seed: &Addr| {
-            let intent = self.0.get(seed).filter(|(at, _)| cx.turn.now.since(*at) < INTENT_TIME);
-            *seed == cx.electorate.me() || intent.is_some_and(|(_, intent)| fits(intent))
-        };
-        cx.electorate.seeds().iter().copied().filter(shares).collect()
+        let seeds = cx.electorate.seeds().iter().copied();
+        seeds
+            .filter(|seed| {
+                *seed == cx.electorate.me()
+                    || self.recent_intent(cx.turn.now, seed).is_some_and(&fits)
+            })
+            .collect()
     }
 
     /// Whether a quorum of the seeds in force has this seed's CONFIG.
@@ -62,41 +80,62 @@ impl Goals {
 
     /// The seeds of the list to propose next, if there is one.
     pub fn next(&self, cx: &SeedContext<'_>, course: Course) -> Option<Vec<Addr>> {
+        // A list with the same seeds gives some of them new identities.
         if self.are_pins_shared(cx) {
             return Some(cx.electorate.seeds().to_vec());
         }
-        let may_step = course == Course::Near || course == Course::Far && self.is_config_shared(cx);
+
+        let may_step = match course {
+            Course::Near => true,
+            Course::Far => self.is_config_shared(cx),
+            Course::InForce | Course::Behind | Course::Foreign => false,
+        };
         may_step.then(|| next_step(cx))
     }
 
-    /// Whether some seeds run with new identities, and enough seeds have pinned those.
+    /// Whether a list with new identities can be proposed: some seeds run with an identity that no
+    /// list has yet, and a quorum has *pinned* those, which means that it expects them at these
+    /// addresses.
     fn are_pins_shared(&self, cx: &SeedContext<'_>) -> bool {
         let network = cx.electorate.network();
         let renewed = network.undecided_pins();
-        let runs = |seed: &Addr| cx.connections.is_voting(seed);
-        if renewed.is_empty() || !cx.electorate.is_signing() || !renewed.iter().all(runs) {
+        let are_all_running = renewed.iter().all(|seed| cx.connections.is_voting(seed));
+        if renewed.is_empty() || !cx.electorate.is_signing() || !are_all_running {
             return false;
         }
+
         // A seed before protocol version 12 sends no intent, and could not follow such a list.
-        let heard = self.sharing(cx, |_| true);
-        let is_unheard = |seed| cx.connections.list_at(&seed).is_some() && !heard.contains(&seed);
+        let with_intent = self.sharing(cx, |_| true);
+        let mut connected =
+            cx.connections.seeds().filter(|seed| cx.connections.list_at(seed).is_some());
+        if connected.any(|seed| !with_intent.contains(&seed)) {
+            return false;
+        }
+
         let own = intent_of(cx).identities;
         let mut sharing =
             self.sharing(cx, |intent| own.iter().all(|pin| intent.identities.contains(pin)));
-        // Peers can verify only the identities that they know. So those have to be a quorum, if they can.
+
+        // Peers can verify only the identities that they know. So the seeds with unchanged
+        // identities have to be the quorum, if there are enough of them.
         if network.seeds().len() - renewed.len() >= network.quorum() {
             sharing.retain(|seed| !renewed.contains(seed));
         }
-        sharing.len() >= network.quorum() && !cx.connections.seeds().any(is_unheard)
+        sharing.len() >= network.quorum()
     }
 }
 
-/// One step towards CONFIG. Seeds are added first, so that there are never too few. Absent seeds are
-/// added last and removed first, and this one is removed last.
+/// Returns the seeds in force with one added or one removed, as a step towards CONFIG.
+///
+/// Seeds are added first, so that there are never too few. Absent seeds are added last and removed
+/// first, and this one is removed last.
 fn next_step(cx: &SeedContext<'_>) -> Vec<Addr> {
-    let (me, network) = (cx.electorate.me(), cx.electorate.network());
+    let me = cx.electorate.me();
+    let network = cx.electorate.network();
     let Difference { added, removed } = network.list().difference(network.configured());
     let runs = |seed: &Addr| *seed == me || cx.connections.is_voting(seed);
+
+    // In these keys, `false` comes before `true`.
     let mut next = network.seeds().to_vec();
     match added.into_iter().min_by_key(|seed| !runs(seed)) {
         Some(seed) => next.push(seed),
@@ -105,6 +144,7 @@ fn next_step(cx: &SeedContext<'_>) -> Vec<Addr> {
             next.retain(|seed| Some(*seed) != first);
         }
     }
+
     next.sort_unstable();
     next
 }

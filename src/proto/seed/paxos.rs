@@ -26,23 +26,37 @@ use crate::proto::message::seed::{AcceptorState, Round};
 const REPEAT: Duration = Duration::from_millis(200);
 /// Timeout of an attempt, after which the proposer retries with a later round.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest pause between two attempts. The pause is random, which keeps two proposers from livelocking.
+/// Shortest pause between two attempts. The pause is random, which keeps two proposers from
+/// livelocking.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause between two attempts. After a refusal, the pace of the seeds adds to it.
 const MAX_PAUSE: Duration = Duration::from_millis(400);
-/// Multiple of [`Paxos::pace`] that is added to [`ATTEMPT_TIMEOUT`]. A whole attempt takes about two.
+/// Multiple of [`Paxos::pace`] that is added to [`ATTEMPT_TIMEOUT`]. A whole attempt takes about
+/// two.
 const TIMEOUT_PACES: u32 = 4;
-/// Greatest multiple of [`Paxos::pace`] that is added to the backoff after a preemption. Otherwise proposers with slow
-/// disks or links would interrupt each other for ever.
+/// Greatest multiple of [`Paxos::pace`] that is added to the backoff after a preemption. Otherwise
+/// proposers with slow disks or links would interrupt each other for ever.
 const BACKOFF_PACES: u32 = 12;
-/// Greatest pace that counts. A promise that a partition has delayed says nothing about the next one.
+/// Greatest pace that counts. A promise that a partition has delayed predicts nothing about the
+/// next one.
 const MAX_PACE: Duration = Duration::from_secs(2);
 /// Age up to which an accepted list keeps its time when it is proposed again. It covers competing
 /// proposers and the restart of a seed.
 const RECENT: Duration = Duration::from_secs(60);
 
 /// A request to all seeds, and the seeds that have answered it.
-pub(super) type PaxosQuestion = (Reconfiguration, SortedSet<Addr>);
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PaxosQuestion {
+    pub request: Reconfiguration,
+    pub answered: SortedSet<Addr>,
+}
+
+impl PaxosQuestion {
+    /// A request that no seed has answered yet.
+    pub fn new(request: Reconfiguration) -> Self {
+        Self { request, answered: SortedSet::new() }
+    }
+}
 
 /// This seed's attempt to have a list accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -101,7 +115,8 @@ impl Paxos {
 
     /// Forgets all promises, because this seed begins again with an empty disk.
     pub fn restart(&mut self) {
-        (self.state, self.attempt) = (AcceptorState::default(), None);
+        self.state = AcceptorState::default();
+        self.attempt = None;
     }
 
     /// The list that this seed has accepted last. It may be in force already.
@@ -149,9 +164,12 @@ impl Paxos {
     /// promise is sent, or the later round that was promised already.
     pub fn promise(&mut self, list: u64, round: Round) -> Result<AcceptorState, Round> {
         self.latest = self.latest.max(round.number);
+
+        // Each list is agreed on by itself, so promises for another one do not count.
         if self.state.list != list {
             self.state = AcceptorState { list, ..AcceptorState::default() };
         }
+
         match self.state.promised {
             Some(promised) if promised > round => Err(promised),
             _ => {
@@ -185,9 +203,16 @@ impl Paxos {
         // Base the round on the clock, so it increases even if this seed lost its disk.
         self.latest = (self.latest + 1).max(wall.micros());
         let round = Round { number: self.latest, by: me };
+
         let number = list.number;
-        let (is_durable, promises, accepts) = (false, SortedMap::new(), None);
-        self.attempt = Some(Proposal { round, began: now, is_durable, list, promises, accepts });
+        self.attempt = Some(Proposal {
+            round,
+            began: now,
+            is_durable: false,
+            list,
+            promises: SortedMap::new(),
+            accepts: None,
+        });
         self.wake = Some(now + REPEAT);
         Reconfiguration::Prepare { list: number, round }
     }
@@ -215,21 +240,26 @@ impl Paxos {
         self.attempt.take_if(|attempt| now.since(attempt.began) >= timeout);
         let attempt = self.attempt.as_ref()?;
         self.wake = Some(now + REPEAT);
-        let (round, list) = (attempt.round, &attempt.list);
+
+        let round = attempt.round;
         Some(match &attempt.accepts {
-            None => {
-                let prepare = Reconfiguration::Prepare { list: list.number, round };
-                (prepare, attempt.promises.keys().copied().collect())
-            }
-            Some(accepts) => {
-                let accept = Reconfiguration::Accept { round, list: list.clone() };
-                (accept, accepts.keys().copied().collect())
-            }
+            None => PaxosQuestion {
+                request: Reconfiguration::Prepare { list: attempt.list.number, round },
+                answered: attempt.promises.keys().copied().collect(),
+            },
+            Some(accepts) => PaxosQuestion {
+                request: Reconfiguration::Accept { round, list: attempt.list.clone() },
+                answered: accepts.keys().copied().collect(),
+            },
         })
     }
 
-    /// Adds a promise. With a quorum of the list in force, returns the next request. `renew` builds
-    /// a fresh list from the seeds of a previously accepted list.
+    /// Counts the promise of the seed `by` for this seed's attempt. `accepted` is the list that it
+    /// had accepted before, with its round.
+    ///
+    /// Once a quorum of the list in force has promised, returns the request to accept, which begins
+    /// the second phase of Paxos. `renew` builds a fresh list from the seeds of a previously
+    /// accepted list.
     pub fn promised(
         &mut self,
         now: Time,
@@ -240,54 +270,61 @@ impl Paxos {
         renew: impl FnOnce(Vec<Addr>) -> SeedList,
     ) -> Option<Reconfiguration> {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.round == round)?;
-        if attempt.accepts.is_some() || !in_force.contains(&by) {
+        let is_past_promises = attempt.accepts.is_some();
+        if is_past_promises || !in_force.contains(&by) {
             return None;
         }
-        if attempt.promises.insert(by, accepted).is_none() {
+
+        let is_new = attempt.promises.insert(by, accepted).is_none();
+        if is_new {
             *self.pace = attempt.pace(now);
         }
         if attempt.promises.len() < in_force.quorum() {
             return None;
         }
-        // Adopt only the seeds of the accepted list, since they are the value being agreed on. The
-        // time and the identities in the accepted list may be outdated, and then no seed would
-        // accept it again.
-        let accepted = attempt.promises.values().flatten().max_by_key(|(round, _)| *round);
-        if let Some((_, list)) = accepted
-            && list.seeds != attempt.list.seeds
-        {
-            attempt.list = renew(list.seeds.clone());
+
+        // The accepted list of the latest round may have been chosen, so it replaces the proposal.
+        let latest = attempt.promises.values().flatten().max_by_key(|(round, _)| *round);
+        if let Some((_, list)) = latest {
+            // Adopt only its seeds, since they are the value being agreed on. Its time and its
+            // identities may be outdated, and then no seed would accept it again.
+            if list.seeds != attempt.list.seeds {
+                attempt.list = renew(list.seeds.clone());
+            }
+
+            // A recent time is kept, so that two proposers decide the same bytes. The next list
+            // refers to this one by its hash.
+            if Duration::from_millis(list.since.abs_diff(attempt.list.since)) < RECENT {
+                attempt.list.since = list.since;
+            }
         }
-        // A recent time is kept, so that two proposers decide the same bytes. The next list refers
-        // to this one by its hash.
-        if let Some((_, list)) = accepted
-            && Duration::from_millis(list.since.abs_diff(attempt.list.since)) < RECENT
-        {
-            attempt.list.since = list.since;
-        }
+
         attempt.accepts = Some(SortedMap::new());
         Some(Reconfiguration::Accept { round, list: attempt.list.clone() })
     }
 
-    /// Adds an accept. Once both the current and the next list have a quorum, returns the next list
-    /// with its signatures. `ignores_next_quorum` plants a defect for tests.
+    /// Counts the accept of the seed `by` for this seed's attempt. Once both the list in force and
+    /// the next list have a quorum, the next list is chosen, and is returned with its signatures.
+    /// `ignores_next_quorum` plants a defect for tests.
     pub fn accepted(
         &mut self,
         by: Addr,
-        accept: (Round, Option<Signature>),
+        round: Round,
+        signature: Option<Signature>,
         in_force: &SeedList,
         ignores_next_quorum: bool,
     ) -> Option<SeedList> {
-        let (round, signature) = accept;
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.round == round)?;
         let accepts = attempt.accepts.as_mut()?;
         accepts.insert(by, signature);
-        let has_quorum = |list: &SeedList| {
-            accepts.keys().filter(|seed| list.contains(seed)).count() >= list.quorum()
-        };
-        if !has_quorum(in_force) || !ignores_next_quorum && !has_quorum(&attempt.list) {
+
+        let has_old_quorum = is_quorum_of(accepts, in_force);
+        let has_next_quorum = ignores_next_quorum || is_quorum_of(accepts, &attempt.list);
+        if !has_old_quorum || !has_next_quorum {
             return None;
         }
+
+        // Other nodes check the new list by the signatures of the seeds in force.
         let signed = accepts.iter().filter(|(seed, _)| in_force.contains(seed));
         let accepts = signed.filter_map(|(seed, signature)| Some((*seed, (*signature)?))).collect();
         let list = SeedList { accepts, ..attempt.list.clone() };
@@ -299,7 +336,8 @@ impl Paxos {
     /// backoff.
     pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
-        if self.attempt.take_if(|attempt| attempt.round == round).is_some() {
+        let ended = self.attempt.take_if(|attempt| attempt.round == round);
+        if ended.is_some() {
             let longest = MAX_PAUSE + *self.pace * BACKOFF_PACES;
             self.wake = Some(now + self.random.random_range(MIN_PAUSE..longest));
         }
@@ -307,9 +345,15 @@ impl Paxos {
 
     /// Ends any attempt because another list is in force.
     pub fn decided(&mut self, now: Time) {
-        (self.attempt, self.wake) = (None, None);
+        self.attempt = None;
+        self.wake = None;
         self.retry_soon(now);
     }
+}
+
+/// Whether the seeds that have accepted include a quorum of `list`.
+fn is_quorum_of(accepts: &SortedMap<Addr, Option<Signature>>, list: &SeedList) -> bool {
+    accepts.keys().filter(|seed| list.contains(seed)).count() >= list.quorum()
 }
 
 #[cfg(test)]
@@ -348,7 +392,7 @@ mod tests {
         assert_eq!(promised(4), None, "it is no seed yet");
         assert_eq!(promised(1), None);
         assert_eq!(promised(2), Some(Reconfiguration::Accept { round, list: new.clone() }));
-        let mut accepted = |port| proposer.accepted(seed(port), (round, None), &old, false);
+        let mut accepted = |port| proposer.accepted(seed(port), round, None, &old, false);
         assert_eq!(accepted(1), None);
         assert_eq!(accepted(2), None, "two of four are no quorum");
         assert_eq!(accepted(4), Some(new));

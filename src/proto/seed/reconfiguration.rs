@@ -33,7 +33,7 @@ use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
 use crate::proto::membership::seed_list::{Difference, SeedList};
-use crate::proto::message::seed::Round;
+use crate::proto::message::seed::{AcceptorState, Round};
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{Hello, Reconfiguration, Role, ToPeer};
 
@@ -45,11 +45,13 @@ const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// starting, or waiting for their SIGHUP.
 const ALONE: Duration = Duration::from_secs(5);
 
-/// Time after a start in which a seed takes no step towards a distant CONFIG. It may have been restored, and the peers
-/// may know the lists that have led there. Other steps would fork the history.
-const HEARS_PEERS: Duration = Duration::from_secs(4);
+/// Time after a start in which a seed takes no step towards a distant CONFIG. The seed may have
+/// been restored, and the peers may know the lists that have led there. Other steps would fork the
+/// history.
+const WAIT_FOR_PEERS: Duration = Duration::from_secs(4);
 
-/// Time for which a removed seed waits to be added again, if its CONFIG was written anew with the same seeds.
+/// Time for which a removed seed waits to be added again, if its CONFIG was written anew with the
+/// same seeds.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
 /// Flag bit in the stored modification time of CONFIG. It is set if this seed was removed from the
@@ -60,22 +62,24 @@ const REMOVED: u64 = 1 << 63;
 /// The seed lists in CONFIG and in force, and the agreement on the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SeedListChanges {
-    /// The modification time of CONFIG. It matters only to a removed seed, which returns with a file of
-    /// the same content.
+    /// The modification time of CONFIG. It matters only to a removed seed, which returns with a
+    /// file of the same content.
     written: u64,
     /// Whether CONFIG was written between the last run of this seed and this one.
     was_rewritten: bool,
     /// Whether this seed was removed from the list while it had this version of the file.
     was_removed: bool,
-    /// Whether it was removed with an earlier version. It then proposes nothing, but the others may add it.
+    /// Whether it was removed with an earlier version. It then proposes nothing, but the others may
+    /// add it.
     may_return: bool,
-    /// Whether it returns only if another seed proposes that, whatever its CONFIG requests. A file that was restored
-    /// from a backup looks newly written too, and only the other seeds can tell that from an edit.
+    /// Whether it returns only if another seed proposes that, whatever its CONFIG requests. A file
+    /// that was restored from a backup looks newly written too, and only the other seeds can tell
+    /// that from an edit.
     awaits_invitation: bool,
     /// Time since which it waits to be added.
     waits_since: IgnoredInEq<Option<Time>>,
-    /// The end of `HEARS_PEERS`, if this seed has started with members.
-    hears_peers_until: IgnoredInEq<Time>,
+    /// The end of `WAIT_FOR_PEERS`, if this seed has started with members.
+    waits_for_peers_until: IgnoredInEq<Time>,
     paxos: Paxos,
     goals: Goals,
     adoption: Adoption,
@@ -98,7 +102,7 @@ impl SeedListChanges {
             may_return: false,
             awaits_invitation: false,
             waits_since: IgnoredInEq(None),
-            hears_peers_until: IgnoredInEq::default(),
+            waits_for_peers_until: IgnoredInEq::default(),
             paxos: Paxos::new(rng_seed),
             goals: Goals::default(),
             adoption: Adoption::default(),
@@ -112,6 +116,8 @@ impl SeedListChanges {
     /// Sets the state that was on disk.
     pub fn recover(&mut self, kept: &KeptLists) {
         self.paxos.recover(kept.vow.clone());
+
+        // A seed that retires deletes its lists, and stores the time of its CONFIG with a flag.
         let removed = kept.config.filter(|written| written & REMOVED != 0 && kept.lists.is_empty());
         self.was_removed = removed == Some(self.written | REMOVED);
         self.may_return = removed.is_some() && !self.was_removed;
@@ -121,11 +127,14 @@ impl SeedListChanges {
     /// Handles the start of the process.
     pub fn start(&mut self, cx: &mut SeedContext<'_>) {
         if cx.registry.size() > 0 {
-            *self.hears_peers_until = cx.turn.now + HEARS_PEERS;
+            *self.waits_for_peers_until = cx.turn.now + WAIT_FOR_PEERS;
         }
+
+        // A removed seed has missed the lists that renewed the identities of other seeds.
         if self.was_removed || self.may_return {
             cx.electorate.network_mut().forget_pins_outside_config();
         }
+
         self.persist_config(cx);
         self.check_config(cx);
     }
@@ -139,16 +148,19 @@ impl SeedListChanges {
 
     /// Continues after [`Self::restart`] as a removed seed that waits for the others to add it.
     pub fn apply_again(&mut self, cx: &mut SeedContext<'_>) {
-        (self.may_return, self.awaits_invitation, self.was_rewritten) = (true, true, false);
+        self.may_return = true;
+        self.awaits_invitation = true;
+        self.was_rewritten = false;
+
         self.start(cx);
         self.connect(cx);
     }
 
     /// Whether CONFIG requests the return of this seed, which has just learned of its removal.
     ///
-    /// An operator may go from three seeds to two and back while the third is stopped. Its file then has the
-    /// old content, and only its time shows the request. That time is compared with the clock of another seed,
-    /// so the file also has to be newer than the one of the last run.
+    /// An operator may go from three seeds to two and back while the third is stopped. Its file
+    /// then has the old content, and only its time shows the request. That time is compared with
+    /// the clock of another seed, so the file also has to be newer than the one of the last run.
     fn is_return_requested(&self, cx: &SeedContext<'_>) -> bool {
         self.was_rewritten
             && self.written > cx.electorate.list().since
@@ -158,24 +170,30 @@ impl SeedListChanges {
 
     // CONFIG.
 
-    /// Handles a CONFIG that was read again.
+    /// Handles a CONFIG that was read again while this seed runs. It lists the `seeds` that the
+    /// operator wants, and was modified at the time `written`.
     pub fn configure(
         &mut self,
         cx: &mut SeedContext<'_>,
         ConfiguredSeeds { seeds, written }: ConfiguredSeeds,
         identities: Option<Vec<(Addr, Identity)>>,
     ) {
-        self.was_removed &=
-            written == self.written && seeds == cx.electorate.network().configured();
+        // A removal holds only for the file that this seed had at the time.
+        let is_same_file = written == self.written && seeds == cx.electorate.network().configured();
+        self.was_removed &= is_same_file;
         self.written = written;
+
         let is_named = seeds.contains(&cx.electorate.me());
         cx.electorate.network_mut().configure(seeds, identities);
+
+        // Until a list in force has arrived, CONFIG alone decides which processes are seeds.
         if cx.electorate.network().is_assumed() {
             if !is_named {
                 return self.retire(cx);
             }
             cx.electorate.assume_config();
         }
+
         self.persist_config(cx);
         self.connect(cx);
         broadcast_intent(cx);
@@ -188,19 +206,28 @@ impl SeedListChanges {
         cx.persist(vec![PendingWrite::Config(self.written | flag)]);
     }
 
-    /// Compares CONFIG with the list in force, and acts on the difference.
+    /// Compares the seeds in CONFIG with the list in force, and acts on the difference. This seed
+    /// retires if it has no place in the list, warns of a CONFIG that cannot take effect, or
+    /// schedules a proposal of the next list.
     pub fn check_config(&mut self, cx: &mut SeedContext<'_>) {
-        let (network, course) = (cx.electorate.network(), course_of(cx));
+        let network = cx.electorate.network();
+        let course = course_of(cx);
         if network.is_assumed() {
+            // No list in force has arrived yet.
             return;
         }
-        let applies = (course != Course::Behind || self.may_return)
-            && network.configured().contains(&cx.electorate.me());
+
         // A list that has a removed seed again is an old one, unless the operator has forced it.
         let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
-        if self.was_removed && !is_forced_back || !applies && !self.may_be_seed(cx.electorate) {
+        let stays_removed = self.was_removed && !is_forced_back;
+        // A process outside the list keeps running only while its CONFIG requests a place for it.
+        let applies = (course != Course::Behind || self.may_return)
+            && network.configured().contains(&cx.electorate.me());
+        let has_no_place = !applies && !self.may_be_seed(cx.electorate);
+        if stays_removed || has_no_place {
             return self.retire(cx);
         }
+
         match course {
             Course::Behind => self.warn_of_config(
                 cx,
@@ -213,6 +240,7 @@ impl SeedListChanges {
             }
             _ => {}
         }
+
         self.connect(cx);
         if self.is_under_way(cx.electorate) || self.goals.next(cx, course).is_some() {
             self.paxos.retry_soon(cx.turn.now);
@@ -221,10 +249,14 @@ impl SeedListChanges {
 
     /// Warns of a CONFIG that cannot be reached without the operator.
     fn check_request(&mut self, cx: &mut SeedContext<'_>) {
-        let (now, course) = (cx.turn.now, course_of(cx));
+        let now = cx.turn.now;
+        let course = course_of(cx);
+
+        // A change of more than one seed needs the same CONFIG at a quorum.
         let is_unshared =
             course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
         track_since(&mut self.unshared_since, is_unshared, now);
+
         let advice = if course.is_request() && self.was_left_alone(now) {
             advice::OLD_SEEDS_SILENT
         } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
@@ -235,12 +267,16 @@ impl SeedListChanges {
         self.warn_of_config(cx, "seed list refused", advice);
     }
 
-    /// Ends the wait of a removed seed that the others do not want back.
+    /// Ends the wait of a removed seed that was started again with a newer CONFIG, if the others do
+    /// not add it within [`RETURN_TIME`].
     fn check_return(&mut self, cx: &mut SeedContext<'_>) {
-        self.may_return &= cx.electorate.network().is_assumed() || !cx.electorate.is_listed();
+        let is_back = !cx.electorate.network().is_assumed() && cx.electorate.is_listed();
+        self.may_return &= !is_back;
         self.awaits_invitation &= self.may_return;
+
         if self.awaits_invitation {
-            // The others can add this seed only while a quorum of them runs, and once it has their registry.
+            // The others can add this seed only while a quorum of them runs, and once it has their
+            // registry.
             let can_be_added =
                 !is_alone(cx) && cx.voting.may_vote && !self.may_be_seed(cx.electorate);
             track_since(&mut self.waits_since, can_be_added, cx.turn.now);
@@ -248,6 +284,8 @@ impl SeedListChanges {
                 self.retire(cx);
             }
         } else if self.may_return && course_of(cx) == Course::Behind {
+            // CONFIG has an earlier list, and requests nothing. After the wait, `check_config`
+            // retires this seed.
             let since = *self.waits_since.get_or_insert(cx.turn.now);
             if cx.turn.now.since(since) >= RETURN_TIME {
                 self.may_return = false;
@@ -269,13 +307,14 @@ impl SeedListChanges {
         });
     }
 
-    /// Whether this seed was removed, was started again with the same CONFIG, and has not received the
-    /// list in force yet. The others have the registry, so it must not found a network with a seed that
-    /// has lost its disk.
+    /// Whether this seed was removed, was started again with the same CONFIG, and has not received
+    /// the list in force yet. The others have the registry, so it must not found a network with a
+    /// seed that has lost its disk.
     pub fn awaits_list(&self, electorate: &Electorate) -> bool {
         self.was_removed && electorate.network().is_assumed()
     }
 
+    /// Whether this seed has accepted a list that is not in force here yet.
     fn is_under_way(&self, electorate: &Electorate) -> bool {
         self.paxos.is_under_way(electorate.list().number)
     }
@@ -294,68 +333,83 @@ impl SeedListChanges {
         if cx.writes.has_retired() {
             return;
         }
+
         let network = cx.electorate.network();
         let in_force =
             if network.is_assumed() { "unknown".to_owned() } else { Addr::join(network.seeds()) };
         let mut keys = vec![("number", network.told_number().to_string()), ("in-force", in_force)];
-        let mut last = Vec::new();
+        let mut writes = Vec::new();
         if !cx.registry.is_empty() {
             let number = cx.turn.wall().millis();
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
-            last.push(PendingWrite::SetAside(number));
+            writes.push(PendingWrite::SetAside(number));
         }
         keys.push(("advice", advice::or_begin_afresh(advice::MAKE_SEED_AGAIN)));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
-        last.push(PendingWrite::Retire { stop: true });
-        last.push(PendingWrite::Config(self.written | REMOVED));
-        cx.persist(last);
+
+        // The flag keeps a restart with the same CONFIG from applying to become a seed again.
+        writes.push(PendingWrite::Retire { stop: true });
+        writes.push(PendingWrite::Config(self.written | REMOVED));
+        cx.persist(writes);
     }
 
     // Connections.
 
     /// Connects with the seeds in force and with all candidates. Candidates are the seeds in
-    /// CONFIG, those in a list that may come next, and the applicants. After a long absence a seed may
-    /// reach only those in its CONFIG.
+    /// CONFIG, those in a list that may come next, and the applicants. After a long absence a seed
+    /// may reach only those in its CONFIG.
     fn connect(&self, cx: &mut SeedContext<'_>) {
         let accepted = self.paxos.accepted_list().into_iter().flat_map(|list| &list.seeds);
         let coming = accepted.chain(self.adoption.awaited_seeds()).chain(&self.proposed);
         let configured = cx.electorate.network().configured().iter();
         let candidates = configured.chain(coming).chain(&self.applicants).copied().collect();
+
         cx.connections.follow_list(&mut cx.turn, cx.electorate, candidates);
         cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
     }
 
     /// Whether a process may connect as a seed although it is not in the list.
     ///
-    /// A seed with an outdated list is admitted, so that it can receive the newer lists. One with
-    /// a newer list is dialled back for it. A process that wants to become a seed may apply over plain links. Over encrypted links the CONFIG of
-    /// the seeds has to name it.
+    /// A seed with an outdated list is admitted, so that it can receive the newer lists. One with a
+    /// newer list is dialled back for it. A process that wants to become a seed may apply over
+    /// plain links. Over encrypted links the CONFIG of the seeds has to name it.
     pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         let network = cx.electorate.network();
         if hello.list != 0 && hello.list < network.told_number() {
             return true;
         }
+
         // A removed seed has deleted its lists. Recognise it by a CONFIG that matches a past list.
         let was_seed =
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
+
         // If both processes have only their CONFIG, neither can send the other a list.
         let knows_list = !network.is_assumed() || hello.list > 0;
         let may_apply = !cx.electorate.is_signing() && knows_list;
-        let applies = (may_apply || hello.list > network.told_number()) && self.applies(hello.from);
-        if applies {
+        let has_newer_list = hello.list > network.told_number();
+        let is_applicant = (may_apply || has_newer_list) && self.add_applicant(hello.from);
+        if is_applicant {
             self.connect(cx);
         }
-        applies || was_seed
+
+        is_applicant || was_seed
     }
 
-    fn applies(&mut self, applicant: Addr) -> bool {
+    /// Notes a process that has to be dialled back. Returns false if there is no room for it.
+    fn add_applicant(&mut self, applicant: Addr) -> bool {
+        if self.applicants.len() < MAX_APPLICANTS {
+            self.applicants.insert(applicant);
+        }
         self.applicants.contains(&applicant)
-            || self.applicants.len() < MAX_APPLICANTS && self.applicants.insert(applicant)
     }
 
     /// Removes the application of a process that has disconnected.
     pub fn caller_gone(&mut self, cx: &mut SeedContext<'_>, seed: &Addr) {
-        if !cx.connections.is_calling(seed) && self.applicants.remove(seed) {
+        if cx.connections.is_calling(seed) {
+            return;
+        }
+        let was_applicant = self.applicants.remove(seed);
+        if was_applicant {
             self.connect(cx);
         }
     }
@@ -365,7 +419,9 @@ impl SeedListChanges {
         self.check_quorum(cx);
         self.check_request(cx);
         self.check_return(cx);
-        if self.adoption.check_waiting(cx) {
+
+        let are_lists_given_up = self.adoption.check_waiting(cx);
+        if are_lists_given_up {
             self.connect(cx);
         }
     }
@@ -377,10 +433,13 @@ impl SeedListChanges {
             *self.alone_since = None;
             return;
         }
+
+        // At first the other seeds may still be starting.
         self.alone_since.get_or_insert(cx.turn.now);
         if !self.was_left_alone(cx.turn.now) {
             return;
         }
+
         let unconnected = cx.connections.unconnected();
         let (missing, why): (Vec<Addr>, Vec<String>) =
             unconnected.map(|(seed, why)| (seed, format!("{seed}: {why}"))).unzip();
@@ -400,6 +459,7 @@ impl SeedListChanges {
         });
     }
 
+    /// Whether this seed has lacked a quorum for at least [`ALONE`].
     fn was_left_alone(&self, now: Time) -> bool {
         self.alone_since.is_some_and(|since| now.since(since) >= ALONE)
     }
@@ -411,7 +471,8 @@ impl SeedListChanges {
         self.adoption.advance(cx);
     }
 
-    /// Handles lists that are or were in force at another seed.
+    /// Handles seed lists that are or were in force at another seed. Lists from an unknown sender
+    /// are treated like lists that this seed has forgotten, which need more proof.
     fn lists_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -419,13 +480,16 @@ impl SeedListChanges {
         seed: Addr,
         lists: Vec<SeedList>,
     ) {
+        let network = cx.electorate.network();
+        let is_known = cx.electorate.is_seed(&seed) || network.configured().contains(&seed);
+        let trusts_any_sender = network.is_assumed() && !cx.electorate.is_signing();
         // Any process may confirm the list that this seed has accepted itself.
-        let (network, accepted) = (cx.electorate.network(), self.paxos.accepted_list());
-        let is_known = cx.electorate.is_seed(&seed)
-            || network.configured().contains(&seed)
-            || network.is_assumed() && !cx.electorate.is_signing()
-            || accepted.zip(lists.last()).is_some_and(|(ours, theirs)| ours.is_same(theirs));
-        if is_known {
+        let confirms_accepted = match (self.paxos.accepted_list(), lists.last()) {
+            (Some(ours), Some(theirs)) => ours.is_same(theirs),
+            _ => false,
+        };
+
+        if is_known || trusts_any_sender || confirms_accepted {
             adoption::lists_received(cx, bootstrap, seed, lists);
         } else {
             self.forgotten_received(cx, &lists);
@@ -434,13 +498,15 @@ impl SeedListChanges {
 
     /// Handles lists that this seed may have forgotten.
     pub fn forgotten_received(&mut self, cx: &mut SeedContext<'_>, lists: &[SeedList]) {
-        if self.adoption.forgotten_received(cx, lists) {
+        let are_waiting = self.adoption.forgotten_received(cx, lists);
+        if are_waiting {
             self.connect(cx);
             self.adoption.advance(cx);
         }
     }
 
-    /// Handles the news of another seed.
+    /// Handles another seed's news about seed lists, other than the steps of Paxos and the lists in
+    /// force.
     pub fn news_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -449,52 +515,65 @@ impl SeedListChanges {
         news: ListNews,
     ) {
         match news {
+            // That seed had a network before this seed's was founded.
             ListNews::Earlier { founders, lists } => {
-                adoption::earlier_received(cx, bootstrap, seed, (founders, lists));
+                adoption::earlier_received(cx, bootstrap, seed, &founders, lists);
             }
+
+            // The addresses at which that seed has reached the seeds with host names.
             ListNews::Addresses(addresses) if cx.electorate.is_seed(&seed) => {
                 let is_signing = cx.electorate.is_signing();
                 cx.electorate.network_mut().add_reported(&addresses, is_signing);
             }
             ListNews::Addresses(_) => {}
-            // The sender follows up with these lists in force.
+
+            // The seeds have lost these lists. The sender follows up with them as lists in force,
+            // so this seed only notes the loss.
             ListNews::Forgotten(lists) => {
-                let is_newer =
-                    |list: &SeedList| list.number > cx.electorate.network().told_number();
-                if cx.electorate.is_seed(&seed) && lists.last().is_some_and(is_newer) {
+                let own_list = cx.electorate.network().told_number();
+                let is_newer = lists.last().is_some_and(|list| list.number > own_list);
+                if cx.electorate.is_seed(&seed) && is_newer {
                     cx.events.push(SeedEvent::LossNoticed);
                 }
             }
+
+            // The CONFIG and the identities that the other seed wants. With them a quorum may now
+            // want the same next list. Then this seed schedules a proposal, unless it has done so
+            // before.
             ListNews::Intent(intent) => {
                 let had_goal = self.goals.next(cx, course_of(cx)).is_some();
                 self.goals.received(cx, seed, intent);
-                let is_idle = !had_goal || self.paxos.wake_at().is_none();
-                if is_idle && self.goals.next(cx, course_of(cx)).is_some() {
+                let is_scheduled = had_goal && self.paxos.wake_at().is_some();
+                if !is_scheduled && self.goals.next(cx, course_of(cx)).is_some() {
                     self.paxos.retry_soon(cx.turn.now);
                 }
             }
         }
     }
 
-    /// Adopts the lists for which this seed has given up its network. They are in force at once, because
-    /// the other seeds of that network may still send its list.
+    /// Adopts the lists for which this seed has given up its network. They are in force at once,
+    /// because the other seeds of that network may still send its list.
     pub fn take_over(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: &[SeedList]) {
         let lists = adoption::check(cx, holder, lists).lists;
         cx.persist(vec![PendingWrite::Lists(lists.clone())]);
         self.lists_persisted(cx, lists);
     }
 
-    /// Handles lists that have become durable. If another list is in force now, sends the new ones
-    /// to all connected processes.
+    /// Puts seed lists into force that have become durable. If that changes the list in force, all
+    /// connected processes are sent the new lists. This seed then continues with the new seeds,
+    /// unless it was removed.
     pub fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
-        // An applicant may get its history in parts, and pass a list that had it earlier.
+        // An applicant may get its history in parts, and pass a list that had it earlier. That is
+        // no removal.
         let applies = cx.voting.stage == BootstrapStage::Fresh && course_of(cx).is_request();
         let was_seed =
             cx.electorate.is_listed() && !cx.electorate.network().is_assumed() && !applies;
         let known = cx.electorate.network().told_number();
-        if !cx.electorate.follow(lists) {
+        let has_changed = cx.electorate.follow(lists);
+        if !has_changed {
             return;
         }
+
         let list = cx.electorate.list();
         if list.number > 1 {
             let keys = vec![
@@ -504,12 +583,17 @@ impl SeedListChanges {
             ];
             cx.turn.note(Severity::Info, "seed list in force", keys);
         }
+
+        // The agreement on this list is over.
         self.applicants.retain(|applicant| !list.contains(applicant));
         self.proposed = None;
         self.paxos.decided(cx.turn.now);
+
         let new = cx.electorate.network().lists_after(known);
         cx.broadcast(Reconfiguration::InForce(cx.electorate.network().lists_for_seed(known)));
         cx.turn.send_many(cx.connections.peers().collect(), ToPeer::SeedLists(new));
+
+        // A seed that was removed retires, unless a newer CONFIG requests its return.
         if was_seed && !cx.electorate.is_listed() {
             if !cx.writes.has_retired() && self.is_return_requested(cx) {
                 cx.events.push(SeedEvent::ReturnRequested);
@@ -518,6 +602,7 @@ impl SeedListChanges {
             }
             return;
         }
+
         self.adoption.advance(cx);
         self.connect(cx);
         cx.writes.list_changed();
@@ -531,48 +616,60 @@ impl SeedListChanges {
         self.paxos.wake_at()
     }
 
-    /// Repeats an open request, or proposes the next list if there is something to change.
+    /// Handles the timer of Paxos. It repeats an open request, or proposes the next seed list if
+    /// there is something to change.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
-        if !self.paxos.due(cx.turn.now) {
+        let is_due = self.paxos.due(cx.turn.now);
+        if !is_due {
             return;
         }
         if let Some(question) = self.paxos.repeat(cx.turn.now) {
             self.ask(cx, question);
             return;
         }
-        let (me, network) = (cx.electorate.me(), cx.electorate.network());
+
+        // The seeds in force may propose. Over plain links a process that wants to become a seed
+        // may do so, too.
+        let network = cx.electorate.network();
         let may_add_itself = !cx.electorate.is_signing() && !self.awaits_invitation;
-        if network.is_assumed() || !cx.electorate.is_listed() && !may_add_itself {
+        let may_propose = cx.electorate.is_listed() || may_add_itself;
+        if network.is_assumed() || !may_propose {
             return;
         }
+
         // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.
         let accepted = self.paxos.accepted_list().filter(|list| succeeds(list, network.list()));
         let accepted = accepted.map(|list| list.seeds.clone());
         let Some(seeds) = accepted.or_else(|| self.goals.next(cx, course_of(cx))) else { return };
         let next = cx.electorate.next_list(cx.turn.wall().millis(), seeds);
+
+        // This seed proposes only a list that it would accept itself.
+        let me = cx.electorate.me();
         if let Some(reason) = self.objection(cx, &next) {
             note_delay(cx, &next, me, &reason);
             self.paxos.retry_soon(cx.turn.now);
             return;
         }
-        let question = self.paxos.propose(cx.turn.now, cx.turn.wall(), me, next);
-        self.ask(cx, (question, SortedSet::new()));
+
+        let prepare = self.paxos.propose(cx.turn.now, cx.turn.wall(), me, next);
+        self.ask(cx, PaxosQuestion::new(prepare));
     }
 
-    /// Sends a request to all seeds that have not answered it. The other seeds get it only once the
-    /// round is on this seed's disk.
-    fn ask(&mut self, cx: &mut SeedContext<'_>, asked: PaxosQuestion) {
-        let (question, answered) = asked;
+    /// Sends a request to all seeds that have not answered it, this one included. The other seeds
+    /// get it only once the round is on this seed's disk.
+    fn ask(&mut self, cx: &mut SeedContext<'_>, question: PaxosQuestion) {
+        let PaxosQuestion { request, answered } = question;
         if self.paxos.is_round_durable() {
             let others = cx.connections.seeds_and_candidates();
             let others: Vec<Addr> = others.filter(|seed| !answered.contains(seed)).collect();
             for seed in others {
-                cx.send(&seed, question.clone());
+                cx.send(&seed, request.clone());
             }
         }
+
         let me = cx.electorate.me();
         if !answered.contains(&me) {
-            self.question_received(cx, me, question);
+            self.question_received(cx, me, request);
         }
     }
 
@@ -595,7 +692,8 @@ impl SeedListChanges {
         }
     }
 
-    /// Handles the request of a proposer, which may be this seed.
+    /// Handles a `Prepare` or an `Accept` for the next seed list, as an acceptor of Paxos. The
+    /// proposer `seed` may be this seed. A promise or an accept is sent only once it is on disk.
     fn question_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -607,63 +705,86 @@ impl SeedListChanges {
             Reconfiguration::Accept { list, round } => (list.number, *round),
             _ => return,
         };
+
+        // Rounds are clock times. A promise for one in the far future would block all later
+        // changes.
         if round.number > greatest_round(&cx.turn) {
             let reason = "the two clocks are decades apart: look at them".to_owned();
-            self.decline(cx, seed, number, round, Ok(reason));
-            return;
+            return self.decline(cx, seed, number, round, reason);
         }
+
         // Only seeds may propose. Over plain links that cannot be checked, because any process may
         // claim to be a seed.
         let may_propose = cx.electorate.is_seed(&seed) || !cx.electorate.is_signing();
-        if number != cx.electorate.list().number + 1 || !may_propose {
+        let is_next_list = number == cx.electorate.list().number + 1;
+        if !is_next_list || !may_propose {
             return;
         }
+
         let result = match question {
             Reconfiguration::Accept { list, .. } => {
                 if let Some(reason) = self.objection(cx, &list) {
-                    self.decline(cx, seed, number, round, Ok(reason));
-                    return;
+                    return self.decline(cx, seed, number, round, reason);
                 }
-                let signature = cx.electorate.sign_list(&list);
-                let state = self.paxos.accept(round, list);
-                if state.is_ok() {
-                    // The proposer may crash before it has sent the list to the others. Then this
-                    // seed finishes the attempt.
-                    self.paxos.retry_late(cx.turn.now);
-                }
-                state.map(|state| {
-                    (state, Reconfiguration::Accepted { list: number, round, signature })
-                })
+                self.accept(cx, seed, round, list)
             }
-            _ => self.paxos.promise(number, round).map(|state| {
-                let accepted = state.accepted.clone();
-                (state, Reconfiguration::Promise { list: number, round, accepted })
-            }),
+            _ => self.promise(cx, seed, round, number),
         };
-        match result {
-            Ok((state, answer)) => {
-                let (state, answer) = (Box::new(state), Box::new(answer));
-                cx.persist(vec![PendingWrite::Acceptor { state, to: seed, answer }]);
-            }
-            Err(promised) => self.decline(cx, seed, number, round, Err(promised)),
+        if let Err(promised) = result {
+            let reason = "has promised a later round".to_owned();
+            let declined =
+                Reconfiguration::Declined { list: number, round, promised: Some(promised), reason };
+            self.answer(cx, seed, declined);
         }
     }
 
-    /// Declines a request, for a reason or because a later round was promised.
+    /// Promises a round for the list with this number, and persists that with the answer. Fails
+    /// with the later round that was promised already.
+    fn promise(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        proposer: Addr,
+        round: Round,
+        number: u64,
+    ) -> Result<(), Round> {
+        let state = self.paxos.promise(number, round)?;
+        let answer =
+            Reconfiguration::Promise { list: number, round, accepted: state.accepted.clone() };
+        persist_and_answer(cx, state, proposer, answer);
+        Ok(())
+    }
+
+    /// Accepts a list, and persists that with the answer. Fails with the later round that was
+    /// promised already.
+    fn accept(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        proposer: Addr,
+        round: Round,
+        list: SeedList,
+    ) -> Result<(), Round> {
+        let signature = cx.electorate.sign_list(&list);
+        let answer = Reconfiguration::Accepted { list: list.number, round, signature };
+        let state = self.paxos.accept(round, list)?;
+
+        // The proposer may crash before it has sent the list to the others. Then this seed finishes
+        // the attempt.
+        self.paxos.retry_late(cx.turn.now);
+
+        persist_and_answer(cx, state, proposer, answer);
+        Ok(())
+    }
+
+    /// Declines a request for another reason than the promise of a later round.
     fn decline(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
         list: u64,
         round: Round,
-        why: Result<String, Round>,
+        reason: String,
     ) {
-        let (reason, promised) = match why {
-            Ok(reason) => (reason, None),
-            Err(promised) => ("has promised a later round".to_owned(), Some(promised)),
-        };
-        let declined = Reconfiguration::Declined { list, round, promised, reason };
-        self.answer(cx, seed, declined);
+        self.answer(cx, seed, Reconfiguration::Declined { list, round, promised: None, reason });
     }
 
     /// Sends an answer to the proposer, which may be this seed.
@@ -675,33 +796,23 @@ impl SeedListChanges {
         }
     }
 
-    /// Handles the answer of a seed to this seed's request.
+    /// Handles the answer of a seed to this seed's `Prepare` or `Accept`, as the proposer of the
+    /// next seed list.
     fn answer_received(&mut self, cx: &mut SeedContext<'_>, seed: Addr, answer: Reconfiguration) {
         match answer {
             Reconfiguration::Promise { round, accepted, .. } => {
-                let (in_force, now) = (cx.electorate.list(), cx.turn.wall().millis());
-                let renew = |seeds| cx.electorate.next_list(now, seeds);
-                let question =
-                    self.paxos.promised(cx.turn.now, seed, round, accepted, in_force, renew);
-                let is_first =
-                    seed == cx.electorate.me() && self.paxos.round_persisted(cx.turn.now, round);
-                if let Some(question) = question {
-                    self.ask(cx, (question, SortedSet::new()));
-                } else if is_first
-                    && let Some((question, mut answered)) = self.paxos.repeat(cx.turn.now)
-                {
-                    answered.insert(seed);
-                    self.ask(cx, (question, answered));
-                }
+                self.promised(cx, seed, round, accepted)
             }
             Reconfiguration::Accepted { round, signature, .. } => {
-                self.accepted(cx, seed, (round, signature));
+                self.accepted(cx, seed, round, signature);
             }
+            // Another proposer has a later round. An implausibly late one is ignored.
             Reconfiguration::Declined { round, promised: Some(promised), .. }
                 if promised.number <= greatest_round(&cx.turn) =>
             {
                 self.paxos.preempted(cx.turn.now, round, promised);
             }
+            // That seed objects to the list for now. The request is repeated.
             Reconfiguration::Declined { promised: None, reason, .. } => {
                 let list = self.paxos.proposed_list().unwrap_or(cx.electorate.list()).clone();
                 note_delay(cx, &list, seed, &reason);
@@ -710,21 +821,56 @@ impl SeedListChanges {
         }
     }
 
-    /// Counts an accept of the list that this seed proposes.
+    /// Counts the promise of `seed` for this seed's round, and sends the request that is due next.
+    /// `accepted` is the list that it had accepted before.
+    fn promised(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        seed: Addr,
+        round: Round,
+        accepted: Option<(Round, SeedList)>,
+    ) {
+        let now = cx.turn.now;
+        let renew = |seeds| cx.electorate.next_list(cx.turn.wall().millis(), seeds);
+        let accept = self.paxos.promised(now, seed, round, accepted, cx.electorate.list(), renew);
+
+        // This seed's own promise shows that the round is on its disk. Only then do the other seeds
+        // get the `Prepare`.
+        let has_become_durable =
+            seed == cx.electorate.me() && self.paxos.round_persisted(now, round);
+
+        if let Some(accept) = accept {
+            // A quorum has promised.
+            self.ask(cx, PaxosQuestion::new(accept));
+        } else if has_become_durable && let Some(mut question) = self.paxos.repeat(now) {
+            question.answered.insert(seed);
+            self.ask(cx, question);
+        }
+    }
+
+    /// Counts an accept of the list that this seed proposes. With enough accepts the list is
+    /// chosen, and comes into force once it is on disk.
     fn accepted(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
-        accept: (Round, Option<Signature>),
+        round: Round,
+        signature: Option<Signature>,
     ) {
-        let is_signed = |list| cx.electorate.has_signed_list(&seed, list, accept.1.as_ref());
-        if !self.paxos.proposed_list().is_none_or(is_signed) {
-            return; // other seeds could not verify this accept
+        // Other seeds could not verify an accept without its signature.
+        if let Some(list) = self.paxos.proposed_list()
+            && !cx.electorate.has_signed_list(&seed, list, signature.as_ref())
+        {
+            return;
         }
+
         let ignores_next_quorum = cx.electorate.flaw() == Flaw::OldQuorumAlone;
-        let list = self.paxos.accepted(seed, accept, cx.electorate.list(), ignores_next_quorum);
-        let Some(list) = list else { return };
-        if cx.electorate.is_listed() && !list.contains(&cx.electorate.me()) {
+        let chosen =
+            self.paxos.accepted(seed, round, signature, cx.electorate.list(), ignores_next_quorum);
+        let Some(list) = chosen else { return };
+
+        let removes_this_seed = cx.electorate.is_listed() && !list.contains(&cx.electorate.me());
+        if removes_this_seed {
             // This seed retires only once another one has stored the list and sent it back. If this
             // message is lost, the others may need this seed's vote again.
             cx.broadcast(Reconfiguration::InForce(vec![list]));
@@ -733,47 +879,55 @@ impl SeedListChanges {
         }
     }
 
-    /// Returns this seed's objection to the next list.
+    /// Returns the reason why this seed neither proposes nor accepts `next` as the next seed list
+    /// now. `None` if it agrees. If the list adds a seed that is not connected, this seed also
+    /// dials it.
     fn objection(&mut self, cx: &mut SeedContext<'_>, next: &SeedList) -> Option<String> {
-        let (me, list) = (cx.electorate.me(), cx.electorate.list());
+        // With one change at a time, each quorum of a list shares a seed with each quorum of the
+        // next one.
+        let list = cx.electorate.list();
         if !succeeds(next, list) {
             return Some("it is not the list in force with one seed more or one less".to_owned());
         }
+
+        // This seed has to be up to date. Its comparison with a quorum makes sure that no granted
+        // change of a member is lost with the old list.
         if !cx.voting.may_vote {
             return Some("has no registry yet that it can rely on".to_owned());
         }
-        if cx.turn.now < *self.hears_peers_until && course_of(cx) == Course::Far {
+        if cx.turn.now < *self.waits_for_peers_until && course_of(cx) == Course::Far {
             return Some("has just started, and the peers may know a later list".to_owned());
         }
         if cx.electorate.flaw() == Flaw::EmptyVoter {
+            // A defect that only tests plant.
             return None;
         }
         if !cx.connections.has_compared_with_quorum(list.number, list.quorum()) {
             return Some("has not compared with a quorum since the last change".to_owned());
         }
-        let Difference { added, removed } = list.difference(&next.seeds);
+
         if next.since > (cx.turn.wall() + MAX_AHEAD).millis() {
             return Some("it is from the future: look at the clocks".to_owned());
         }
-        // A seed to add has no pin before it has answered.
-        let network = cx.electorate.network();
-        let is_another = |(seed, identity): &(Addr, Identity)| {
-            network.pin_of(seed).map_or(list.contains(seed), |pin| pin != *identity)
-        };
-        if let Some((seed, _)) = next.decided_identities(list).into_iter().find(is_another) {
+        if let Some(seed) = seed_with_other_identity(cx, next) {
             return Some(format!("it says that another process is at {seed}"));
         }
+
+        // Over encrypted links a seed signs only a step towards its own CONFIG.
+        let Difference { added, removed } = list.difference(&next.seeds);
         if cx.electorate.is_signing() {
-            let configured = network.configured();
+            let configured = cx.electorate.network().configured();
             let agrees = added.iter().all(|seed| configured.contains(seed))
                 && !removed.iter().any(|seed| configured.contains(seed));
             if !agrees {
                 return Some(advice::OWN_LIST_DIFFERS.to_owned());
             }
         }
+
+        // A new seed has to be connected, and have the registry. An unreachable seed would only
+        // make a quorum harder to form.
+        let me = cx.electorate.me();
         let absent = added.iter().find(|seed| **seed != me && !cx.connections.is_voting(seed))?;
-        // Connect to the new seed before accepting it. An unreachable seed would only make a quorum
-        // harder to form.
         if !cx.connections.contains(absent) {
             self.proposed = Some(*absent);
             self.connect(cx);
@@ -782,10 +936,42 @@ impl SeedListChanges {
     }
 }
 
+/// Returns a seed to which `next` gives another identity than the one that this seed has pinned.
+fn seed_with_other_identity(cx: &SeedContext<'_>, next: &SeedList) -> Option<Addr> {
+    let in_force = cx.electorate.list();
+    for (seed, identity) in next.decided_identities(in_force) {
+        let differs = match cx.electorate.network().pin_of(&seed) {
+            Some(pin) => pin != identity,
+            // A seed to add has no pin before it has answered.
+            None => in_force.contains(&seed),
+        };
+        if differs {
+            return Some(seed);
+        }
+    }
+    None
+}
+
+/// Writes the state of the acceptor to disk. The proposer is sent `answer` afterwards.
+fn persist_and_answer(
+    cx: &mut SeedContext<'_>,
+    state: AcceptorState,
+    proposer: Addr,
+    answer: Reconfiguration,
+) {
+    cx.persist(vec![PendingWrite::Acceptor {
+        state: Box::new(state),
+        to: proposer,
+        answer: Box::new(answer),
+    }]);
+}
+
+/// How the seeds in this seed's CONFIG relate to the list in force.
 fn course_of(cx: &SeedContext<'_>) -> Course {
     cx.electorate.network().course(Some(cx.electorate.me()))
 }
 
+/// Whether `next` may come after `list`: with one seed more or less, or with new identities.
 fn succeeds(next: &SeedList, list: &SeedList) -> bool {
     next.follows(list) || next.renews(list)
 }
@@ -820,6 +1006,8 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
 pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
     let network = cx.electorate.network();
     match (hello.role, network.told_number()) {
+        // Even a seed that is not behind gets earlier lists. They show it whether its own are of a
+        // second founding.
         (Role::Seed, ours) if ours > hello.list || ours > 1 => {
             cx.turn.send(conn, Reconfiguration::InForce(network.lists_for_seed(hello.list)));
         }
@@ -828,6 +1016,7 @@ pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
         }
         _ => {}
     }
+
     let connected = network.seeds().iter().filter(|seed| cx.connections.list_at(seed).is_some());
     let addresses: Vec<_> =
         connected.filter_map(|seed| Some((*seed, network.reached_at(seed)?))).collect();
@@ -838,7 +1027,8 @@ pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
 
 /// Warns of an even number of seeds, which is no better than one seed fewer.
 pub(super) fn warn_of_even_number(cx: &mut SeedContext<'_>) {
-    let (quorum, of) = (cx.electorate.network().quorum(), cx.electorate.count());
+    let quorum = cx.electorate.network().quorum();
+    let of = cx.electorate.count();
     if of.is_multiple_of(2) {
         let advice = format!(
             "a quorum of {of} is {quorum}, so {of} seeds survive the loss of {}, no more than {} \
@@ -854,7 +1044,9 @@ pub(super) fn warn_of_even_number(cx: &mut SeedContext<'_>) {
 
 /// Logs that an operator has forced the list in force, and keeps a copy of what was on disk.
 pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
-    let (list, number) = (cx.electorate.list().clone(), cx.turn.wall().millis());
+    let list = cx.electorate.list().clone();
+    let number = cx.turn.wall().millis();
+
     let keys = vec![
         ("number", list.number.to_string()),
         ("seeds", Addr::join(&list.seeds)),
@@ -868,6 +1060,7 @@ pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
         ),
     ];
     cx.turn.note(Severity::Warn, "new network forced", keys);
+
     cx.persist(vec![PendingWrite::SetAside(number)]);
     cx.persist(vec![PendingWrite::Lists(vec![list])]);
 }
