@@ -1,4 +1,5 @@
-//! Keeps the last holders of the names that have lost their place among a seed's votes (docs/design/order.md).
+//! Keeps the last holders of the names that have lost their place among a seed's votes
+//! (docs/design/order.md).
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ const MAX_BYTES: usize = 32 << 20;
 /// Approximate bytes of a record without its name and its dots.
 const RECORD_BYTES: usize = 256;
 
+/// The last holders by name, within a budget of bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FormerNames {
     records: SortedMap<Arc<str>, LastHolders>,
@@ -30,17 +32,22 @@ impl FormerNames {
         Some(holders)
     }
 
-    /// Drops the oldest quarter of the records if there are too many. Returns their names, each with its last token.
+    /// Drops the oldest quarter of the records if there are too many. Returns their names, each
+    /// with its last token.
     ///
-    /// Each peer then asks all members for their writes once, so the records are not dropped one by one.
+    /// Each peer then asks all members for their writes once, so the records are not dropped one by
+    /// one.
     pub fn drop_oldest(&mut self) -> Vec<(u64, Arc<str>)> {
         if !Bound::FormerNames.is_exceeded(self.bytes, MAX_BYTES) {
             return Vec::new();
         }
+
+        // Tokens rise with time, so the least ones belong to the oldest records.
         let by_age = self.records.iter().map(|(name, last)| (last.last_token(), Arc::clone(name)));
         let mut oldest: Vec<_> = by_age.collect();
         sort(&mut oldest);
         oldest.truncate(oldest.len().div_ceil(4));
+
         for (_, name) in &oldest {
             self.take(name);
         }

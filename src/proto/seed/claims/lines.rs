@@ -1,8 +1,9 @@
-//! The peers that wait for a name at this seed, in the order of their tickets, and those that watch it.
+//! The peers that wait for a name at this seed, in the order of their tickets, and those that watch
+//! it.
 //!
-//! A line only advises: its first peer is told that it may request a vote. So no line is on disk, and
-//! a wrong one cannot lead to two holders. Each waiter repeats its ticket, which rebuilds the line
-//! after a restart.
+//! A line only advises: its first peer is notified that it may request a vote. So no line is on
+//! disk, and a wrong one cannot lead to two holders. Each waiter repeats its ticket, which rebuilds
+//! the line after a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,18 +24,42 @@ const WATCHER_SILENCE: Duration = Duration::from_secs(4);
 /// however many of its clients wait.
 const MAX_ENTRIES: usize = 262_144;
 
-/// The order in a line. The address decides between equal tickets, in the same way at each seed.
-type Rank = (Ticket, Addr, Conn);
+/// A waiter with its place in a line. The address decides between equal tickets, in the same way at
+/// each seed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Rank {
+    pub ticket: Ticket,
+    pub peer: Addr,
+    pub conn: Conn,
+}
 
+/// A peer's request for a report at each change of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Watcher {
+    pub conn: Conn,
+    /// The number of the request, which each report repeats.
+    pub number: u64,
+}
+
+/// The waiter at the head of a line.
+#[derive(Clone, Copy)]
+struct FirstWaiter {
+    rank: Rank,
+    /// Time from which it counts as silent, unless it repeats its ticket.
+    silent_at: Time,
+}
+
+/// The waiters and the watchers of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Line {
     /// The waiters, each with the time of its last message.
     order: SortedMap<Rank, Time>,
+    /// The waiters by connection. A connection has at most one place.
     ranks: SortedMap<Conn, Rank>,
     /// The waiter whose turn it is.
     called: Option<Rank>,
-    /// The watchers by connection and request number, each with the time of its last message.
-    watchers: SortedMap<(Conn, u64), Time>,
+    /// The watchers, each with the time of its last message.
+    watchers: SortedMap<Watcher, Time>,
     /// Waiting peers that take no tickets, in the order of their requests.
     without_ticket: Vec<Conn>,
 }
@@ -50,16 +75,80 @@ impl Line {
         }
     }
 
-    /// The first waiter, and the time at which it counts as silent. Drops silent ones before it.
-    fn first(&mut self, now: Time) -> Option<(Rank, Time)> {
+    /// Returns the first waiter that is not silent. Drops the silent ones before it.
+    fn first(&mut self, now: Time) -> Option<FirstWaiter> {
         loop {
-            let (&rank, &heard) = self.order.first_key_value()?;
-            if now < heard + WAITER_SILENCE {
-                return Some((rank, heard + WAITER_SILENCE));
+            let (&rank, &last_message) = self.order.first_key_value()?;
+            let silent_at = last_message + WAITER_SILENCE;
+            if now < silent_at {
+                return Some(FirstWaiter { rank, silent_at });
             }
-            self.remove(rank.2);
+            self.remove(rank.conn);
         }
     }
+
+    /// Gives the first waiter its *turn* to request the vote if the name is free, and ends the turn
+    /// of an earlier one. `state` is the state of the name for the first waiter. The waiter
+    /// `asking` has just sent a request, and is answered in any case.
+    ///
+    /// Returns the time at which the turn ends if the first waiter stays silent.
+    fn call(
+        &mut self,
+        turn: &mut SeedTurn<'_>,
+        name: &Arc<str>,
+        state: LineState,
+        asking: Option<Rank>,
+    ) -> Option<Time> {
+        let is_free = matches!(state, LineState::Turn { .. });
+        let first = if is_free { self.first(turn.now) } else { None };
+        let called_before = self.called;
+        self.called = first.map(|first| first.rank);
+
+        // Notify the waiters whose turn ends or begins. One that has got the vote knows that its
+        // turn is over.
+        if self.called != called_before {
+            let ended = called_before
+                .filter(|rank| self.order.contains_key(rank) && !has_vote(state, rank.peer));
+            for rank in [ended, self.called].into_iter().flatten() {
+                if Some(rank) != asking {
+                    self.send_state(turn, name, state, rank);
+                }
+            }
+        }
+        if let Some(rank) = asking {
+            self.send_state(turn, name, state, rank);
+        }
+
+        // Peers that take no tickets are notified once, with their place among each other.
+        if is_free {
+            for (place, conn) in (0..).zip(std::mem::take(&mut self.without_ticket)) {
+                turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place });
+            }
+        }
+
+        first.map(|first| first.silent_at)
+    }
+
+    /// Sends a waiter the state of the name. If the name is free but the turn is not this waiter's,
+    /// the message names the first waiter instead.
+    fn send_state(&self, turn: &mut SeedTurn<'_>, name: &Arc<str>, state: LineState, waiter: Rank) {
+        let is_behind = matches!(state, LineState::Turn { .. }) && self.called != Some(waiter);
+        let state = if is_behind {
+            // Without a first waiter, this one itself has stepped aside.
+            LineState::Behind { by: self.called.unwrap_or(waiter).peer }
+        } else {
+            state
+        };
+        turn.send(
+            waiter.conn,
+            ToClaimant::Line { name: Arc::clone(name), ticket: waiter.ticket, state },
+        );
+    }
+}
+
+/// Whether `state` shows that this seed has voted for `peer`.
+fn has_vote(state: LineState, peer: Addr) -> bool {
+    matches!(state, LineState::Voted { by, .. } | LineState::Candidate { by, .. } if by == peer)
 }
 
 /// The lines of all names.
@@ -94,11 +183,13 @@ impl Lines {
         })
     }
 
-    /// Changes a line. `change` may add an entry only if its second argument is true.
+    /// Changes a line, and keeps the count of entries. `change` may add an entry only if its second
+    /// argument is true, which means that there is room.
     fn change<T>(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Line, bool) -> T) -> T {
         let line = self.lines.entry(Arc::clone(name)).or_default();
         let before = line.len();
         let result = change(line, self.entries < MAX_ENTRIES);
+
         self.entries = self.entries + line.len() - before;
         if line.len() == 0 {
             self.lines.remove(name);
@@ -107,13 +198,13 @@ impl Lines {
     }
 
     /// Puts a peer into the line, instead of its earlier ticket. Returns false if there is no room.
-    pub fn enter(&mut self, now: Time, name: &Arc<str>, rank @ (ticket, _, conn): Rank) -> bool {
-        self.last_ticket = self.last_ticket.max(ticket);
+    pub fn enter(&mut self, now: Time, name: &Arc<str>, rank: Rank) -> bool {
+        self.last_ticket = self.last_ticket.max(rank.ticket);
         self.change(name, |line, has_room| {
-            let fits = has_room || line.ranks.contains_key(&conn);
+            let fits = has_room || line.ranks.contains_key(&rank.conn);
             if fits {
-                line.remove(conn);
-                line.ranks.insert(conn, rank);
+                line.remove(rank.conn);
+                line.ranks.insert(rank.conn, rank);
                 line.order.insert(rank, now);
             }
             fits
@@ -121,11 +212,11 @@ impl Lines {
     }
 
     /// Takes a peer out of the line, if it stands there with this ticket.
-    pub fn leave(&mut self, name: &Arc<str>, rank @ (ticket, _, conn): Rank) {
-        self.last_ticket = self.last_ticket.max(ticket);
+    pub fn leave(&mut self, name: &Arc<str>, rank: Rank) {
+        self.last_ticket = self.last_ticket.max(rank.ticket);
         self.change(name, |line, _| {
             if line.order.contains_key(&rank) {
-                line.remove(conn);
+                line.remove(rank.conn);
             }
         });
     }
@@ -140,7 +231,7 @@ impl Lines {
     }
 
     /// Adds or renews a watcher.
-    pub fn watch(&mut self, now: Time, name: &Arc<str>, watcher: (Conn, u64)) {
+    pub fn watch(&mut self, now: Time, name: &Arc<str>, watcher: Watcher) {
         self.change(name, |line, has_room| {
             if has_room || line.watchers.contains_key(&watcher) {
                 line.watchers.insert(watcher, now);
@@ -150,13 +241,14 @@ impl Lines {
 
     /// Sends each watcher of a name the report with its request number.
     pub fn notify_watchers(&self, turn: &mut SeedTurn<'_>, name: &str, report: &Report) {
-        for &(conn, number) in self.lines.get(name).iter().flat_map(|line| line.watchers.keys()) {
+        let Some(line) = self.lines.get(name) else { return };
+        for &Watcher { conn, number } in line.watchers.keys() {
             turn.send(conn, ToClaimant::Report(Report { number, ..report.clone() }));
         }
     }
 
-    /// Notifies the waiters whose turn begins or ends, and answers `asking`. `state` is the state for
-    /// the first waiter. Returns the time at which the turn ends if that waiter stays silent.
+    /// Notifies the waiters whose turn begins or ends, and answers `asking`. `state` is the state
+    /// for the first waiter. Returns the time at which the turn ends if that waiter stays silent.
     pub fn call(
         &mut self,
         turn: &mut SeedTurn<'_>,
@@ -164,49 +256,29 @@ impl Lines {
         state: LineState,
         asking: Option<Rank>,
     ) -> Option<Time> {
-        let is_free = matches!(state, LineState::Turn { .. });
-        self.change(name, |line, _| {
-            let first = if is_free { line.first(turn.now) } else { None };
-            let called = first.map(|(rank, _)| rank);
-            let before = std::mem::replace(&mut line.called, called);
-            // A waiter that has got the vote knows that its turn is over.
-            let has_vote =
-                |rank: &Rank| matches!(state, LineState::Voted { by, .. } | LineState::Candidate { by, .. } if by == rank.1);
-            let ended = before.filter(|rank| line.order.contains_key(rank) && !has_vote(rank));
-            let changed = if before == called { [None, None] } else { [ended, called] };
-            for rank in
-                changed.into_iter().flatten().filter(|rank| Some(*rank) != asking).chain(asking)
-            {
-                let state = match called {
-                    _ if !is_free || called == Some(rank) => state,
-                    // Without a first waiter, `rank` itself has stepped aside.
-                    _ => LineState::Behind { by: called.unwrap_or(rank).1 },
-                };
-                let (name, ticket) = (Arc::clone(name), rank.0);
-                turn.send(rank.2, ToClaimant::Line { name, ticket, state });
-            }
-            if is_free {
-                for (place, conn) in (0..).zip(std::mem::take(&mut line.without_ticket)) {
-                    turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place });
-                }
-            }
-            first.map(|(_, silent_at)| silent_at)
-        })
+        self.change(name, |line, _| line.call(turn, name, state, asking))
     }
 
     /// Drops the entries of silent peers, and of the connection `closed`. Returns the names whose
     /// first waiter may have changed.
     pub fn drop_absent(&mut self, now: Time, closed: Option<Conn>) -> Vec<Arc<str>> {
+        let stays = |conn, silent_at| Some(conn) != closed && now < silent_at;
         let mut changed = Vec::new();
         self.lines.retain(|name, line| {
-            let before = (line.len(), line.order.len());
-            let stays = |conn, silent_at| Some(conn) != closed && now < silent_at;
-            line.order.retain(|rank, heard| stays(rank.2, *heard + WAITER_SILENCE));
+            let entries_before = line.len();
+            let waiters_before = line.order.len();
+
+            line.order
+                .retain(|rank, last_message| stays(rank.conn, *last_message + WAITER_SILENCE));
             line.ranks.retain(|_, rank| line.order.contains_key(rank));
-            line.watchers.retain(|(conn, _), heard| stays(*conn, *heard + WATCHER_SILENCE));
+            line.watchers.retain(|watcher, last_message| {
+                stays(watcher.conn, *last_message + WATCHER_SILENCE)
+            });
+            // Peers without a ticket have no time of their last message.
             line.without_ticket.retain(|conn| Some(*conn) != closed);
-            self.entries -= before.0 - line.len();
-            if line.order.len() < before.1 {
+
+            self.entries -= entries_before - line.len();
+            if line.order.len() < waiters_before {
                 changed.push(Arc::clone(name));
             }
             line.len() > 0

@@ -1,14 +1,15 @@
 //! This seed's votes on claims: names of which each has at most one holder (docs/design/claims.md).
 //!
-//! A peer holds a name while a quorum of seeds has voted for it. Each seed votes for one holder at a
-//! time, and its vote ends with the lease. Since two quorums share a seed, there are never two
+//! A peer holds a name while a quorum of seeds has voted for it. Each seed votes for one holder at
+//! a time, and its vote ends with the lease. Since two quorums share a seed, there are never two
 //! holders. Each grant has a fencing token, and a seed accepts only a greater one than before.
 //!
 //! A seed that is new, or whose seed list has changed, first adopts the votes of a quorum. At other
 //! times the vote of one seed does not bind another. So a minority cannot block a name.
 //!
-//! This file handles peers and other seeds, and writes the votes to disk. `name_votes` has the votes
-//! for one name, and `lines` its waiters and watchers. `former_names` has the last holders of further names.
+//! This file handles peers and other seeds, and writes the votes to disk. `name_votes` has the
+//! votes for one name, and `lines` its waiters and watchers. `former_names` has the last holders of
+//! further names.
 
 mod former_names;
 mod lines;
@@ -19,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::former_names::FormerNames;
-use self::lines::Lines;
-use self::name_votes::{Decision, NameVotes};
+use self::lines::{Lines, Rank, Watcher};
+use self::name_votes::{Claimant, Decision, NameVotes};
 use super::context::SeedContext;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
@@ -36,38 +37,54 @@ use crate::proto::membership::change::BootstrapStage;
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{
     ClaimVote, Claims, FencingToken, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow,
-    Ticket, ToClaimant, ToVoter, VoteRequest,
+    ToClaimant, ToVoter, VoteRequest,
 };
 use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 
-/// Time for which a release is not written while peers wait for its name. It shares the write of the next vote, so a
-/// change of holder costs one write. The holder repeats its release until it is on disk.
+/// Time for which a release is not written while peers wait for its name. It shares the write of
+/// the next vote, so a change of holder costs one write. The holder repeats its release until it is
+/// on disk.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
-/// The same time without waiters, at a seed that has written votes this recently. Any other seed writes a release at once:
-/// the holder's program has gone on already, and a crash of its peer and the seeds would lose the release.
+/// The same time without waiters, at a seed that has written votes this recently. Any other seed
+/// writes a release at once: the holder's program has gone on already, and a crash of its peer and
+/// the seeds would lose the release.
 const BUSY_WRITE_DELAY: Duration = Duration::from_millis(2);
 /// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
 const STALLED: Duration = Duration::from_millis(500);
-/// Time for which no waiter gets its turn after this seed has started, or could not vote. All waiters
-/// return to their lines in that time, so the first one to return is not preferred.
+/// Time for which no waiter gets its turn after this seed has started, or could not vote. All
+/// waiters return to their lines in that time, so the first one to return is not preferred.
 const OPENING: Duration = Duration::from_millis(450);
-/// The same time after this seed has learned that it has forgotten a list, and so perhaps votes. Each holder
-/// polls the seeds in that time, and renews its claim.
+/// The same time after this seed has learned that it has forgotten a list, and so perhaps votes.
+/// Each holder polls the seeds in that time, and renews its claim.
 const OPENING_AFTER_LOSS: Duration = Duration::from_secs(12);
 
 /// Answers that wait for a write, each with its connection.
 type Answers = Vec<(Conn, ToClaimant)>;
-/// A vote that another seed has reported, with the time at which it ends.
-type ForeignVote = (Arc<str>, (Addr, u64), Time);
+
+/// A vote that another seed has reported.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct ForeignVote {
+    name: Arc<str>,
+    claim: Claimant,
+    expires: Time,
+}
+
+/// A write of a name that waits for a moment, so that it can share the write of the next vote.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct DelayedWrite {
+    due: Time,
+    answers: Answers,
+}
 
 /// The votes of this seed on names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ClaimVotes {
     names: SortedMap<Arc<str>, NameVotes>,
-    /// The names without a vote, by their last token. The first one is forgotten when room is needed.
+    /// The names without a vote, by their last token. The first one is forgotten when room is
+    /// needed.
     free: SortedSet<(u64, Arc<str>)>,
-    /// The greatest token among the names that were forgotten, and among those that other seeds have
-    /// reported. New claims have to be greater.
+    /// The greatest token among the names that were forgotten, and among those that other seeds
+    /// have reported. New claims have to be greater.
     token_bound: u64,
     /// The greatest token of all.
     greatest: u64,
@@ -77,12 +94,13 @@ pub(super) struct ClaimVotes {
     /// under which it has to be adopted.
     foreign: SortedMap<Addr, Vec<ForeignVote>>,
     former: FormerNames,
+    /// The holders whose releases this seed may lack.
     missed: MissedHolders,
     lines: Lines,
     /// Time before which no waiter gets its turn.
     opens: Time,
-    /// The names whose write is delayed, each with its deadline and the answers that wait for it.
-    delayed: SortedMap<Arc<str>, (Time, Answers)>,
+    /// The names whose write is delayed.
+    delayed: SortedMap<Arc<str>, DelayedWrite>,
     /// The start of each write that is not on disk yet, oldest first.
     writing: VecDeque<Time>,
     /// Time up to which this seed expects a further vote, because it has just written one.
@@ -97,7 +115,9 @@ impl ClaimVotes {
         for claim in claims {
             self.greatest = self.greatest.max(claim.token);
             if claim.name.is_empty() {
-                (self.token_bound, self.adopted_under) = (claim.token, claim.lease);
+                // The entry without a name has the state that all names share (`stored_bound`).
+                self.token_bound = claim.token;
+                self.adopted_under = claim.lease;
             } else {
                 self.names.insert(Arc::clone(&claim.name), NameVotes::recover(claim));
             }
@@ -119,23 +139,31 @@ impl ClaimVotes {
         }
     }
 
-    /// Begins all leases anew.
+    /// Begins all restored leases anew at the start of the process, because the time of their last
+    /// renewal is unknown.
     pub fn start(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
-        // Release 0.1.3 has merged the pasts of forgotten names into a record without a name.
-        if self.former.take("").is_some() {
+
+        // Release 0.1.3 has merged the pasts of forgotten names into a record without a name. That
+        // record is deleted, and the holders of those names count as missed.
+        let merged = self.former.take("");
+        if merged.is_some() {
             let missed = self.note_missed(cx, self.greatest);
             cx.persist(vec![missed, PendingWrite::LastHolders("".into(), None)]);
         }
+
         for (name, votes) in &mut self.names {
             votes.restart(now);
             self.greatest = self.greatest.max(votes.last);
             match votes.next_expiry() {
                 Some(expiry) => {
                     self.timers.set(Arc::clone(name), expiry);
+                    // The lines are not on disk, so the waiters need time to return to them.
                     self.opens = now + OPENING;
                 }
-                None => drop(self.free.insert((votes.last, Arc::clone(name)))),
+                None => {
+                    self.free.insert((votes.last, Arc::clone(name)));
+                }
             }
         }
     }
@@ -152,12 +180,16 @@ impl ClaimVotes {
 
     // Peers.
 
-    /// Handles a message of a peer. `is_member` is whether the peer is the member at its address, and `founded` the
-    /// time at which the seeds have founded the network.
+    /// Handles a peer's message about a lock: a lookup, a ticket for its line, a request for this
+    /// seed's vote, or a release. Fails if the message exceeds the limits of the protocol.
+    ///
+    /// `is_member` is whether the peer is the member at its address, and `founded` the time at
+    /// which the seeds have founded the network. `list` is the number of the seed list by which the
+    /// peer counts its quorum.
     pub fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
-        Remote { conn, addr: peer }: Remote,
+        from: Remote,
         is_member: bool,
         founded: Option<Time>,
         list: u64,
@@ -166,76 +198,101 @@ impl ClaimVotes {
         if !message.is_sane() {
             return Err(Breach);
         }
-        let (now, in_force) = (cx.turn.now, cx.electorate.network().told_number());
+        let now = cx.turn.now;
+        let conn = from.conn;
+
         // A vote that is due to expire must not be reported or renewed.
         self.wake(cx);
+
+        // This seed votes once it has the votes of a quorum, and only for a member with the same
+        // seed list. While its disk is stalled, waiters rely on other seeds.
         let knows_votes = self.finish_adoption(cx);
         let may_vote = knows_votes && is_in_quorum(cx);
-        let is_entitled = is_member && list == in_force;
+        let is_entitled = is_member && list == cx.electorate.network().told_number();
         let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
         let is_ready = may_vote && !is_stalled && is_entitled;
+
         match message {
             ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
-            ToVoter::Read { name, number, watches } => {
-                if watches {
-                    self.lines.watch(now, &name, (conn, number));
-                }
-                let report = Report { number, ..self.report_on(now, &name) };
-                cx.turn.send(conn, ToClaimant::Report(report));
-            }
+            ToVoter::Read { name, number, watches } => self.read(cx, conn, &name, number, watches),
             ToVoter::List { number } => {
-                let votes = self.names.iter().filter_map(|(name, votes)| votes.reported(now, name));
-                let report = Report { number, free: None, last_ticket: 0, votes: votes.collect() };
-                cx.turn.send(conn, ToClaimant::Report(report));
+                cx.turn.send(conn, ToClaimant::Report(self.report_on_all(now, number)))
             }
+
             ToVoter::Wait { name, ticket, stands } => {
+                // Once this seed can vote again, all waiters get time to return to the line.
                 if !may_vote || is_stalled {
                     self.opens = self.opens.max(now + OPENING);
                 }
-                self.wait(cx, &name, (ticket, peer, conn), stands, is_ready);
+                self.wait(cx, &name, Rank { ticket, peer: from.addr, conn }, stands, is_ready);
             }
+
+            // A `Try` is a request without a turn, and must not pass a waiter.
             ToVoter::Try(VoteRequest { name, token, .. })
                 if !is_ready || !self.is_open_to(now, &name, conn, token) =>
             {
                 cx.turn.send(conn, ToClaimant::NotFree { name, token });
             }
             ToVoter::Request(request) | ToVoter::Try(request) => {
-                let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
-                    _ if may_vote && is_entitled => {
-                        self.vote(cx, Remote { conn, addr: peer }, &request)
-                    }
-                    // A seed that has lost its registry has no such member, but may have a new holder.
-                    Some((by, token)) if may_vote && request.holds && token > request.token.0 => {
-                        Decision::Answer(ClaimVote::Held { by, token })
-                    }
-                    _ => Decision::Answer(ClaimVote::Unready),
+                let decision = if !may_vote {
+                    Decision::Answer(ClaimVote::Unready)
+                } else if is_entitled {
+                    self.vote(cx, from, &request)
+                } else {
+                    Decision::Answer(self.refusal(&request))
                 };
                 self.answer(cx, conn, request, decision, founded);
             }
+
+            // The forms of a release in several protocol versions.
             ToVoter::Release { name, token, held } => {
-                // A peer before protocol version 13 names no past.
+                // A peer before protocol version 13 does not name the writes that the next holder
+                // needs.
                 let needed = NeededWrites::of_all_members(Default::default());
                 let release = held.then_some(Release { token, needed, is_finished: Some(true) });
-                self.release(cx, Remote { conn, addr: peer }, name, token, release);
+                self.release(cx, from, name, token, release);
             }
             ToVoter::ReleaseAfter { name, release } => {
-                self.release(
-                    cx,
-                    Remote { conn, addr: peer },
-                    name,
-                    release.token,
-                    Some(release.into()),
-                );
+                self.release(cx, from, name, release.token, Some(release.into()));
             }
             ToVoter::ReleaseUnconfirmed { name, mut release, unconfirmed } => {
                 release.needed.unconfirmed = unconfirmed;
-                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(*release));
+                self.release(cx, from, name, release.token, Some(*release));
             }
             ToVoter::ReleaseWith { name, release } => {
-                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(*release));
+                self.release(cx, from, name, release.token, Some(*release));
             }
         }
         Ok(())
+    }
+
+    /// Answers the lookup of a name with this request `number`. With `watches`, each change is
+    /// reported as well.
+    fn read(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        name: &Arc<str>,
+        number: u64,
+        watches: bool,
+    ) {
+        if watches {
+            self.lines.watch(cx.turn.now, name, Watcher { conn, number });
+        }
+        let report = Report { number, ..self.report_on(cx.turn.now, name) };
+        cx.turn.send(conn, ToClaimant::Report(report));
+    }
+
+    /// The answer to a peer that gets no vote, because it is no member here or has another seed
+    /// list.
+    fn refusal(&self, request: &VoteRequest) -> ClaimVote {
+        match self.names.get(&request.name).and_then(NameVotes::voted) {
+            // A seed that has lost its registry has no such member, but may have a new holder.
+            Some(Claimant { peer, token }) if request.holds && token > request.token.0 => {
+                ClaimVote::Held { by: peer, token }
+            }
+            _ => ClaimVote::Unready,
+        }
     }
 
     /// Whether a peer may get the vote without a turn, or repeats the request that has got it.
@@ -247,50 +304,73 @@ impl ClaimVotes {
         }
     }
 
-    /// Handles a peer that enters a line, stays in it or leaves it.
+    /// Handles a peer that enters the line for a name or stays in it (`stands`), or leaves it. The
+    /// peer is answered with the state of the name.
+    ///
+    /// `is_ready` is whether this seed could vote for that peer now. If not, the peer gets no
+    /// place, because a waiter that cannot win must not be first.
     fn wait(
         &mut self,
         cx: &mut SeedContext<'_>,
         name: &Arc<str>,
-        waiter: (Ticket, Addr, Conn),
+        waiter: Rank,
         stands: bool,
         mut is_ready: bool,
     ) {
-        let (ticket, peer, conn) = waiter;
-        let rank = (ticket, peer, conn);
-        if !stands || !is_ready {
-            self.lines.leave(name, rank);
-        } else if !self.lines.enter(cx.turn.now, name, rank) {
-            cx.turn.over_limit(Limit::Names, Some(peer));
-            is_ready = false;
+        if stands && is_ready {
+            let has_place = self.lines.enter(cx.turn.now, name, waiter);
+            if !has_place {
+                cx.turn.over_limit(Limit::Names, Some(waiter.peer));
+                is_ready = false;
+            }
+        } else {
+            self.lines.leave(name, waiter);
         }
-        if is_ready && self.state_of(cx.turn.now, name) == LineState::Full && stands {
-            cx.turn.over_limit(Limit::Names, Some(peer));
-        }
+
         if !is_ready {
-            let (name, state) = (Arc::clone(name), LineState::Unready);
-            cx.turn.send(conn, ToClaimant::Line { name, ticket, state });
+            let answer = ToClaimant::Line {
+                name: Arc::clone(name),
+                ticket: waiter.ticket,
+                state: LineState::Unready,
+            };
+            cx.turn.send(waiter.conn, answer);
+            // The peer may have been first in line.
+            return self.call_next(cx, name, None);
         }
-        self.call_next(cx, name, is_ready.then_some(rank));
+
+        if stands && self.state_of(cx.turn.now, name) == LineState::Full {
+            cx.turn.over_limit(Limit::Names, Some(waiter.peer));
+        }
+        self.call_next(cx, name, Some(waiter));
     }
 
+    /// Votes on a member's request for a name, for which it first makes room.
     fn vote(&mut self, cx: &mut SeedContext<'_>, from: Remote, request: &VoteRequest) -> Decision {
-        if !self.make_room(cx, &request.name) {
+        let has_room = self.make_room(cx, &request.name);
+        if !has_room {
             cx.turn.over_limit(Limit::Names, Some(from.addr));
             return Decision::Answer(ClaimVote::Unready);
         }
-        let (now, bound, flaws) =
-            (cx.turn.now, self.token_bound, (cx.electorate.flaw(), self.flaw));
-        let vote =
-            |votes: &mut NameVotes| (votes.vote(now, from, request, bound, flaws), votes.last);
-        let (decision, last) = self.change(cx, &request.name, vote);
-        if matches!(decision, Decision::Write) && request.token.0 < last {
-            // On disk, the new vote replaces the one with the greater token.
-            self.raise_bound(cx, last);
+
+        let now = cx.turn.now;
+        let token_bound = self.token_bound;
+        let flaw = cx.electorate.flaw();
+        let claim_flaw = self.flaw;
+        let (decision, greatest_token) = self.change(cx, &request.name, |votes| {
+            let decision = votes.vote(now, from, request, token_bound, flaw, claim_flaw);
+            (decision, votes.last)
+        });
+
+        // On disk, the new vote replaces one with a greater token. The bound keeps new claims above
+        // that token after a restart.
+        if matches!(decision, Decision::Write) && request.token.0 < greatest_token {
+            self.raise_bound(cx, greatest_token);
         }
         decision
     }
 
+    /// Sends a peer this seed's `decision` on its request for a name: at once, or when the vote is
+    /// on disk. `founded` is the time at which the seeds have founded the network.
     fn answer(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -299,41 +379,55 @@ impl ClaimVotes {
         decision: Decision,
         founded: Option<Time>,
     ) {
-        let is_granted = matches!(decision, Decision::Write | Decision::Answer(ClaimVote::Granted));
-        let votes = if is_granted && !holds { self.names.get(&name) } else { None };
-        let last = votes.map(|votes| {
-            (votes.last_holders.clone(), self.gap_before(cx, &votes.last_holders, founded))
-        });
-        let answer = |vote| match last {
-            Some(record) => ToClaimant::grant(Arc::clone(&name), (token, sent), record),
-            None => ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote },
+        let vote = match decision {
+            Decision::Answer(vote) => vote,
+            Decision::Write => ClaimVote::Granted,
         };
+
+        // A peer that does not hold the name yet gets the last holders with its grant. They show
+        // which writes it needs.
+        let answer = if vote == ClaimVote::Granted
+            && !holds
+            && let Some(votes) = self.names.get(&name)
+        {
+            let gap = self.gap_before(cx, &votes.last_holders, founded);
+            ToClaimant::grant(Arc::clone(&name), (token, sent), (votes.last_holders.clone(), gap))
+        } else {
+            ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote }
+        };
+
         match decision {
-            Decision::Answer(vote) => {
+            Decision::Answer(_) => {
+                // Only a peer that takes no tickets sets `waits`. It is notified when the name is
+                // free.
                 if waits && matches!(vote, ClaimVote::Held { .. }) {
                     self.lines.enter_without_ticket(&name, conn);
                 }
-                cx.turn.send(conn, answer(vote));
+                cx.turn.send(conn, answer);
             }
             Decision::Write => {
-                self.write(cx, &name, Some((conn, answer(ClaimVote::Granted))));
+                self.write(cx, &name, Some((conn, answer)));
+                // The delayed releases share this write.
                 self.write_delayed(cx);
             }
         }
     }
 
-    /// The time before which this seed knows no holder of a name. None if it has a release from after that time.
+    /// The time before which this seed knows no holder of a name. None if it has a release from
+    /// after that time.
     fn gap_before(
         &self,
         cx: &SeedContext<'_>,
         last: &LastHolders,
         founded: Option<Time>,
     ) -> Option<Gap> {
-        let had_holders = self.missed.token > 0;
-        let until = if had_holders { Some(self.missed.until) } else { founded };
         if last.released_token() > self.missed.token {
             return None;
         }
+
+        // A seed that has missed no holder knows all since the founding of the network.
+        let had_holders = self.missed.token > 0;
+        let until = if had_holders { Some(self.missed.until) } else { founded };
         Some(Gap { age: cx.turn.wall().since(until?), had_holders })
     }
 
@@ -343,7 +437,8 @@ impl ClaimVotes {
         PendingWrite::HoldersMissed(self.missed)
     }
 
-    /// Ends a claim, and acknowledges that once a restart cannot undo it.
+    /// Ends a peer's claim with this token, and acknowledges that once it is on disk, so that a
+    /// restart cannot undo it. `release` is None if the peer only withdraws a request.
     fn release(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -356,6 +451,8 @@ impl ClaimVotes {
         if !self.names.contains_key(&name) {
             return cx.turn.send(conn, answer);
         }
+
+        // If a further vote is likely, the release waits for a moment and shares its write.
         let delay = if self.lines.has_waiters(&name) {
             WRITE_DELAY
         } else if !self.writing.is_empty() || cx.turn.now < self.busy_until {
@@ -363,8 +460,10 @@ impl ClaimVotes {
         } else {
             Duration::ZERO
         };
-        let delayed = self.delayed.entry(Arc::clone(&name));
-        delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
+        let write = DelayedWrite { due: cx.turn.now + delay, answers: Vec::new() };
+        let write = self.delayed.entry(Arc::clone(&name)).or_insert(write);
+        write.answers.push((conn, answer));
+
         self.change(cx, &name, |votes| votes.release(peer, token.0, release));
     }
 
@@ -375,6 +474,13 @@ impl ClaimVotes {
         }
     }
 
+    /// This seed's votes for all names, as the answer to the lookup with this `number`.
+    fn report_on_all(&self, now: Time, number: u64) -> Report {
+        let votes = self.names.iter().filter_map(|(name, votes)| votes.reported(now, name));
+        Report { number, free: None, last_ticket: 0, votes: votes.collect() }
+    }
+
+    /// This seed's vote for one name. The caller sets the number of the request.
     fn report_on(&self, now: Time, name: &Arc<str>) -> Report {
         let vote = self.names.get(name).and_then(|votes| votes.reported(now, name));
         let free = vote.is_none().then(|| Arc::clone(name));
@@ -386,25 +492,38 @@ impl ClaimVotes {
     fn state_of(&self, now: Time, name: &str) -> LineState {
         let votes = self.names.get(name);
         match votes.and_then(NameVotes::voted) {
-            Some((by, token)) => LineState::Voted { by, token: FencingToken(token) },
+            Some(Claimant { peer, token }) => {
+                LineState::Voted { by: peer, token: FencingToken(token) }
+            }
             None if votes.is_none() && self.is_full() => LineState::Full,
             None if now < self.opens => LineState::Opening,
-            None => {
-                let least =
-                    votes.map_or(self.token_bound + 1, |votes| votes.least(self.token_bound));
-                // Making room for the name raises the bound of tokens.
-                let is_replacing =
-                    votes.is_none() && self.names.len() >= Bound::Names.of(MAX_NAMES);
-                let forgotten = if is_replacing { self.free.first() } else { None };
-                LineState::Turn { least: forgotten.map_or(least, |(last, _)| least.max(last + 1)) }
-            }
+            None => LineState::Turn { least: self.least_token(votes) },
+        }
+    }
+
+    /// The least token of a new claim of a free name. `votes` is None if this seed does not
+    /// remember the name.
+    fn least_token(&self, votes: Option<&NameVotes>) -> u64 {
+        if let Some(votes) = votes {
+            return votes.least(self.token_bound);
+        }
+
+        // Making room for the name forgets another one, whose token raises the bound.
+        let least = self.token_bound + 1;
+        let needs_room = self.names.len() >= Bound::Names.of(MAX_NAMES);
+        match self.free.first() {
+            Some((forgotten_token, _)) if needs_room => least.max(forgotten_token + 1),
+            _ => least,
         }
     }
 
     // The state of a name.
 
-    /// Changes the votes of a known name. Then it drops those that are over, and notifies the waiters
-    /// and the watchers.
+    /// Applies `change` to the votes of a name, and returns its result. The caller has made room
+    /// for the name.
+    ///
+    /// Then this function does all that follows from a change. It drops the votes that are over,
+    /// notifies the watchers and the waiters, and makes a delayed write that is due.
     fn change<T>(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -412,65 +531,77 @@ impl ClaimVotes {
         change: impl FnOnce(&mut NameVotes) -> T,
     ) -> T {
         let now = cx.turn.now;
+
+        // A name that was forgotten gets its last holders back.
         let recalled = || NameVotes::after(self.former.take(name).unwrap_or_default());
         let votes = self.names.entry(Arc::clone(name)).or_insert_with(recalled);
-        let reported = |votes: &NameVotes| {
+        let shown_to_watchers = |votes: &NameVotes| {
             votes.reported(now, name).map(|vote| (vote.claim.token, vote.is_renewed))
         };
-        let before = reported(votes);
+        let shown_before = shown_to_watchers(votes);
+
+        // `free` is ordered by the last token, which may change. So the name leaves it meanwhile.
         if votes.voted().is_none() {
             self.free.remove(&(votes.last, Arc::clone(name)));
         }
         let result = change(votes);
-        // A dropped vote that stayed on disk would get a new lease at each restart.
-        if votes.drop_over(now) {
-            self.delayed.entry(Arc::clone(name)).or_insert((now + WRITE_DELAY, Vec::new()));
-        }
+        let has_dropped_vote = votes.drop_over(now);
         if votes.voted().is_none() {
             self.free.insert((votes.last, Arc::clone(name)));
         }
         self.greatest = self.greatest.max(votes.last);
-        if reported(votes) != before {
+
+        // A dropped vote that stayed on disk would get a new lease at each restart.
+        if has_dropped_vote {
+            let write = DelayedWrite { due: now + WRITE_DELAY, answers: Vec::new() };
+            self.delayed.entry(Arc::clone(name)).or_insert(write);
+        }
+
+        if shown_to_watchers(votes) != shown_before {
             self.lines.notify_watchers(&mut cx.turn, name, &self.report_on(now, name));
         }
-        if self.delayed.get(name).is_some_and(|(due, _)| *due <= now) {
+        if self.delayed.get(name).is_some_and(|write| write.due <= now) {
             self.write(cx, name, None);
         }
         self.call_next(cx, name, None);
+
         result
     }
 
-    /// Gives the first waiter its turn if the name is free, answers `asking`, and sets the timer.
-    fn call_next(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        name: &Arc<str>,
-        asking: Option<(Ticket, Addr, Conn)>,
-    ) {
-        let state = match (self.state_of(cx.turn.now, name), asking) {
-            (LineState::Voted { by, token }, Some((_, peer, _)))
-                if self.flaw == ClaimFlaw::TrustsAddress && by == peer
-                    || cx.electorate.flaw() == Flaw::TwoHolders =>
-            {
-                LineState::Turn { least: token.0 + 1 }
-            }
-            (LineState::Voted { by, token }, _)
-                if self.names.get(name).is_some_and(|votes| votes.has_candidate(cx.turn.now)) =>
-            {
-                LineState::Candidate { by, token }
-            }
-            (state, _) => state,
-        };
-        let times = [
-            self.lines.call(&mut cx.turn, name, state, asking),
-            (state == LineState::Opening && self.lines.has_waiters(name)).then_some(self.opens),
-            self.names.get(name).and_then(NameVotes::next_expiry),
-            self.delayed.get(name).map(|(due, _)| *due),
-        ];
-        match times.into_iter().flatten().min() {
+    /// Gives the first waiter its turn if the name is free, answers the waiter `asking`, and sets
+    /// the timer of the name.
+    fn call_next(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>, asking: Option<Rank>) {
+        let state = self.state_for_line(cx, name, asking);
+        let turn_ends = self.lines.call(&mut cx.turn, name, state, asking);
+
+        // A name has one timer, for the earliest of these times.
+        let awaits_opening = state == LineState::Opening && self.lines.has_waiters(name);
+        let opens = awaits_opening.then_some(self.opens);
+        let vote_expires = self.names.get(name).and_then(NameVotes::next_expiry);
+        let write_due = self.delayed.get(name).map(|write| write.due);
+        match [turn_ends, opens, vote_expires, write_due].into_iter().flatten().min() {
             Some(next) => self.timers.set(Arc::clone(name), next),
             None => self.timers.cancel(name),
         }
+    }
+
+    /// The state of a name as its waiters are sent it. Unlike [`Self::state_of`], it shows whether
+    /// a vote is only for a candidate.
+    fn state_for_line(&self, cx: &SeedContext<'_>, name: &str, asking: Option<Rank>) -> LineState {
+        let state = self.state_of(cx.turn.now, name);
+        let LineState::Voted { by, token } = state else { return state };
+
+        // Two defects that only tests plant.
+        if let Some(asking) = asking {
+            let trusts_address = self.flaw == ClaimFlaw::TrustsAddress && by == asking.peer;
+            if trusts_address || cx.electorate.flaw() == Flaw::TwoHolders {
+                return LineState::Turn { least: token.0 + 1 };
+            }
+        }
+
+        let is_candidate =
+            self.names.get(name).is_some_and(|votes| votes.has_candidate(cx.turn.now));
+        if is_candidate { LineState::Candidate { by, token } } else { state }
     }
 
     fn is_full(&self) -> bool {
@@ -483,27 +614,35 @@ impl ClaimVotes {
         if self.names.contains_key(name) || !Bound::Names.is_reached(self.names.len(), MAX_NAMES) {
             return true;
         }
-        let Some((last, name)) = self.free.pop_first() else { return !self.is_full() };
-        self.token_bound = self.token_bound.max(last);
-        let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
-        let mut before = self.keep_last_holders(cx, &name);
-        before.push(PendingWrite::ForgetClaim { name, token_bound: self.token_bound });
-        self.persist(cx, before, self.stored_bound(), answers);
+        let Some((last_token, forgotten)) = self.free.pop_first() else { return !self.is_full() };
+
+        // A later claim of the forgotten name still needs a greater token.
+        self.token_bound = self.token_bound.max(last_token);
+
+        let answers =
+            self.delayed.remove(&forgotten).map(|write| write.answers).unwrap_or_default();
+        let mut writes = self.keep_last_holders(cx, &forgotten);
+        writes.push(PendingWrite::ForgetClaim { name: forgotten, token_bound: self.token_bound });
+        self.persist(cx, writes, self.stored_bound(), answers);
         true
     }
 
-    /// Forgets the votes of a name, and keeps its last holders if the next one needs any writes. Returns the changes
-    /// for the disk.
+    /// Forgets the votes of a name, and keeps its last holders if the next one needs any writes.
+    /// Returns the changes for the disk.
     fn keep_last_holders(&mut self, cx: &SeedContext<'_>, name: &Arc<str>) -> Vec<PendingWrite> {
         let NameVotes { last_holders, has_news, .. } = self.names.remove(name).unwrap_or_default();
         if !last_holders.has_needs() {
             return vec![PendingWrite::LastHolders(Arc::clone(name), None)];
         }
+
         let mut writes = Vec::new();
         if has_news {
             writes.push(PendingWrite::LastHolders(Arc::clone(name), Some(last_holders.clone())));
         }
         self.former.insert(Arc::clone(name), last_holders);
+
+        // If the former names take too much room, the oldest are dropped. Their holders then count
+        // as missed.
         let dropped = self.former.drop_oldest();
         if let Some((token, _)) = dropped.last() {
             writes.push(self.note_missed(cx, *token));
@@ -522,14 +661,18 @@ impl ClaimVotes {
         answer: Option<(Conn, ToClaimant)>,
     ) {
         let Some(votes) = self.names.get_mut(name) else { return };
-        let (claim, mut before) = (votes.to_stored(name), Vec::new());
-        if std::mem::take(&mut votes.has_news) {
+        let claim = votes.to_stored(name);
+
+        let mut before = Vec::new();
+        if votes.has_news {
+            votes.has_news = false;
             before.push(PendingWrite::LastHolders(
                 Arc::clone(name),
                 Some(votes.last_holders.clone()),
             ));
         }
-        let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
+
+        let delayed = self.delayed.remove(name).into_iter().flat_map(|write| write.answers);
         self.persist(cx, before, claim, answer.into_iter().chain(delayed).collect());
     }
 
@@ -540,6 +683,7 @@ impl ClaimVotes {
         }
     }
 
+    /// Writes `before` and then `claim` in one batch. The answers are sent once it is on disk.
     fn persist(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -551,6 +695,7 @@ impl ClaimVotes {
         cx.persist(before.into_iter().chain([PendingWrite::Claim { claim, answers }]).collect());
     }
 
+    /// The entry without a name, which has the state on disk that all names share.
     fn stored_bound(&self) -> StoredClaim {
         StoredClaim { token: self.token_bound, lease: self.adopted_under, ..StoredClaim::default() }
     }
@@ -558,7 +703,8 @@ impl ClaimVotes {
     /// Makes sure that new claims need a greater token than this one, also after a restart.
     fn raise_bound(&mut self, cx: &mut SeedContext<'_>, token: u64) {
         if token > self.token_bound {
-            (self.token_bound, self.greatest) = (token, self.greatest.max(token));
+            self.token_bound = token;
+            self.greatest = self.greatest.max(token);
             self.persist(cx, Vec::new(), self.stored_bound(), Vec::new());
         }
     }
@@ -582,56 +728,83 @@ impl ClaimVotes {
         (self.greatest > 0).then_some(Claims::Table { request: None, floor: self.greatest, rows })
     }
 
-    /// Handles the table of another seed.
+    /// Handles the table of another seed's votes on names, which comes before each comparison of
+    /// registries. Fails if the message is no such table, or exceeds the limits.
+    ///
+    /// Those votes bind this seed only while it is new, or its seed list has just changed. At other
+    /// times it only learns which claims are over, and how far the tokens have risen.
     pub fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
         message: Claims,
     ) -> Result<(), Breach> {
-        let now = cx.turn.now;
         let Claims::Table { request: None, floor: reported, rows } = message else {
             return Err(Breach);
         };
-        let is_sane = |row: &TableRow| {
-            (1..=MAX_NAME).contains(&row.name.len())
-                && row.votes.iter().all(|(_, token, _)| *token <= row.last)
-        };
         let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
         let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(reported, u64::max);
-        if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane) {
+        if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane_row) {
             return Err(Breach);
         }
-        let adopts = !self.finish_adoption(cx) || self.flaw == ClaimFlaw::SpreadsVotes;
+
+        // `SpreadsVotes` is a defect that only tests plant.
+        let knows_votes = self.finish_adoption(cx);
+        let adopts = !knows_votes || self.flaw == ClaimFlaw::SpreadsVotes;
+        // A correction only names claims that are over, so it does not replace that seed's last
+        // table.
         let is_correction = !rows.is_empty() && rows.iter().all(|row| row.votes.is_empty());
-        let (mut foreign, mut corrections) = (Vec::new(), Vec::new());
-        for TableRow { name, ended, votes, .. } in rows {
-            let known = self.names.get(&name).map(|known| known.ended);
-            if known.is_some_and(|known| known < ended) {
-                self.change(cx, &name, |known| known.ended = ended);
+
+        let foreign = self.compare_table(cx, seed, rows);
+        if adopts {
+            self.adopt(cx, foreign);
+        } else if !is_correction {
+            // The table may have arrived just before a seed list under which it has to be adopted.
+            self.foreign.insert(seed, foreign);
+        }
+
+        // The seeds that have voted for these tokens may lose their disks, one after another. So
+        // this seed keeps the greatest one on its own disk.
+        self.raise_bound(cx, greatest);
+        Ok(())
+    }
+
+    /// Compares the table of another seed with this seed's votes, so that each ends the claims that
+    /// the other knows to be over. Returns that seed's remaining votes.
+    fn compare_table(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        seed: Addr,
+        rows: Vec<TableRow>,
+    ) -> Vec<ForeignVote> {
+        let mut foreign = Vec::new();
+        let mut corrections = Vec::new();
+        for TableRow { name, ended: ended_there, votes, .. } in rows {
+            // All claims up to the token `ended` are over. This seed may have missed a release.
+            let ended_here = self.names.get(&name).map(|known| known.ended);
+            if ended_here.is_some_and(|ended_here| ended_here < ended_there) {
+                self.change(cx, &name, |known| known.ended = ended_there);
             }
-            let ended = known.unwrap_or_default().max(ended);
-            for (holder, token, left) in votes {
-                let (name, left) = (Arc::clone(&name), Duration::from_millis(left).min(LEASES.1));
+            let ended = ended_here.unwrap_or_default().max(ended_there);
+
+            for (peer, token, millis_left) in votes {
+                let name = Arc::clone(&name);
                 if token > ended {
-                    foreign.push((name, (holder, token), now + left));
+                    let (_, longest_lease) = LEASES;
+                    let expires =
+                        cx.turn.now + Duration::from_millis(millis_left).min(longest_lease);
+                    foreign.push(ForeignVote { name, claim: Claimant { peer, token }, expires });
                 } else {
                     corrections.push(TableRow { name, last: ended, ended, votes: Vec::new() });
                 }
             }
         }
+
+        // That seed has missed a release.
         if !corrections.is_empty() {
-            // That seed has missed a release.
             cx.send(&seed, Claims::Table { request: None, floor: 0, rows: corrections });
         }
-        if adopts {
-            self.adopt(cx, foreign);
-        } else if !is_correction {
-            self.foreign.insert(seed, foreign);
-        }
-        // The seeds that have voted for these tokens may lose their disks, one after another.
-        self.raise_bound(cx, greatest);
-        Ok(())
+        foreign
     }
 
     /// Adopts the last tables of the other seeds, because another seed list is in force.
@@ -641,12 +814,17 @@ impl ClaimVotes {
         }
     }
 
+    /// Lets the votes of another seed bind this one, as far as there is room for their names.
     fn adopt(&mut self, cx: &mut SeedContext<'_>, foreign: Vec<ForeignVote>) {
         let now = cx.turn.now;
-        for (name, claim, expires) in foreign {
-            if self.make_room(cx, &name)
-                && self.change(cx, &name, |votes| votes.adopt(now, claim, expires))
-            {
+        for ForeignVote { name, claim, expires } in foreign {
+            let has_room = self.make_room(cx, &name);
+            if !has_room {
+                continue;
+            }
+
+            let needs_write = self.change(cx, &name, |votes| votes.adopt(now, claim, expires));
+            if needs_write {
                 self.write(cx, &name, None);
             }
         }
@@ -655,17 +833,20 @@ impl ClaimVotes {
     /// Stops adopting votes once this seed has those of a quorum under the list in force. Returns
     /// whether it has them.
     ///
-    /// Each seed sends its votes before a comparison, and TCP keeps that order. So the votes of a seed are here once it
-    /// counts for the quorum. Adopted votes go to disk too, because their seeds may be removed before the lease ends.
+    /// Each seed sends its votes before a comparison, and TCP keeps that order. So the votes of a
+    /// seed are here once it counts for the quorum. Adopted votes go to disk too, because their
+    /// seeds may be removed before the lease ends.
     fn finish_adoption(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let in_force = cx.electorate.network().told_number();
         if self.adopted_under != in_force && is_in_quorum(cx) {
             self.adopted_under = in_force;
+            // The tables have no releases, so this seed may lack those of the holders so far.
             if self.greatest > 0 {
                 let missed = self.note_missed(cx, self.greatest);
                 self.persist(cx, vec![missed], self.stored_bound(), Vec::new());
             }
         }
+
         self.adopted_under == in_force && cx.voting.stage == BootstrapStage::Voting
     }
 
@@ -678,19 +859,28 @@ impl ClaimVotes {
     /// Drops expired votes and silent waiters, and makes the delayed writes.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         while let Some((_, name)) = self.timers.due(cx.turn.now) {
-            match self.names.contains_key(&name) {
-                true => self.change(cx, &name, |_| ()),
-                false => self.call_next(cx, &name, None),
+            if self.names.contains_key(&name) {
+                // Even an empty change drops the expired votes, and makes the write that is due.
+                self.change(cx, &name, |_| ());
+            } else {
+                self.call_next(cx, &name, None);
             }
         }
     }
 }
 
-/// Whether this seed votes, and forms a quorum with seeds that have compared their registries with it
-/// under the list in force. Then it has received their votes, because a seed sends those first.
+/// Whether a row from another seed has a valid name, and no vote above its greatest token.
+fn is_sane_row(row: &TableRow) -> bool {
+    (1..=MAX_NAME).contains(&row.name.len())
+        && row.votes.iter().all(|(_, token, _)| *token <= row.last)
+}
+
+/// Whether this seed votes, and forms a quorum with seeds that have compared their registries with
+/// it under the list in force. Then it has received their votes, because a seed sends those first.
 fn is_in_quorum(cx: &SeedContext<'_>) -> bool {
     let network = cx.electorate.network();
-    let (me, in_force) = (cx.electorate.me(), Some(network.told_number()));
+    let me = cx.electorate.me();
+    let in_force = Some(network.told_number());
     let has_sent = |seed: &&Addr| **seed != me && cx.connections.list_at(seed) == in_force;
     let others = cx.electorate.seeds().iter().filter(has_sent).count();
     cx.voting.may_vote && cx.electorate.is_listed() && others + 1 >= network.quorum()

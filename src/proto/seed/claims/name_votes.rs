@@ -1,4 +1,7 @@
 //! The votes that bind a seed for one name, and their form on disk.
+//!
+//! A *candidate* is a peer that requests votes for a new claim. Once it has given the name to a
+//! program, it renews the votes as the *holder*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +16,16 @@ use crate::proto::message::claims::{
 };
 use crate::proto::message::last_holders::{LastHolders, Release};
 
-/// Silence after which a candidate counts as a holder that has crashed. It covers three repetitions of its request.
+/// Silence after which a candidate counts as a holder that has crashed. It covers three repetitions
+/// of its request.
 const CANDIDATE_SILENCE: Duration = Duration::from_millis(700);
+
+/// One claim of a name: the peer that makes it, and its fencing token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Claimant {
+    pub peer: Addr,
+    pub token: u64,
+}
 
 /// A vote for one holder of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,12 +61,42 @@ impl Vote {
     }
 
     fn is_for(&self, holder: Addr, token: u64) -> bool {
-        (self.holder, self.token) == (holder, token)
+        self.holder == holder && self.token == token
+    }
+
+    /// Whether this is a vote for the process that has sent `request`.
+    ///
+    /// Only one process was ever granted a token, so a holder is known by that. But two candidates
+    /// at one address may choose the same token, so a candidate is known by its connection.
+    fn is_for_sender(&self, from: Remote, request: &VoteRequest, flaw: ClaimFlaw) -> bool {
+        let is_its_grant = request.holds && self.token == request.token.0;
+        let is_its_connection = self.conn == Some(from.conn);
+        self.holder == from.addr
+            && (is_its_grant || is_its_connection || flaw == ClaimFlaw::TrustsAddress)
+    }
+
+    /// Extends the vote at a repeated request of its peer. That needs a write only if the disk does
+    /// not cover the lease yet.
+    fn renew(&mut self, now: Time, conn: Conn, request: &VoteRequest) -> Decision {
+        self.expires = self.expires.max(now + request.lease);
+        self.conn = Some(conn);
+        self.requested = now;
+        self.is_renewed |= request.holds;
+        if request.lease > self.lease {
+            self.lease = whole_seconds(request.lease);
+        }
+
+        if request.lease <= self.written {
+            Decision::Answer(ClaimVote::Granted)
+        } else {
+            Decision::Write
+        }
     }
 }
 
 /// The outcome of a request for a vote.
 pub(super) enum Decision {
+    /// The request is answered at once.
     Answer(ClaimVote),
     /// The vote is granted once it is on disk.
     Write,
@@ -69,9 +110,10 @@ pub(super) struct NameVotes {
     /// All claims up to this token are over: its holder has released it, or a greater one was held.
     /// This ends the vote of a seed that has missed a release.
     pub ended: u64,
+    /// This seed's own vote.
     own: Option<Vote>,
-    /// Votes of other seeds that this seed took over when it was new, or when the seed list changed.
-    /// While they last, it votes for nobody else.
+    /// Votes of other seeds that this seed took over when it was new, or when the seed list
+    /// changed. While they last, it votes for nobody else.
     adopted: Vec<Vote>,
     pub last_holders: LastHolders,
     /// Whether `last_holders` has changed since it was last written.
@@ -86,19 +128,25 @@ impl NameVotes {
 
     /// Restores the votes. `restart` has to follow.
     pub fn recover(StoredClaim { token, holder, lease, others, .. }: StoredClaim) -> Self {
-        let vote = |(holder, token, lease)| {
+        let vote = |holder, token, lease| {
             Vote::new(holder, token, Duration::from_millis(lease), Time::default())
         };
-        let adopted: Vec<Vote> = others.into_iter().map(vote).collect();
+        let adopted: Vec<Vote> =
+            others.into_iter().map(|(holder, token, lease)| vote(holder, token, lease)).collect();
+
         Self {
             last: adopted.iter().map(|vote| vote.token).fold(token, u64::max),
+            // Without a vote, the field `lease` on disk has the token up to which all claims are
+            // over.
             ended: if holder.is_none() { lease.min(token) } else { 0 },
-            own: holder.map(|holder| vote((holder, token, lease))),
+            own: holder.map(|holder| vote(holder, token, lease)),
             adopted,
             ..Self::default()
         }
     }
 
+    /// The form on disk. Without a vote of this seed, its `token` and `lease` have `last` and
+    /// `ended`.
     pub fn to_stored(&self, name: &Arc<str>) -> StoredClaim {
         let stored = |vote: &Vote| (vote.holder, vote.token, millis(vote.lease));
         StoredClaim {
@@ -121,12 +169,13 @@ impl NameVotes {
         self.own.iter().chain(&self.adopted)
     }
 
-    /// The peer and the token of a vote that binds this seed. None if the name is free.
-    pub fn voted(&self) -> Option<(Addr, u64)> {
-        self.votes().next().map(|vote| (vote.holder, vote.token))
+    /// The claim of a vote that binds this seed. None if the name is free.
+    pub fn voted(&self) -> Option<Claimant> {
+        self.votes().next().map(|vote| Claimant { peer: vote.holder, token: vote.token })
     }
 
-    /// Whether this seed's vote is for a peer that runs, and has not given the name to a program yet.
+    /// Whether this seed's vote is for a peer that runs, and has not given the name to a program
+    /// yet.
     pub fn has_candidate(&self, now: Time) -> bool {
         self.own.is_some_and(|own| {
             !own.is_renewed && own.conn.is_some() && now.since(own.requested) < CANDIDATE_SILENCE
@@ -141,6 +190,10 @@ impl NameVotes {
     pub fn drop_over(&mut self, now: Time) -> bool {
         let ended = self.ended;
         let is_over = |vote: &Vote| vote.expires <= now || vote.token <= ended;
+
+        // The next holder has to learn of each claim that ends without a release here. A holder
+        // whose lease has run out is lost. If the claim is known to be over, only its token is
+        // noted.
         for vote in self.own.iter().chain(&self.adopted).filter(|vote| is_over(vote)) {
             if vote.token > ended {
                 self.last_holders.add_lost(vote.holder, vote.token);
@@ -149,6 +202,7 @@ impl NameVotes {
             }
             self.has_news = true;
         }
+
         self.drop_votes(is_over)
     }
 
@@ -159,15 +213,20 @@ impl NameVotes {
         self.votes().count() < before
     }
 
-    /// Ends a peer's claim. `release` is None if it only withdraws a request.
+    /// Ends a peer's claim with this token. `release` names the writes that the next holder needs.
+    /// It is None if the peer only withdraws a request, and no program had the name.
     pub fn release(&mut self, peer: Addr, token: u64, release: Option<Release>) {
-        let held = release.is_some();
+        let was_held = release.is_some();
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
         // After the vote has expired, a renewal may still be on its way over an older connection.
+        // It must not revive the claim.
         let has_expired = self.voted().is_none() && token <= self.last;
-        if held && (is_holder || has_expired) {
-            (self.ended, self.last) = (self.ended.max(token), self.last.max(token));
+        if was_held && (is_holder || has_expired) {
+            self.ended = self.ended.max(token);
+            self.last = self.last.max(token);
         }
+
+        // The latest release is kept for the next holder.
         if let Some(release) = release
             && self.last_holders.is_news(&release)
             && token <= self.last
@@ -175,76 +234,93 @@ impl NameVotes {
             self.last_holders.set_release(release);
             self.has_news = true;
         }
-        // A holder never withdraws. So that would be another process at its address.
+
+        // A holder never withdraws. So the withdrawal of a renewed vote would come from another
+        // process at its address.
         let ended = self.ended;
-        self.drop_votes(|vote| vote.token <= ended || vote.is_for(peer, token) && !vote.is_renewed);
+        self.drop_votes(|vote| {
+            let is_withdrawn = vote.is_for(peer, token) && !vote.is_renewed;
+            vote.token <= ended || is_withdrawn
+        });
     }
 
-    /// Votes on a request. `token_bound` bounds the tokens of names that this seed does not remember.
+    /// Votes on a peer's request for this name: a new claim of a candidate, or a renewal by the
+    /// holder. This seed votes for one peer at a time, and a new claim needs a greater fencing
+    /// token than all earlier ones.
+    ///
+    /// `token_bound` bounds the tokens of names that this seed does not remember. The two flaws are
+    /// defects that only tests plant.
     pub fn vote(
         &mut self,
         now: Time,
-        Remote { conn, addr: peer }: Remote,
-        &VoteRequest { token: FencingToken(token), lease, holds, .. }: &VoteRequest,
+        from: Remote,
+        request: &VoteRequest,
         token_bound: u64,
-        flaws: (Flaw, ClaimFlaw),
+        flaw: Flaw,
+        claim_flaw: ClaimFlaw,
     ) -> Decision {
-        // Only one process was ever granted a token. But two candidates at one address may choose
-        // the same one, so a candidate is known by its connection.
-        let is_callers = |vote: &Vote| {
-            vote.holder == peer
-                && (holds && vote.token == token
-                    || vote.conn == Some(conn)
-                    || flaws.1 == ClaimFlaw::TrustsAddress)
-        };
-        let is_known_holder = holds && self.votes().any(|vote| vote.is_for(peer, token));
+        let VoteRequest { token: FencingToken(token), holds, .. } = *request;
+        let is_for_sender = |vote: &Vote| vote.is_for_sender(from, request, claim_flaw);
+
+        // If this token is held, all claims with lower ones are over.
+        let is_known_holder = holds && self.votes().any(|vote| vote.is_for(from.addr, token));
         if is_known_holder {
             self.ended = self.ended.max(token.saturating_sub(1));
         }
-        if let Some(own) = self.own.as_mut().filter(|own| own.token == token && is_callers(own)) {
-            own.expires = own.expires.max(now + lease);
-            (own.conn, own.requested, own.is_renewed) = (Some(conn), now, own.is_renewed || holds);
-            if lease > own.lease {
-                own.lease = whole_seconds(lease);
-            }
-            return match lease <= own.written {
-                true => Decision::Answer(ClaimVote::Granted),
-                false => Decision::Write,
-            };
+
+        if let Some(own) = &mut self.own
+            && own.token == token
+            && is_for_sender(own)
+        {
+            return own.renew(now, from.conn, request);
         }
-        // A peer has one claim of a name at a time, so its later one replaces an earlier one. An
-        // adopted vote for a candidate that has lost does not keep the holder from this vote.
-        let is_rival = |vote: &&Vote| !is_callers(vote) && flaws.0 != Flaw::TwoHolders;
+
+        // Only a vote for another process is in the way. A peer has one claim of a name at a time,
+        // so its later one replaces an earlier one. An adopted vote for a candidate that has lost
+        // does not keep the holder from this vote.
         let adopted = if is_known_holder { &[] } else { self.adopted.as_slice() };
-        if let Some(rival) = self.own.iter().chain(adopted).find(is_rival) {
+        if let Some(rival) = self.own.iter().chain(adopted).find(|vote| !is_for_sender(vote))
+            && flaw != Flaw::TwoHolders
+        {
             return Decision::Answer(ClaimVote::Held { by: rival.holder, token: rival.token });
         }
-        // This seed may have voted for a rival with a greater token, which then got no quorum. The
-        // holder needs this vote all the same, in case another seed fails.
+
+        // A renewal may have a low token. This seed may have voted for a rival with a greater one,
+        // which then got no quorum. The holder needs this vote all the same, in case another seed
+        // fails.
         let is_renewal = holds && self.own.is_none_or(|own| own.token <= token);
         let least = self.least(token_bound);
-        if token <= self.ended || token < least && !is_renewal {
+        let is_too_low = token < least && !is_renewal;
+        if token <= self.ended || is_too_low {
             return Decision::Answer(ClaimVote::Low(least));
         }
+
+        self.give_vote(now, from, request);
+        Decision::Write
+    }
+
+    /// Gives this seed's vote to the sender of `request`. The vote is not on disk yet.
+    fn give_vote(&mut self, now: Time, from: Remote, request: &VoteRequest) {
+        let VoteRequest { token: FencingToken(token), lease, holds, .. } = *request;
         debug_assert!(
             holds || token >= self.last,
             "a new claim has a lower token than an earlier one"
         );
         self.last = self.last.max(token);
-        // The release of the caller's earlier claim has not arrived.
+
+        // The release of the sender's earlier claim has not arrived.
         if let Some(earlier) = self.own {
             self.last_holders.unknown = self.last_holders.unknown.max(earlier.token);
             self.has_news = true;
         }
-        let vote = Vote::new(peer, token, lease, now + lease);
+
         self.own = Some(Vote {
             written: Duration::ZERO,
             is_renewed: holds,
-            conn: Some(conn),
+            conn: Some(from.conn),
             requested: now,
-            ..vote
+            ..Vote::new(from.addr, token, lease, now + lease)
         });
-        Decision::Write
     }
 
     /// The least token of a new claim.
@@ -254,26 +330,30 @@ impl NameVotes {
 
     /// Notes that this seed's vote is on disk.
     pub fn written(&mut self, stored: &StoredClaim) {
-        let is_stored =
-            |own: &&mut Vote| (Some(own.holder), own.token) == (stored.holder, stored.token);
-        if let Some(own) = self.own.as_mut().filter(is_stored) {
+        if let Some(own) = &mut self.own
+            && stored.holder == Some(own.holder)
+            && stored.token == own.token
+        {
             own.written = own.written.max(Duration::from_millis(stored.lease));
         }
     }
 
-    /// Takes over the vote of another seed. Returns whether it has to be written.
-    pub fn adopt(&mut self, now: Time, claim: (Addr, u64), expires: Time) -> bool {
-        let (holder, token) = claim;
+    /// Takes over the vote of another seed, which then binds this seed until it `expires`. Returns
+    /// whether it has to be written, because it is new or longer than the one on disk.
+    pub fn adopt(&mut self, now: Time, claim: Claimant, expires: Time) -> bool {
+        let Claimant { peer: holder, token } = claim;
         if expires <= now || token <= self.ended {
             return false;
         }
+
         self.last = self.last.max(token);
         let lease = whole_seconds(expires.since(now));
         match self.adopted.iter_mut().find(|vote| vote.is_for(holder, token)) {
             // Some seeds may have missed the last renewal.
             Some(vote) => {
                 let is_longer = lease > vote.lease;
-                (vote.expires, vote.lease) = (vote.expires.max(expires), vote.lease.max(lease));
+                vote.expires = vote.expires.max(expires);
+                vote.lease = vote.lease.max(lease);
                 is_longer
             }
             None => {
@@ -286,16 +366,23 @@ impl NameVotes {
     /// This seed's own vote, if it is on disk.
     pub fn reported(&self, now: Time, name: &Arc<str>) -> Option<ReportedVote> {
         let own = self.own.filter(|own| !own.written.is_zero())?;
-        let (name, lease) = (Arc::clone(name), millis(own.expires.since(now)));
-        let claim = NamedClaim { name, token: own.token, holder: Some(own.holder), lease };
+        let lease = millis(own.expires.since(now));
+        let claim = NamedClaim {
+            name: Arc::clone(name),
+            token: own.token,
+            holder: Some(own.holder),
+            lease,
+        };
         Some(ReportedVote { claim, is_renewed: own.is_renewed })
     }
 
     /// All votes, for another seed. Adopted ones are included, because a seed that joins may never
     /// meet the voter.
     pub fn row(&self, now: Time, name: &Arc<str>) -> TableRow {
-        let of = |vote: &Vote| (vote.holder, vote.token, millis(vote.expires.since(now)));
-        let votes = self.votes().map(of).collect();
+        let votes = self
+            .votes()
+            .map(|vote| (vote.holder, vote.token, millis(vote.expires.since(now))))
+            .collect();
         TableRow {
             name: Arc::clone(name),
             last: self.last.max(self.ended),
