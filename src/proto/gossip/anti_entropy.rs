@@ -10,13 +10,17 @@
 //! the answer shows that such a message is missing, it is sent again. Messages sent after the
 //! question are left alone. A step that answers no open question is ignored.
 //!
-//! A message that this peer has refused, or cannot check yet, is compared as a *placeholder*, so that no neighbour sends
-//! it again. A neighbour that has never received it would differ in each round, and no round could mend that. So the
-//! digests over a link leave out the placeholders that its last round has found missing at the other side.
+//! A message that this peer has refused, or cannot check yet, is compared as a *placeholder*, so
+//! that no neighbour sends it again. A neighbour that has never received it would differ in each
+//! round, and no round could mend that. So the digests over a link leave out the placeholders that
+//! its last round has found missing at the other side.
 //!
-//! Full lists rarely match: a peer that lags lacks the newest messages, and still holds those that its neighbours have
-//! dropped. So comparisons have a budget of processor time, and a peer declines to search the same difference again and
-//! again. While the messages of an origin turn over, a comparison mends only those that were lost on the link.
+//! Full lists rarely match: a peer that lags lacks the newest messages, and still holds those that
+//! its neighbours have dropped. So comparisons have a budget of processor time, and a peer declines
+//! to search the same difference again and again. While the messages of an origin turn over, a
+//! comparison mends only those that were lost on the link.
+//!
+//! A *guest* is a link that is open for one comparison only, with a member that is no neighbour.
 
 use std::time::Duration;
 
@@ -25,19 +29,19 @@ use rand::rngs::SmallRng;
 
 use super::MAX_AGE;
 use super::authenticity::MAX_PLACEHOLDERS;
-use super::index::IdIndex;
+use super::link::Link;
 use super::list::{HeldMessage, MAX_MESSAGES, MessageList};
 use super::owed::{Debt, MAX_OFFERED_EARLIER};
 use super::plumtree::{EXPIRE_INTERVAL, Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::room::lowest_of;
 use super::uplink::LARGE;
-use crate::proto::base::sorted::sort;
+use crate::proto::base::sorted::{SortedMap, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges};
+use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges, Tag};
 
 /// Anti-entropy does not send messages younger than this, because gossip is probably still
 /// delivering them. It exceeds `FRESH_AGE`, below which messages are not even compared.
@@ -52,7 +56,8 @@ const MAX_CONFIRMATIONS: u8 = 6;
 /// Maximum number of back-to-back rounds, enough to transfer a full message list. More would be
 /// useless if the other side refuses the messages.
 const MAX_CONSECUTIVE_ROUNDS: u8 = 64;
-/// Time without a regular round for each identity that was compared. That is about a hundred times what it takes.
+/// Time without a regular round for each identity that was compared. That is about a hundred times
+/// as long as comparing the identity takes.
 const PAUSE_OF_ID: Duration = Duration::from_micros(100);
 /// Bytes of a digest on the wire, and of the answer if it matches.
 const DIGEST_BYTES: u64 = 40;
@@ -73,12 +78,14 @@ impl Plumtree {
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.consecutive_rounds = 0;
         }
+
         if !all && self.postpone_sync(turn.now, PlumtreeTimer::Compare(conn)) {
             return;
         }
         self.next_round(turn, conn, all);
     }
 
+    /// Begins a round whatever the budget of comparisons is.
     pub(super) fn next_round(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.confirmations = 0;
@@ -96,25 +103,32 @@ impl Plumtree {
         is_used_up
     }
 
-    /// Sends another digest, because one round may not have sent all missing messages.
+    /// Sends a follow-up digest, because one round may not have sent all missing messages. None is
+    /// sent while earlier messages still wait for this link.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if self.postpone_sync(turn.now, PlumtreeTimer::Confirm(conn)) {
             return;
         }
+
         let Some(link) = self.links.get_mut(&conn) else { return };
         let is_busy = self.uplink.is_congested(conn) || self.owing.contains(&conn);
-        if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
-            link.comparison.confirmations += 1;
-            if link.comparison.awaits_answer_to_digest() {
-                turn.timed_out("comparison");
-            }
-            self.send_digest(turn, conn, false);
+        if is_busy || link.comparison.confirmations >= MAX_CONFIRMATIONS {
+            return;
         }
+
+        link.comparison.confirmations += 1;
+        if link.comparison.awaits_answer_to_digest() {
+            turn.timed_out("comparison");
+        }
+        self.send_digest(turn, conn, false);
     }
 
+    /// Sends the count and the hash of this peer's messages, and sets the timer for a follow-up.
+    /// With `all`, they include the messages that gossip is still spreading.
     fn send_digest(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         self.list.settle(turn.now, all);
         self.forget_surplus_refused();
+
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         let round = link.comparison.ask(turn.now, start);
@@ -122,27 +136,39 @@ impl Plumtree {
         link.comparison.digested_before = self.list.settled_before();
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
-        let digest = |index: &mut IdIndex| index.digest_without(&link.comparison.unshared);
-        let (count, digest) = self.list.with_index(turn.now, link.history, digest);
-        turn.send(conn, AntiEntropy::Digest { round, count: count as u64, digest, fresh: all });
+
+        let own = self.list.with_index(turn.now, link.history, |index| {
+            index.digest_without(&link.comparison.unshared)
+        });
+        turn.send(
+            conn,
+            AntiEntropy::Digest { round, count: own.count as u64, digest: own.hash, fresh: all },
+        );
         self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
     }
 
     /// Ends a round: the other side holds the same messages.
     pub(crate) fn on_sync_matched(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, to: u64) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        if link.comparison.take_answered(to).is_some() {
-            self.timers.cancel(&PlumtreeTimer::Confirm(conn));
-            // The answer says nothing about the messages that came after the digest.
-            if to >= link.comparison.last_digest {
-                link.mark_synced(link.comparison.digested_before);
-            }
-            self.log_comparison(turn, conn);
+        if link.comparison.take_answered(to).is_none() {
+            return;
         }
+        self.timers.cancel(&PlumtreeTimer::Confirm(conn));
+
+        // The answer shows nothing about the messages that came after the digest.
+        if to >= link.comparison.last_digest {
+            link.mark_synced(link.comparison.digested_before);
+        }
+        self.log_comparison(turn, conn);
     }
 
-    /// Answers the digest with which the other side begins a round. Returns a breach if the digest
-    /// is invalid.
+    /// Answers the digest with which the other side begins a round of anti-entropy. If this peer
+    /// has the same digest, the answer ends the round. Otherwise it is the first step of the search
+    /// for the difference.
+    ///
+    /// `theirs` has the number of the round, the count of messages and their hash. With `fresh`,
+    /// they include the messages that gossip is still spreading. Returns a breach if the count is
+    /// more than a peer can hold.
     pub(crate) fn on_sync_digest(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -155,18 +181,28 @@ impl Plumtree {
         if count > (MAX_MESSAGES + MAX_PLACEHOLDERS) as u64 {
             return Err(Breach);
         }
+
         self.list.settle(turn.now, fresh);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
+
+        // `opening` is the salt and the content of the first step, or None if the digests match.
         let is_full = self.list.cutoff_with_quotas().is_some();
         let opening = self.list.with_index(turn.now, link.history, |index| {
-            let (own_count, own_digest) = index.digest_without(&link.comparison.unshared);
-            let salt = (count != own_count as u64 || digest != own_digest).then(|| rng.random())?;
-            let is_known = is_full && link.comparison.is_known_difference([own_digest, digest]);
+            let own = index.digest_without(&link.comparison.unshared);
+            if count == own.count as u64 && digest == own.hash {
+                return None;
+            }
+            let salt = rng.random();
+
+            // Two full lists may never match, so the same difference is searched ever more rarely.
             // A step without ranges ends the round.
-            Some((salt, if is_known { Parts::default() } else { reconcile::open(index, salt) }))
+            let is_known = is_full && link.comparison.is_known_difference([own.hash, digest]);
+            let parts = if is_known { Parts::default() } else { reconcile::open(index, salt) };
+            Some((salt, parts))
         });
+
         let Some((salt, parts)) = opening else {
             self.counters.sync.matched += 1;
             turn.send(conn, AntiEntropy::Matched(round));
@@ -174,13 +210,15 @@ impl Plumtree {
             self.log_comparison(turn, conn);
             return Ok(());
         };
+
+        // This round finds anew which placeholders the other side lacks.
         link.comparison.unshared = Vec::new();
         self.send_step(turn, conn, Ranges { to: round, round: 0, salt, floor: 0, parts });
         Ok(())
     }
 
-    /// Sends a reconciliation step. If the step needs an answer, tracks it and sets the follow-up
-    /// timer.
+    /// Sends a reconciliation step, after filling in its `round` and its `floor`. If the step needs
+    /// an answer, tracks it and sets the follow-up timer.
     fn send_step(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, mut ranges: Ranges) {
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -188,19 +226,29 @@ impl Plumtree {
             ranges.round = link.comparison.ask(turn.now, start);
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
         }
+
+        // The step names a cutoff, so that the other side sends no message that was published
+        // before it. A guest makes no offers, so this peer could not decline the messages that it
+        // has dropped for their publisher's quota.
+        let mut cutoff =
+            if link.guest { self.list.cutoff_with_quotas() } else { self.list.floor() };
+        if link.history < MAX_AGE {
+            cutoff = cutoff.max(Some(turn.now.saturating_sub(link.history)));
+        }
+
+        // The cutoff is sent as an age in milliseconds, where 0 means none.
         let age = |at| u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
-        // A guest makes no offers, so this peer could not decline the messages that it has dropped.
-        let cutoff = if link.guest { self.list.cutoff_with_quotas() } else { self.list.floor() };
-        let cutoff =
-            cutoff.max((link.history < MAX_AGE).then(|| turn.now.saturating_sub(link.history)));
         ranges.floor = cutoff.map_or(0, |at| age(at).max(1));
-        let bytes = bytes(&ranges.parts);
+
+        let bytes = wire_bytes(&ranges.parts);
         link.comparison.bytes += bytes;
         self.counters.sync.bytes += bytes;
         turn.send(conn, AntiEntropy::Ranges(Box::new(ranges)));
     }
 
-    /// Answers a step of the other side. Returns a breach if the step is invalid.
+    /// Answers a step of the other side in a round of anti-entropy. Sends the next step if ranges
+    /// still differ, and the messages that the other side has turned out to lack. Returns a breach
+    /// if the step is invalid.
     pub(crate) fn on_sync_ranges(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -210,51 +258,24 @@ impl Plumtree {
         if !reconcile::is_sane(&ranges.parts) {
             return Err(Breach);
         }
+
+        // A step that answers no open question is ignored.
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         let Some(question) = link.comparison.take_answered(ranges.to) else { return Ok(()) };
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
-        let bytes = bytes(&ranges.parts);
-        link.comparison.bytes += bytes;
-        self.counters.sync.bytes += bytes;
-        // Index the messages that arrived since the last step. Otherwise they would seem to be
-        // missing, and be requested.
-        self.list.settle(turn.now, false);
-        if ranges.to == link.comparison.last_digest {
-            link.comparison.unshared = Vec::new();
-        }
-        let unshared = &mut link.comparison.unshared;
-        let Findings { lacking, common, compared, reply, cut } =
-            self.list.with_index(turn.now, link.history, |index| {
-                reconcile::answer_noting_placeholders(index, ranges.salt, &ranges.parts, unshared)
-            });
-        link.comparison.compared += compared as u64;
-        self.counters.sync.compared += compared as u64;
-        let listed: usize = reply.lists.iter().map(|(_, names)| names.len()).sum();
-        let paid = self.compared_until.max(turn.now) + PAUSE_OF_ID * (compared + listed) as u32;
-        self.compared_until = paid.min(turn.now + EXPIRE_INTERVAL);
-        // Skip the IDs that are indexed without a stored message (placeholders).
-        let held = common.into_iter().filter(|position| self.list.entry(*position).is_some());
-        held.for_each(|position| link.known.set(position));
+
+        let Findings { lacking, reply, cut, .. } = self.compare_step(turn.now, conn, ranges);
         let oldest = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
         let lacking = self.sendable(turn.now, conn, lacking, &question, oldest);
+
         let is_over = !reply.is_question();
         if !reply.is_empty() {
-            let (to, salt) = (ranges.round, ranges.salt);
-            self.send_step(turn, conn, Ranges { to, round: 0, salt, floor: 0, parts: reply });
+            let step =
+                Ranges { to: ranges.round, round: 0, salt: ranges.salt, floor: 0, parts: reply };
+            self.send_step(turn, conn, step);
         }
-        let bytes = lacking
-            .iter()
-            .filter_map(|position| self.list.entry(*position))
-            .map(|entry| entry.bytes());
-        let was_sent =
-            |position: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*position));
-        // Other neighbours may find the same messages missing, and the receiver may have dropped those
-        // that it got before.
-        let is_offered = self.uplink.has(conn)
-            && (bytes.sum::<usize>() >= LARGE
-                || lacking.len() > MAX_OFFERED_EARLIER
-                || !lacking.is_empty() && self.owing.contains(&conn)
-                || lacking.iter().any(was_sent));
+
+        let is_offered = self.must_offer_lacking(conn, &lacking);
         let sent = if is_offered {
             self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
             lacking.len()
@@ -264,20 +285,19 @@ impl Plumtree {
         self.counters.sync.sent += sent as u64;
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.sent += sent as u64;
+            // `cut` means that the step had to leave ranges out. They are compared once the offers
+            // are served.
             link.owed.resumes_sync |= is_offered && cut;
         }
+
         if is_over {
             self.log_comparison(turn, conn);
         }
-        let is_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
-        let goes_on = is_more
-            && self.links.get_mut(&conn).is_some_and(|link| {
-                link.comparison.consecutive_rounds =
-                    link.comparison.consecutive_rounds.saturating_add(1);
-                link.comparison.consecutive_rounds <= MAX_CONSECUTIVE_ROUNDS
-            });
-        if goes_on {
-            // One answer could not carry everything, so another round begins at once.
+
+        // If one answer could not carry everything, another round begins at once. Otherwise a later
+        // digest confirms that the messages have arrived.
+        let has_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
+        if has_more && self.count_consecutive_round(conn) {
             self.next_round(turn, conn, true);
         } else if sent > 0 {
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
@@ -285,7 +305,74 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Filters `lacking` down to the messages that may be sent now, in arrival order. The other
+    /// Compares a step of the other side with this peer's index, and counts its cost. The messages
+    /// that are found on both sides are recorded as known to the other side.
+    fn compare_step(&mut self, now: Time, conn: Conn, ranges: &Ranges) -> Findings {
+        let Some(link) = self.links.get_mut(&conn) else { return Findings::default() };
+        let bytes = wire_bytes(&ranges.parts);
+        link.comparison.bytes += bytes;
+        self.counters.sync.bytes += bytes;
+
+        // Index the messages that arrived since the last step. Otherwise they would seem to be
+        // missing, and be requested.
+        self.list.settle(now, false);
+
+        // The first step of a round begins a new list of the placeholders that the other side
+        // lacks.
+        if ranges.to == link.comparison.last_digest {
+            link.comparison.unshared = Vec::new();
+        }
+        let unshared = &mut link.comparison.unshared;
+        let findings = self.list.with_index(now, link.history, |index| {
+            reconcile::answer_noting_placeholders(index, ranges.salt, &ranges.parts, unshared)
+        });
+        link.comparison.compared += findings.compared as u64;
+        self.counters.sync.compared += findings.compared as u64;
+
+        // Comparisons have a budget of processor time: each ID postpones the next regular round a
+        // little.
+        let listed: usize = findings.reply.lists.iter().map(|(_, names)| names.len()).sum();
+        let pause = PAUSE_OF_ID * (findings.compared + listed) as u32;
+        self.compared_until = (self.compared_until.max(now) + pause).min(now + EXPIRE_INTERVAL);
+
+        // Skip the IDs that are indexed without a stored message (placeholders).
+        for position in &findings.common {
+            if self.list.entry(*position).is_some() {
+                link.known.set(*position);
+            }
+        }
+        findings
+    }
+
+    /// Whether the messages that a comparison has found lacking are offered, and not sent at once.
+    /// The receiver can decline an offer: other neighbours may find the same messages missing, and
+    /// it may have dropped those that it got before.
+    fn must_offer_lacking(&self, conn: Conn, lacking: &[u64]) -> bool {
+        if !self.uplink.has(conn) {
+            return false;
+        }
+
+        let entries = lacking.iter().filter_map(|position| self.list.entry(*position));
+        let bytes: usize = entries.map(|entry| entry.bytes()).sum();
+        let is_much = bytes >= LARGE || lacking.len() > MAX_OFFERED_EARLIER;
+        let would_pass_owed = !lacking.is_empty() && self.owing.contains(&conn);
+        let was_sent =
+            |position: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*position));
+        is_much || would_pass_owed || lacking.iter().any(was_sent)
+    }
+
+    /// Counts a round that would follow the last one at once. Returns whether it may begin.
+    fn count_consecutive_round(&mut self, conn: Conn) -> bool {
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let rounds = &mut link.comparison.consecutive_rounds;
+        *rounds = rounds.saturating_add(1);
+        *rounds <= MAX_CONSECUTIVE_ROUNDS
+    }
+
+    /// Chooses the messages that may be sent now, among those that a comparison has found `lacking`
+    /// at the other side. Takes and returns log positions, the result in order of arrival.
+    ///
+    /// `question` is this peer's digest or step whose answer has shown the difference. The other
     /// side accepts only messages younger than `oldest`.
     pub(super) fn sendable(
         &mut self,
@@ -296,7 +383,9 @@ impl Plumtree {
         oldest: Option<Duration>,
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
-        let (mut resent, lately) = (0, now.saturating_sub(EXPIRE_INTERVAL));
+
+        // Leave out the messages that the other side would refuse, may no longer compare, or has
+        // just declined.
         lacking.retain(|position| {
             self.list.entry(*position).is_some_and(|entry| {
                 oldest.is_none_or(|oldest| now.since(entry.published_here()) < oldest)
@@ -304,79 +393,127 @@ impl Plumtree {
                     && !link.declined.get(*position)
             })
         });
-        let is_unoffered = |entry: &HeldMessage<'_>| link.guest && entry.bytes() >= LARGE;
-        // A guest gets a large message only once the neighbours that wait for offers have had the uplink, and time to pass
-        // it on. No later one of its origin may pass it, unless one of the two is unordered.
-        let is_withheld = |entry: &HeldMessage<'_>| {
-            is_unoffered(entry) && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
-        };
-        let is_ordered =
-            |entry: &HeldMessage<'_>| !entry.origin.unordered.contains(&entry.number());
-        let is_flowing = |index| {
-            let newest = self.list.held_of(index).next_back();
-            newest.is_some_and(|newest| now.since(newest.received()) <= SETTLE_TIME)
-        };
-        let unsent = lacking.iter().filter(|position| link.guest && !link.sent.get(**position));
-        let firsts = lowest_of(
-            unsent
-                .filter_map(|position| self.list.entry(*position))
-                .filter(|entry| is_withheld(entry) && is_ordered(entry))
-                .map(|entry| (entry.origin.tag, entry.number())),
-        );
+
+        let first_withheld = self.first_withheld(now, link, &lacking);
+        let mut resent = 0;
         lacking.retain(|position| {
             let Some(entry) = self.list.entry(*position) else { return false };
-            let (received, published) = (entry.received(), entry.published_here());
-            let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
-            if is_withheld(&entry)
-                || firsts.get(&entry.origin.tag).is_some_and(|first| *first < entry.number())
-                    && is_ordered(&entry)
-                || !self.uplink.has(conn)
-                    && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
-                    && !settled(now)
-            {
-                false
-            } else if link.sent.get(*position) {
-                // The message was sent before, and may be lost. Use its age when this peer sent the
-                // question, since the answer may have been queued for long.
-                // A guest cannot decline a large message that it has dropped since.
-                let lost = settled(question.asked)
-                    && question.accounts_for(*position)
-                    && !is_unoffered(&entry);
-                resent += u64::from(lost);
-                lost
-            } else if self.uplink.has(conn)
-                && received > link.since
-                && self.list.has_turned_over(entry.origin_index(), lately)
-                // An earlier release requests a gap only once, and leaves the rest to a comparison.
-                && (link.takes_long_offers || is_flowing(entry.origin_index()))
-            {
-                // The other side has dropped it, or it is on its way. Otherwise the next message shows the gap.
-                false
-            } else {
-                // A message that arrived while this link was up was pushed or announced over it.
-                // Leave it to gossip at first.
-                let settled = now.since(received) > SETTLE_TIME;
-                settled || link.guest || received <= link.since
+            if self.has_to_wait(now, conn, link, &entry, &first_withheld) {
+                return false;
             }
+            if !link.sent.get(*position) {
+                return !self.is_left_to_gossip(now, conn, link, &entry);
+            }
+
+            // The message was sent before, and may be lost. Use its age when this peer sent the
+            // question, since the answer may have been queued for long.
+            // A guest cannot decline a large message that it has dropped since.
+            let is_lost = is_settled(question.asked, &entry)
+                && question.accounts_for(*position)
+                && !is_large_for_guest(link, &entry);
+            resent += u64::from(is_lost);
+            is_lost
         });
+        self.counters.resent += resent;
+
         sort(&mut lacking);
         lacking.dedup();
-        self.counters.resent += resent;
         lacking
     }
 
-    /// Logs what a comparison has cost, when it is over.
+    /// Whether a large message is withheld from a guest. A guest gets it only once the neighbours
+    /// that wait for offers have had the uplink, and time to pass it on.
+    fn is_withheld(&self, now: Time, link: &Link, entry: &HeldMessage<'_>) -> bool {
+        is_large_for_guest(link, entry)
+            && (self.owes_any() || now.since(entry.received()) <= SETTLE_TIME)
+    }
+
+    /// For each origin, the lowest number among the unsent, ordered messages of `lacking` that are
+    /// withheld from a guest.
+    fn first_withheld(&self, now: Time, link: &Link, lacking: &[u64]) -> SortedMap<Tag, u64> {
+        let unsent = lacking.iter().filter(|position| link.guest && !link.sent.get(**position));
+        let withheld = unsent
+            .filter_map(|position| self.list.entry(*position))
+            .filter(|entry| self.is_withheld(now, link, entry) && is_ordered(entry));
+        lowest_of(withheld.map(|entry| (entry.origin.tag, entry.number())))
+    }
+
+    /// Whether the link cannot take a lacking message now, so that it has to wait for a later
+    /// round.
+    fn has_to_wait(
+        &self,
+        now: Time,
+        conn: Conn,
+        link: &Link,
+        entry: &HeldMessage<'_>,
+        first_withheld: &SortedMap<Tag, u64>,
+    ) -> bool {
+        if self.is_withheld(now, link, entry) {
+            return true;
+        }
+
+        // No message may pass a withheld one of its origin, unless one of the two is unordered.
+        let first = first_withheld.get(&entry.origin.tag);
+        if first.is_some_and(|first| *first < entry.number()) && is_ordered(entry) {
+            return true;
+        }
+
+        // A peer of an earlier release that takes no offers might refuse a recent message for its
+        // origin's rate.
+        !self.uplink.has(conn)
+            && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
+            && !is_settled(now, entry)
+    }
+
+    /// Whether a lacking message that was never sent over this link is left to pushes,
+    /// announcements and offers.
+    fn is_left_to_gossip(
+        &self,
+        now: Time,
+        conn: Conn,
+        link: &Link,
+        entry: &HeldMessage<'_>,
+    ) -> bool {
+        // Only a message that arrived while this link was up was pushed or announced over it.
+        if entry.received() <= link.since {
+            return false;
+        }
+
+        // While a flood replaces all held messages of the origin, the other side has dropped this
+        // one, or it is on its way. Otherwise the next message shows the gap. But an earlier
+        // release requests a gap only once, and leaves the rest to a comparison. So it gets the
+        // message once the flood has ended.
+        let origin = entry.origin_index();
+        let is_flooded = self.uplink.has(conn)
+            && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
+        if is_flooded && (link.takes_long_offers || self.is_flowing(now, origin)) {
+            return true;
+        }
+
+        // Gossip is probably still delivering a recent message, except to a guest.
+        !link.guest && now.since(entry.received()) <= SETTLE_TIME
+    }
+
+    /// Whether the highest held message of the origin with this index has only just arrived.
+    fn is_flowing(&self, now: Time, origin_index: usize) -> bool {
+        let newest = self.list.held_of(origin_index).next_back();
+        newest.is_some_and(|newest| now.since(newest.received()) <= SETTLE_TIME)
+    }
+
+    /// Logs what a comparison has cost when it is over, and resets the link's counts for the next
+    /// one.
     fn log_comparison(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        let all = self.list.index().len() as u64 * ID_BYTES;
+        let bytes_of_all_ids = self.list.index().len() as u64 * ID_BYTES;
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let exchange = &mut link.comparison;
-        let bytes = std::mem::take(&mut exchange.bytes);
-        let saved = all.saturating_sub(bytes);
+        let comparison = &mut link.comparison;
+        let bytes = std::mem::take(&mut comparison.bytes);
+        let saved = bytes_of_all_ids.saturating_sub(bytes);
         self.counters.sync.saved += saved;
+
         let keys = vec![
             ("with", link.peer.to_string()),
-            ("compared", std::mem::take(&mut exchange.compared).to_string()),
-            ("sent", std::mem::take(&mut exchange.sent).to_string()),
+            ("compared", std::mem::take(&mut comparison.compared).to_string()),
+            ("sent", std::mem::take(&mut comparison.sent).to_string()),
             ("bytes", bytes.to_string()),
             ("saved", saved.to_string()),
             ("rounds", self.counters.sync.rounds.to_string()),
@@ -386,13 +523,29 @@ impl Plumtree {
     }
 }
 
+/// Whether a message would be offered to a neighbour for its size, but this link is a guest, which
+/// takes no offers.
+fn is_large_for_guest(link: &Link, entry: &HeldMessage<'_>) -> bool {
+    link.guest && entry.bytes() >= LARGE
+}
+
+fn is_ordered(entry: &HeldMessage<'_>) -> bool {
+    !entry.origin.unordered.contains(&entry.number())
+}
+
+/// Whether gossip has had enough time to deliver a message by the time `at`.
+fn is_settled(at: Time, entry: &HeldMessage<'_>) -> bool {
+    at.since(entry.received().max(entry.published_here())) > SETTLE_TIME
+}
+
 /// Bytes of a step on the wire.
-fn bytes(parts: &Parts) -> u64 {
-    let range = 3;
-    let print = size_of::<Print>() as u64;
-    let splits = parts.splits.len() as u64 * (range + 16 * print);
+fn wire_bytes(parts: &Parts) -> u64 {
+    let range_bytes = 3;
+    let print_bytes = size_of::<Print>() as u64;
+
+    let splits = parts.splits.len() as u64 * (range_bytes + 16 * print_bytes);
     let lists = parts.lists.iter().chain(&parts.wants);
-    STEP_BYTES
-        + splits
-        + lists.map(|(_, names)| range + 1 + names.len() as u64 * print).sum::<u64>()
+    let listed: u64 =
+        lists.map(|(_, names)| range_bytes + 1 + names.len() as u64 * print_bytes).sum();
+    STEP_BYTES + splits + listed
 }

@@ -27,9 +27,21 @@ const GROWTH: usize = 4;
 const EMPTY: [u8; 32] = [0; 32];
 
 /// Fallback value for a lookup of a slot that does not exist.
-const NO_ITEM: Item = (MessageId([0; 32]), 0);
+const NO_ITEM: Item = Item { id: MessageId([0; 32]), number: 0 };
 
-type Item = (MessageId, u64);
+/// An identity with a number that the caller chooses. The message list stores the log position.
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    id: MessageId,
+    number: u64,
+}
+
+/// The size and the hash of a set of identities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SetDigest {
+    pub count: usize,
+    pub hash: [u8; 32],
+}
 
 /// Slot of an identity in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +57,14 @@ struct IdSlab {
 
 impl IdSlab {
     fn insert(&mut self, item: Item) -> IdSlot {
-        if let Some(key) = self.free.pop() {
-            if let Some(index) = self.items.get_mut(key.0 as usize) {
-                *index = item;
+        if let Some(slot) = self.free.pop() {
+            if let Some(vacant) = self.items.get_mut(slot.0 as usize) {
+                *vacant = item;
             }
-            return key;
+            return slot;
         }
+
+        // The slab grows by an eighth, because doubling would leave much memory unused.
         if self.items.len() == self.items.capacity() {
             self.items.reserve_exact(self.items.len() / 8 + GROWTH);
         }
@@ -58,15 +72,15 @@ impl IdSlab {
         IdSlot(u32::try_from(self.items.len() - 1).unwrap_or(u32::MAX))
     }
 
-    fn remove(&mut self, key: IdSlot) {
-        self.free.push(key);
+    fn remove(&mut self, slot: IdSlot) {
+        self.free.push(slot);
         if self.free.len() == self.items.len() {
             *self = Self::default();
         }
     }
 
-    fn get(&self, key: IdSlot) -> &Item {
-        self.items.get(key.0 as usize).unwrap_or(&NO_ITEM)
+    fn get(&self, slot: IdSlot) -> &Item {
+        self.items.get(slot.0 as usize).unwrap_or(&NO_ITEM)
     }
 }
 
@@ -88,8 +102,8 @@ struct TrieNode {
 enum TrieBody {
     /// The identities, in order.
     Leaf(Vec<IdSlot>),
-    /// Number of identities below, and the sixteen children.
-    Inner(usize, Box<[TrieNode; FANOUT]>),
+    /// The sixteen children, and the number of identities below them.
+    Inner { count: usize, parts: Box<[TrieNode; FANOUT]> },
 }
 
 impl Default for TrieBody {
@@ -107,7 +121,8 @@ enum RangeContent<'a> {
 /// The number stored with a placeholder: an ID that is indexed although its message is not held.
 pub(super) const PLACEHOLDER: u64 = u64::MAX;
 
-/// The first eight bytes of an identity. Each link lists placeholders in this form, which saves memory.
+/// The first eight bytes of an identity. Each link lists placeholders in this form, which saves
+/// memory.
 pub(super) type ShortId = u64;
 
 pub(super) fn short_id(id: &MessageId) -> ShortId {
@@ -117,48 +132,46 @@ pub(super) fn short_id(id: &MessageId) -> ShortId {
 impl IdIndex {
     /// Adds an identity. Returns false if it is already in the set.
     pub fn insert(&mut self, id: MessageId, number: u64) -> bool {
-        let key = self.hold(id, number);
-        let is_new = self.include(key);
+        let slot = self.hold(id, number);
+        let is_new = self.include(slot);
         if !is_new {
-            self.slab.remove(key);
+            self.slab.remove(slot);
         }
         is_new
     }
 
     /// Removes an identity. Returns false if it is not in the set.
     pub fn remove(&mut self, id: &MessageId) -> bool {
-        let key = self.root.remove(&self.slab, 0, id);
-        key.is_some_and(|key| {
-            self.slab.remove(key);
-            true
-        })
+        let Some(slot) = self.root.remove(&self.slab, 0, id) else { return false };
+        self.slab.remove(slot);
+        true
     }
 
     /// Stores an identity without adding it to the set. It stays stored until [`IdIndex::release`].
     pub(super) fn hold(&mut self, id: MessageId, number: u64) -> IdSlot {
-        self.slab.insert((id, number))
+        self.slab.insert(Item { id, number })
     }
 
-    pub(super) fn id(&self, key: IdSlot) -> &MessageId {
-        &self.slab.get(key).0
+    pub(super) fn id(&self, slot: IdSlot) -> &MessageId {
+        &self.slab.get(slot).id
     }
 
     /// Adds a stored identity to the set. Returns false if it is already there.
-    pub(super) fn include(&mut self, key: IdSlot) -> bool {
+    pub(super) fn include(&mut self, slot: IdSlot) -> bool {
         count_hashes(1);
-        self.root.insert(&self.slab, 0, key)
+        self.root.insert(&self.slab, 0, slot)
     }
 
     /// Removes an identity from the set but keeps it stored.
-    pub(super) fn exclude(&mut self, key: IdSlot) {
-        let id = self.slab.get(key).0;
+    pub(super) fn exclude(&mut self, slot: IdSlot) {
+        let id = self.slab.get(slot).id;
         self.root.remove(&self.slab, 0, &id);
     }
 
     /// Removes an identity from the set and from the slab.
-    pub(super) fn release(&mut self, key: IdSlot) {
-        self.exclude(key);
-        self.slab.remove(key);
+    pub(super) fn release(&mut self, slot: IdSlot) {
+        self.exclude(slot);
+        self.slab.remove(slot);
     }
 
     pub fn len(&self) -> usize {
@@ -176,9 +189,9 @@ impl IdIndex {
         self.root.hash(&self.slab)
     }
 
-    /// The count and the digest that the set would have without some placeholders. `omitted` is in order. An identity
-    /// that is no placeholder always counts.
-    pub(super) fn digest_without(&mut self, omitted: &[ShortId]) -> (usize, [u8; 32]) {
+    /// The count and the digest that the set would have without some placeholders. `omitted` is
+    /// sorted. An identity that is no placeholder always counts.
+    pub(super) fn digest_without(&mut self, omitted: &[ShortId]) -> SetDigest {
         self.root.hash_without(&self.slab, 0, omitted)
     }
 
@@ -188,7 +201,7 @@ impl IdIndex {
         for depth in 0..prefix.depth() {
             match &node.body {
                 TrieBody::Leaf(items) => return items_under(&self.slab, items, prefix).len(),
-                TrieBody::Inner(_, parts) => match parts.get(prefix.nibble(depth)) {
+                TrieBody::Inner { parts, .. } => match parts.get(prefix.nibble(depth)) {
                     Some(below) => node = below,
                     None => return 0,
                 },
@@ -197,49 +210,60 @@ impl IdIndex {
         node.len()
     }
 
-    /// Salted fingerprints of the sixteen parts of a range.
+    /// Salted fingerprints of the sixteen parts of the range of identities that begin with
+    /// `prefix`. Two peers compare them to find the parts in which their sets differ. The
+    /// fingerprint of an empty part is all zeros.
     pub fn prints(&mut self, prefix: Prefix, salt: Salt) -> [Print; FANOUT] {
         let mut prints = [Print::default(); FANOUT];
-        let kept = &self.slab;
-        match self.root.range(kept, prefix) {
+        let slab = &self.slab;
+
+        match self.root.range(slab, prefix) {
             RangeContent::Inner(parts) => {
                 for (print, part) in prints.iter_mut().zip(parts) {
-                    *print = range_print(salt, part.hash(kept));
+                    *print = range_print(salt, part.hash(slab));
                 }
             }
+
+            // The range lies within one leaf, so its parts have no nodes. The items are sorted, and
+            // those with the same next nibble form one part.
             RangeContent::Part(items) => {
-                let nibble = |key: &IdSlot| nibble(&kept.get(*key).0, prefix.depth());
-                for alike in items.chunk_by(|one, other| nibble(one) == nibble(other)) {
-                    let index = alike.first().map_or(0, nibble);
+                let part_of = |slot: &IdSlot| nibble(&slab.get(*slot).id, prefix.depth());
+                for alike in items.chunk_by(|one, other| part_of(one) == part_of(other)) {
+                    let index = alike.first().map_or(0, part_of);
                     if let Some(print) = prints.get_mut(index) {
-                        *print = range_print(salt, leaf_hash(kept, alike));
+                        *print = range_print(salt, leaf_hash(slab, alike));
                     }
                 }
             }
         }
+
         prints
     }
 
     /// Calls `visit` for the identities that begin with `prefix`, in order, until it returns false.
     pub fn visit(&self, prefix: Prefix, mut visit: impl FnMut(&MessageId, u64) -> bool) {
-        let kept = &self.slab;
-        let mut visit = |key: IdSlot| {
-            let (id, number) = kept.get(key);
-            visit(id, *number)
+        let slab = &self.slab;
+        let mut visit = |slot: IdSlot| {
+            let item = slab.get(slot);
+            visit(&item.id, item.number)
         };
+
+        // Descend by the nibbles of the prefix. A leaf on the way also has identities outside of
+        // the range.
         let mut node = &self.root;
         for depth in 0..prefix.depth() {
             match &node.body {
                 TrieBody::Leaf(items) => {
-                    let _ = items_under(kept, items, prefix).iter().all(|key| visit(*key));
+                    let _ = items_under(slab, items, prefix).iter().all(|slot| visit(*slot));
                     return;
                 }
-                TrieBody::Inner(_, parts) => match parts.get(prefix.nibble(depth)) {
+                TrieBody::Inner { parts, .. } => match parts.get(prefix.nibble(depth)) {
                     Some(below) => node = below,
                     None => return,
                 },
             }
         }
+
         node.visit(&mut visit);
     }
 }
@@ -248,152 +272,184 @@ impl TrieNode {
     fn len(&self) -> usize {
         match &self.body {
             TrieBody::Leaf(items) => items.len(),
-            TrieBody::Inner(count, _) => *count,
+            TrieBody::Inner { count, .. } => *count,
         }
     }
 
-    fn range(&mut self, kept: &IdSlab, prefix: Prefix) -> RangeContent<'_> {
+    /// Descends from the root to the identities that begin with `prefix`.
+    fn range(&mut self, slab: &IdSlab, prefix: Prefix) -> RangeContent<'_> {
         let mut node = self;
         for depth in 0..prefix.depth() {
             match &mut node.body {
                 TrieBody::Leaf(items) => {
-                    return RangeContent::Part(items_under(kept, items, prefix));
+                    return RangeContent::Part(items_under(slab, items, prefix));
                 }
-                TrieBody::Inner(_, parts) => match parts.get_mut(prefix.nibble(depth)) {
+                TrieBody::Inner { parts, .. } => match parts.get_mut(prefix.nibble(depth)) {
                     Some(below) => node = below,
                     None => return RangeContent::Part(&[]),
                 },
             }
         }
+
         match &mut node.body {
             TrieBody::Leaf(items) => RangeContent::Part(items),
-            TrieBody::Inner(_, parts) => RangeContent::Inner(parts),
+            TrieBody::Inner { parts, .. } => RangeContent::Inner(parts),
         }
     }
 
-    fn insert(&mut self, kept: &IdSlab, depth: u8, key: IdSlot) -> bool {
-        let id = &kept.get(key).0;
+    /// Adds a stored identity below this node, which is `depth` levels below the root. Returns
+    /// false if the identity is there already.
+    fn insert(&mut self, slab: &IdSlab, depth: u8, slot: IdSlot) -> bool {
+        let id = &slab.get(slot).id;
         match &mut self.body {
             TrieBody::Leaf(items) => {
-                let Err(index) = items.binary_search_by(|key| kept.get(*key).0.cmp(id)) else {
+                let Err(index) = items.binary_search_by(|other| slab.get(*other).id.cmp(id)) else {
                     return false;
                 };
+
                 if items.len() == items.capacity() {
                     items.reserve_exact(GROWTH);
                 }
-                items.insert(index, key);
+                items.insert(index, slot);
+
                 if items.len() > MAX_LEAF && depth < Prefix::DEEPEST {
                     let items = std::mem::take(items);
-                    self.split(kept, depth, items);
+                    self.split(slab, depth, items);
                 }
             }
-            TrieBody::Inner(count, parts) => {
-                let below = parts.get_mut(nibble(id, depth));
-                if !below.is_some_and(|below| below.insert(kept, depth + 1, key)) {
+            TrieBody::Inner { count, parts } => {
+                let Some(below) = parts.get_mut(nibble(id, depth)) else { return false };
+                if !below.insert(slab, depth + 1, slot) {
                     return false;
                 }
                 *count += 1;
             }
         }
+
+        // The cached hash is stale. The next digest computes it again.
         self.hash = None;
         true
     }
 
-    fn split(&mut self, kept: &IdSlab, depth: u8, items: Vec<IdSlot>) {
+    /// Turns an overfull leaf into an inner node, and distributes its `items` by their next nibble.
+    fn split(&mut self, slab: &IdSlab, depth: u8, items: Vec<IdSlot>) {
         let mut parts: Box<[TrieNode; FANOUT]> = Box::default();
         let count = items.len();
-        for key in items {
-            if let Some(below) = parts.get_mut(nibble(&kept.get(key).0, depth)) {
-                below.insert(kept, depth + 1, key);
+        for slot in items {
+            if let Some(below) = parts.get_mut(nibble(&slab.get(slot).id, depth)) {
+                below.insert(slab, depth + 1, slot);
             }
         }
-        self.body = TrieBody::Inner(count, parts);
+        self.body = TrieBody::Inner { count, parts };
     }
 
-    fn remove(&mut self, kept: &IdSlab, depth: u8, id: &MessageId) -> Option<IdSlot> {
-        let (removed, shrunk) = match &mut self.body {
+    /// Removes an identity below this node, which is `depth` levels below the root. Returns its
+    /// slot in the slab, or None if it is not there.
+    fn remove(&mut self, slab: &IdSlab, depth: u8, id: &MessageId) -> Option<IdSlot> {
+        let removed = match &mut self.body {
             TrieBody::Leaf(items) => {
-                let found = items.binary_search_by(|key| kept.get(*key).0.cmp(id));
-                (found.ok().map(|index| items.remove(index)), false)
+                let found = items.binary_search_by(|slot| slab.get(*slot).id.cmp(id));
+                found.ok().map(|index| items.remove(index))
             }
-            TrieBody::Inner(count, parts) => {
+            TrieBody::Inner { count, parts } => {
                 let below = parts.get_mut(nibble(id, depth));
-                let removed = below.and_then(|below| below.remove(kept, depth + 1, id));
+                let removed = below.and_then(|below| below.remove(slab, depth + 1, id));
                 *count -= usize::from(removed.is_some());
-                (removed, *count <= MAX_LEAF)
+                removed
             }
         };
+
+        // The cached hash is stale. The next digest computes it again.
         if removed.is_some() {
             self.hash = None;
         }
-        if shrunk {
-            // Turn the node back into a leaf when it has few identities. The shape has to depend on
-            // the set alone, and not on earlier changes.
+
+        // Turn the node back into a leaf when it has few identities. The shape has to depend on
+        // the set alone, and not on earlier changes.
+        if matches!(self.body, TrieBody::Inner { count, .. } if count <= MAX_LEAF) {
             let mut items = Vec::with_capacity(self.len());
-            self.visit(&mut |key| {
-                items.push(key);
+            self.visit(&mut |slot| {
+                items.push(slot);
                 true
             });
             self.body = TrieBody::Leaf(items);
         }
+
         removed
     }
 
-    fn hash(&mut self, kept: &IdSlab) -> [u8; 32] {
+    /// The hash of the identities below this node. It is cached until they change.
+    fn hash(&mut self, slab: &IdSlab) -> [u8; 32] {
         if let Some(hash) = self.hash {
             return hash;
         }
         let hash = match &mut self.body {
-            TrieBody::Leaf(items) => leaf_hash(kept, items),
-            TrieBody::Inner(_, parts) => inner_hash(parts.iter_mut().map(|part| part.hash(kept))),
+            TrieBody::Leaf(items) => leaf_hash(slab, items),
+            TrieBody::Inner { parts, .. } => {
+                inner_hash(parts.iter_mut().map(|part| part.hash(slab)))
+            }
         };
         self.hash = Some(hash);
         hash
     }
 
-    /// The count and the hash of this node without the `omitted` placeholders, which are in its range.
-    fn hash_without(&mut self, kept: &IdSlab, depth: u8, omitted: &[ShortId]) -> (usize, [u8; 32]) {
+    /// The count and the hash that this node would have without the `omitted` placeholders. So the
+    /// result matches that of a peer which has never had them. `omitted` is sorted, and lies within
+    /// the range of this node.
+    fn hash_without(&mut self, slab: &IdSlab, depth: u8, omitted: &[ShortId]) -> SetDigest {
         if omitted.is_empty() {
-            return (self.len(), self.hash(kept));
+            return SetDigest { count: self.len(), hash: self.hash(slab) };
         }
-        if let TrieBody::Inner(_, parts) = &mut self.body {
-            let part_of = |id: &ShortId| id.checked_shl(4 * u32::from(depth)).unwrap_or(0) >> 60;
-            let (mut count, mut rest) = (0, omitted);
+
+        // Each child gets the omitted IDs that have its nibble at this depth.
+        if let TrieBody::Inner { parts, .. } = &mut self.body {
+            let nibble_of = |id: &ShortId| id.checked_shl(4 * u32::from(depth)).unwrap_or(0) >> 60;
+            let mut count = 0;
+            let mut rest = omitted;
             let hash = inner_hash(parts.iter_mut().zip(0..).map(|(part, nibble)| {
-                let (own, later) = rest.split_at(rest.partition_point(|id| part_of(id) <= nibble));
-                let (below, hash) = part.hash_without(kept, depth + 1, own);
-                (count, rest) = (count + below, later);
-                hash
+                let (own, later) =
+                    rest.split_at(rest.partition_point(|id| nibble_of(id) <= nibble));
+                rest = later;
+                let below = part.hash_without(slab, depth + 1, own);
+                count += below.count;
+                below.hash
             }));
             if count > MAX_LEAF {
-                return (count, hash);
+                return SetDigest { count, hash };
             }
         }
+
+        // This node is a leaf, or so few identities remain that the other peer has a leaf here.
+        // Hash them as one.
         let mut items = Vec::new();
-        self.visit(&mut |key| {
-            let (id, number) = kept.get(key);
-            if *number != PLACEHOLDER || omitted.binary_search(&short_id(id)).is_err() {
-                items.push(key);
+        self.visit(&mut |slot| {
+            let item = slab.get(slot);
+            let is_omitted =
+                item.number == PLACEHOLDER && omitted.binary_search(&short_id(&item.id)).is_ok();
+            if !is_omitted {
+                items.push(slot);
             }
             true
         });
-        (items.len(), leaf_hash(kept, &items))
+        SetDigest { count: items.len(), hash: leaf_hash(slab, &items) }
     }
 
+    /// Calls `visit` for the identities below this node, in order. Returns false as soon as `visit`
+    /// does.
     fn visit(&self, visit: &mut impl FnMut(IdSlot) -> bool) -> bool {
         match &self.body {
-            TrieBody::Leaf(items) => items.iter().all(|key| visit(*key)),
-            TrieBody::Inner(_, parts) => parts.iter().all(|part| part.visit(visit)),
+            TrieBody::Leaf(items) => items.iter().all(|slot| visit(*slot)),
+            TrieBody::Inner { parts, .. } => parts.iter().all(|part| part.visit(visit)),
         }
     }
 }
 
 /// The items of a leaf that begin with a prefix.
-fn items_under<'a>(kept: &IdSlab, items: &'a [IdSlot], prefix: Prefix) -> &'a [IdSlot] {
-    let beginning = |key: &IdSlot| first_nibbles(&kept.get(*key).0, prefix);
-    let start = items.partition_point(|key| beginning(key) < prefix.nibbles());
+fn items_under<'a>(slab: &IdSlab, items: &'a [IdSlot], prefix: Prefix) -> &'a [IdSlot] {
+    let beginning = |slot: &IdSlot| first_nibbles(&slab.get(*slot).id, prefix);
+    let start = items.partition_point(|slot| beginning(slot) < prefix.nibbles());
     let items = items.get(start..).unwrap_or(&[]);
-    let end = items.partition_point(|key| beginning(key) == prefix.nibbles());
+    let end = items.partition_point(|slot| beginning(slot) == prefix.nibbles());
     items.get(..end).unwrap_or(&[])
 }
 
@@ -414,18 +470,20 @@ fn inner_hash(parts: impl Iterator<Item = [u8; 32]>) -> [u8; 32] {
     // Domain separation: a leaf hashes a multiple of 32 bytes, so this extra byte keeps
     // the two kinds of input distinct.
     hash.update([1]);
-    parts.for_each(|part| hash.update(part));
+    for part in parts {
+        hash.update(part);
+    }
     hash.finalize().into()
 }
 
-fn leaf_hash(kept: &IdSlab, items: &[IdSlot]) -> [u8; 32] {
+fn leaf_hash(slab: &IdSlab, items: &[IdSlot]) -> [u8; 32] {
     if items.is_empty() {
         return EMPTY;
     }
     count_hashes(items.len());
     let mut hash = Sha256::new();
-    for key in items {
-        hash.update(kept.get(*key).0.0);
+    for slot in items {
+        hash.update(slab.get(*slot).id.0);
     }
     hash.finalize().into()
 }
@@ -438,12 +496,13 @@ fn range_print(salt: Salt, hash: [u8; 32]) -> Print {
 /// Fingerprint of a message ID or a range: the first bytes of a salted hash. Each exchange has a
 /// random salt, so collisions cannot be precomputed. A chance collision disappears in the next
 /// round.
-pub fn print(salt: Salt, of: &[u8; 32]) -> Print {
+pub fn print(salt: Salt, value: &[u8; 32]) -> Print {
     count_hashes(1);
     let mut hash = Sha256::new();
     hash.update(salt);
-    hash.update(of);
+    hash.update(value);
     let whole: [u8; 32] = hash.finalize().into();
+
     let mut print = Print::default();
     print.copy_from_slice(&whole[..size_of::<Print>()]);
     print
@@ -490,7 +549,8 @@ mod tests {
             let mut omitted: Vec<ShortId> = ids(0..held + listed).map(|id| short_id(&id)).collect();
             omitted.sort_unstable();
             let mut rest = of(ids(0..held).chain(ids(held + listed..held + placeholders)));
-            assert_eq!(index.digest_without(&omitted), (rest.len(), rest.digest()), "{held} held");
+            let expected = SetDigest { count: rest.len(), hash: rest.digest() };
+            assert_eq!(index.digest_without(&omitted), expected, "{held} held");
         }
     }
 
@@ -527,7 +587,7 @@ mod tests {
                         seen.push((*id, number));
                         true
                     });
-                    let expected: Vec<Item> = set
+                    let expected: Vec<(MessageId, u64)> = set
                         .iter()
                         .filter(|(id, _)| first_nibbles(id, prefix) == nibbles)
                         .map(|(id, number)| (*id, *number))

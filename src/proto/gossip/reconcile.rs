@@ -5,8 +5,9 @@
 //! fingerprints of the subranges. This repeats until a range is small enough to list. So the cost
 //! depends on the difference and not on the size of the sets. No frame exceeds the limits below.
 //!
-//! A step only reads the index, and at most twice, because its ranges do not overlap. It finds all missing messages of
-//! those ranges at once. IDs are hashes, so a part of them would be scattered over each publisher's numbers.
+//! A step only reads the index, and at most twice, because its ranges do not overlap. It finds all
+//! missing messages of those ranges at once. IDs are hashes, so a part of them would be scattered
+//! over each publisher's numbers.
 //!
 //! `tools/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
 //! range fingerprints: its storage trait needs a fingerprint type that it does not export.
@@ -18,7 +19,7 @@ use super::runs::BitWindow;
 use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::message::id::MessageId;
-use crate::proto::message::{FANOUT, Parts, Prefix, Print, Salt};
+use crate::proto::message::{Parts, Prefix, Print, Salt};
 
 /// Largest range, in IDs, that is listed instead of split. A split also takes sixteen fingerprints.
 const MAX_SHORT_LIST: usize = 16;
@@ -59,7 +60,10 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     answer_noting_placeholders(index, salt, parts, &mut Vec::new())
 }
 
-/// Answers a step, and adds the placeholders that the other side lacks to `unshared`.
+/// Answers a step of the other side: finds the messages that it lacks, and builds the next step.
+///
+/// A placeholder is an ID whose message this peer does not hold, and so cannot send. The
+/// placeholders that the other side lacks are added to `unshared`, which ends up sorted.
 pub(super) fn answer_noting_placeholders(
     index: &mut IdIndex,
     salt: Salt,
@@ -67,6 +71,9 @@ pub(super) fn answer_noting_placeholders(
     unshared: &mut Vec<ShortId>,
 ) -> Findings {
     let mut findings = Findings::default();
+
+    // The other side has split these ranges into sixteen parts each. Only parts whose fingerprints
+    // differ matter.
     for (prefix, theirs) in &parts.splits {
         let ours = index.prints(*prefix, salt);
         for (nibble, (ours, theirs)) in ours.iter().zip(theirs).enumerate() {
@@ -83,12 +90,17 @@ pub(super) fn answer_noting_placeholders(
             }
         }
     }
+
+    // The other side has listed all its IDs in these ranges.
     for (prefix, theirs) in &parts.lists {
         findings.compared += theirs.len();
         findings.compare(index, salt, *prefix, theirs, unshared);
     }
+
+    // The other side requests these messages from lists that this peer has sent.
     for (prefix, wanted) in &parts.wants {
         findings.compared += wanted.len();
+
         // Cap the scan, so that a request for a huge range stays cheap. An honest peer only
         // requests from ranges that this peer listed, and those hold few IDs.
         let mut left =
@@ -101,6 +113,7 @@ pub(super) fn answer_noting_placeholders(
             left > 0
         });
     }
+
     findings.limit_lists();
     sort(unshared);
     unshared.dedup();
@@ -108,6 +121,7 @@ pub(super) fn answer_noting_placeholders(
 }
 
 impl Findings {
+    /// Notes an ID that the other side lacks. `number` is stored with it in the index.
     fn add_lacking(&mut self, id: &MessageId, number: u64, unshared: &mut Vec<ShortId>) {
         match number {
             PLACEHOLDER => unshared.push(short_id(id)),
@@ -117,7 +131,8 @@ impl Findings {
 
     /// Adds a range that differs to the reply. A large one is split, and a small one is listed.
     fn expand(&mut self, index: &mut IdIndex, salt: Salt, prefix: Prefix) {
-        if index.count(prefix) > MAX_SHORT_LIST && prefix.depth() < Prefix::DEEPEST {
+        let is_large = index.count(prefix) > MAX_SHORT_LIST;
+        if is_large && prefix.depth() < Prefix::DEEPEST {
             if self.reply.splits.len() >= MAX_SPLITS {
                 self.cut = true;
                 return;
@@ -125,6 +140,7 @@ impl Findings {
             self.reply.splits.push((prefix, index.prints(prefix, salt)));
             return;
         }
+
         let mut list = Vec::new();
         index.visit(prefix, |id, _| {
             list.push(print(salt, &id.0));
@@ -134,7 +150,8 @@ impl Findings {
     }
 
     /// Compares the identities that the other side lists in a range with those that this peer
-    /// holds.
+    /// holds. Each one here is either common, or lacking there. The listed ones that are not here
+    /// are requested in the reply.
     fn compare(
         &mut self,
         index: &IdIndex,
@@ -145,15 +162,19 @@ impl Findings {
     ) {
         let mut unknown = theirs.to_vec();
         index.visit(prefix, |id, number| {
-            let name = (!theirs.is_empty()).then(|| print(salt, &id.0));
-            if name.is_some_and(|name| theirs.contains(&name)) {
-                unknown.retain(|other| Some(*other) != name);
+            // An empty list matches nothing, so it needs no fingerprints.
+            let fingerprint = (!theirs.is_empty()).then(|| print(salt, &id.0));
+            if let Some(fingerprint) = fingerprint
+                && theirs.contains(&fingerprint)
+            {
+                unknown.retain(|other| *other != fingerprint);
                 self.common.push(number);
             } else {
                 self.add_lacking(id, number, unshared);
             }
             true
         });
+
         if !unknown.is_empty() {
             self.reply.wants.push((prefix, unknown));
         }
@@ -168,6 +189,7 @@ impl Findings {
                 listed <= MAX_LISTED
             });
             let count = fitting.count();
+
             self.cut |= count < lists.len();
             lists.truncate(count);
         }
@@ -177,25 +199,28 @@ impl Findings {
 /// Whether an honest peer could have sent these parts. The ranges have to be in order without
 /// overlaps, and within the limits that this peer observes itself.
 pub fn is_sane(parts: &Parts) -> bool {
-    let split = |(prefix, _): &(Prefix, [Print; FANOUT])| prefix.depth() < Prefix::DEEPEST;
     parts.splits.len() <= MAX_SPLITS
-        && parts.splits.iter().all(split)
+        && parts.splits.iter().all(|(prefix, _)| prefix.depth() < Prefix::DEEPEST)
         && is_ascending(parts.splits.iter().map(|(prefix, _)| *prefix))
         && is_sane_list(&parts.lists)
         && is_sane_list(&parts.wants)
 }
 
+/// Whether the `lists` or the `wants` of a step are in order, and within the limits of a frame.
 fn is_sane_list(lists: &[(Prefix, Vec<Print>)]) -> bool {
-    let fits = |(prefix, names): &(Prefix, Vec<Print>)| {
-        let most = if prefix.depth() < Prefix::DEEPEST { MAX_SHORT_LIST } else { MAX_DEEPEST_LIST };
-        names.len() <= most
-    };
     lists.len() <= MAX_LISTS
-        && lists.iter().all(fits)
+        && lists.iter().all(|(prefix, names)| names.len() <= longest_list(*prefix))
         && lists.iter().map(|(_, names)| names.len()).sum::<usize>() <= MAX_LISTED
         && is_ascending(lists.iter().map(|(prefix, _)| *prefix))
 }
 
+/// Maximum number of IDs that are listed for one range. A larger range is split, unless it has the
+/// greatest depth.
+fn longest_list(prefix: Prefix) -> usize {
+    if prefix.depth() < Prefix::DEEPEST { MAX_SHORT_LIST } else { MAX_DEEPEST_LIST }
+}
+
+/// Whether ranges are valid and in order, without overlaps.
 fn is_ascending(prefixes: impl Iterator<Item = Prefix>) -> bool {
     let mut next = 0;
     for prefix in prefixes {
@@ -236,8 +261,8 @@ pub(super) struct Comparison {
     pub last_digest: u64,
     /// That digest covered the messages before this log position.
     pub digested_before: u64,
-    /// The placeholders that the other side lacked in the last round with a difference, in order. This peer cannot send
-    /// their messages, so its digests over this link leave them out.
+    /// The placeholders that the other side lacked in the last round with a difference, in order.
+    /// This peer cannot send their messages, so its digests over this link leave them out.
     pub unshared: Vec<ShortId>,
     /// Number of the last question.
     round: u64,
@@ -245,10 +270,14 @@ pub(super) struct Comparison {
     open: Vec<PendingQuestion>,
     /// Digests sent after the last round to confirm its result.
     pub confirmations: u8,
-    /// The last two digests that differed, and the number of rounds that have begun with them.
-    difference: ([[u8; 32]; 2], u32),
+    /// The last two digests that differed: this peer's, and that of the other side.
+    differing_digests: [[u8; 32]; 2],
+    /// Number of rounds in a row that have begun with those digests.
+    rounds_with_difference: u32,
     /// Number of back-to-back rounds so far.
     pub consecutive_rounds: u8,
+    /// For the log line at the end of a comparison: the IDs compared, the messages sent, and the
+    /// bytes exchanged.
     pub compared: u64,
     pub sent: u64,
     pub bytes: u64,
@@ -259,11 +288,12 @@ impl Comparison {
     /// position of the oldest held message. Earlier questions stay open, because both sides may
     /// start a round at once, and answers may be lost.
     pub fn ask(&mut self, now: Time, start: u64) -> u64 {
-        self.round += 1;
         self.open.retain(|question| now.since(question.asked) <= QUESTION_TIMEOUT);
         if self.open.len() >= MAX_OPEN {
             self.open.remove(0);
         }
+
+        self.round += 1;
         self.open.push(PendingQuestion {
             round: self.round,
             asked: now,
@@ -274,27 +304,37 @@ impl Comparison {
 
     /// Records a message that is sent to the other side.
     pub fn record_sent(&mut self, position: u64) {
-        self.open.iter_mut().for_each(|question| question.sent.set(position));
+        for question in &mut self.open {
+            question.sent.set(position);
+        }
     }
 
     /// Forgets the log positions before `first`, whose messages are no longer held.
     pub fn forget_before(&mut self, first: u64) {
-        self.open.iter_mut().for_each(|question| question.sent.forget_before(first));
+        for question in &mut self.open {
+            question.sent.forget_before(first);
+        }
     }
 
-    /// Whether a round can be left out, because earlier ones have changed neither digest. A step may have been lost, so
-    /// the rounds only become rarer.
+    /// Counts a round that begins with these differing digests. Returns whether it can be left out,
+    /// because earlier rounds have changed neither digest. A step may have been lost, so the rounds
+    /// only become rarer: the 1st, 2nd, 4th, 8th and so on take place.
     pub fn is_known_difference(&mut self, digests: [[u8; 32]; 2]) -> bool {
-        let (last, rounds) = self.difference;
-        self.difference = (digests, if last == digests { rounds.saturating_add(1) } else { 1 });
-        !self.difference.1.is_power_of_two()
+        if digests == self.differing_digests {
+            self.rounds_with_difference = self.rounds_with_difference.saturating_add(1);
+        } else {
+            self.differing_digests = digests;
+            self.rounds_with_difference = 1;
+        }
+        !self.rounds_with_difference.is_power_of_two()
     }
 
     pub fn has_pending(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// Whether the last digest is open. Each digest is answered, but a step only if something is wanted.
+    /// Whether the last digest is open. Each digest is answered, but a step only if something is
+    /// wanted.
     pub fn awaits_answer_to_digest(&self) -> bool {
         self.open.iter().any(|question| question.round == self.last_digest)
     }
@@ -309,6 +349,7 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::message::FANOUT;
     use crate::proto::message::id::MessageId;
     use proptest::prelude::*;
     use rand::rngs::SmallRng;
