@@ -51,7 +51,8 @@ enum OwnSignature {
     Absent,
     /// It was checked, or this peer checks none.
     Trusted,
-    /// Only a burst with the message was checked. A dishonest origin may have put a wrong signature into that.
+    /// Only a burst with the message was checked. A dishonest origin may have put a wrong signature
+    /// into that.
     Unchecked,
 }
 
@@ -93,6 +94,14 @@ impl Header {
     }
 }
 
+/// Where the payload of a message is stored in its segment.
+struct PayloadPlace {
+    /// Its offset in `shared`, in bytes.
+    shared: usize,
+    /// Its index in `long`, if it is too long to be packed.
+    long: usize,
+}
+
 /// Up to sixty-four consecutive messages, without the dropped ones.
 #[derive(Clone, Debug, Default)]
 struct Segment {
@@ -116,8 +125,8 @@ impl Segment {
         self.headers.push(header);
     }
 
-    /// Returns the index in `headers` of the message at offset `position` of this segment. Index and
-    /// offset differ once earlier messages were dropped.
+    /// Returns the index in `headers` of the message at offset `position` of this segment. Index
+    /// and offset differ once earlier messages were dropped.
     fn find(&self, position: u8) -> Option<usize> {
         let at = usize::from(position);
         if self.headers.get(at).is_some_and(|header| header.position == position) {
@@ -126,21 +135,25 @@ impl Segment {
         self.headers.binary_search_by_key(&position, |header| header.position).ok()
     }
 
-    /// Returns where a payload starts in `shared`, and its index in `long`.
-    fn payload_of(&self, at: usize) -> (usize, usize) {
-        let before = self.headers.iter().take(at);
-        before.fold((0, 0), |(shared, long), header| {
-            (shared + header.packed_size(), long + usize::from(header.is_long()))
-        })
+    /// Finds the payload of the message at index `at` of `headers`, by adding up the messages
+    /// before it.
+    fn payload_of(&self, at: usize) -> PayloadPlace {
+        let mut place = PayloadPlace { shared: 0, long: 0 };
+        for header in self.headers.iter().take(at) {
+            place.shared += header.packed_size();
+            place.long += usize::from(header.is_long());
+        }
+        place
     }
 
     fn remove(&mut self, at: usize) {
-        let (start, long) = self.payload_of(at);
+        let place = self.payload_of(at);
         let header = self.headers.remove(at);
-        self.shared.drain(start..start + header.packed_size());
+        self.shared.drain(place.shared..place.shared + header.packed_size());
         if header.is_long() {
-            self.long.remove(long);
+            self.long.remove(place.long);
         }
+
         if self.shared.len() < self.shared.capacity() / 2 {
             self.trim();
         }
@@ -170,8 +183,10 @@ pub(super) struct LoggedMessage<'a> {
 }
 
 impl LoggedMessage<'_> {
+    /// The bytes of this message in the shared block: its payload unless that is long, and then its
+    /// signature.
     fn shared(&self) -> &[u8] {
-        let start = self.segment.payload_of(self.at).0;
+        let start = self.segment.payload_of(self.at).shared;
         self.segment.shared.get(start..start + self.header.packed_size()).unwrap_or_default()
     }
 
@@ -179,21 +194,25 @@ impl LoggedMessage<'_> {
         if !self.header.is_long() {
             return None;
         }
-        self.segment.long.get(self.segment.payload_of(self.at).1)
+        self.segment.long.get(self.segment.payload_of(self.at).long)
     }
 
     pub fn payload(&self) -> Bytes {
-        self.long().cloned().unwrap_or_else(|| {
-            let payload = self.shared().get(..self.header.length as usize);
-            Bytes::copy_from_slice(payload.unwrap_or_default())
-        })
+        if let Some(long) = self.long() {
+            return long.clone();
+        }
+        let payload = self.shared().get(..self.header.length as usize);
+        Bytes::copy_from_slice(payload.unwrap_or_default())
     }
 
     pub fn has_payload(&self, payload: &[u8]) -> bool {
-        self.header.length as usize == payload.len()
-            && self
-                .long()
-                .map_or_else(|| self.shared().starts_with(payload), |long| long == payload)
+        if self.header.length as usize != payload.len() {
+            return false;
+        }
+        match self.long() {
+            Some(long) => long == payload,
+            None => self.shared().starts_with(payload),
+        }
     }
 
     pub fn signature(&self) -> Option<Box<Signature>> {
@@ -218,6 +237,7 @@ impl MessageLog {
     /// Appends a message and returns its log position.
     pub fn push(&mut self, header: Header, gossip: &Gossip) -> u64 {
         let position = self.next;
+
         if self.segments.is_empty() {
             self.start = position - position % SEGMENT;
         }
@@ -225,6 +245,7 @@ impl MessageLog {
             let next = self.segments.back_mut().map(Segment::close);
             self.segments.push_back(next.unwrap_or_default());
         }
+
         if let Some(segment) = self.segments.back_mut() {
             segment.push(Header { position: position_in_segment(position), ..header }, gossip);
         }
@@ -243,6 +264,7 @@ impl MessageLog {
         Some(LoggedMessage { header: segment.headers.get(at)?, segment, at })
     }
 
+    /// Records that the signature of a message's burst was checked, and not its own one.
     pub fn mark_checked_only_by_burst(&mut self, position: u64) {
         let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
         if let Some(segment) = segment
@@ -260,6 +282,9 @@ impl MessageLog {
         {
             segment.remove(at);
         }
+
+        // Only empty segments at the front are freed, because the others are found by their
+        // distance from it.
         while self.segments.front().is_some_and(|segment| segment.headers.is_empty()) {
             self.segments.pop_front();
             self.start += SEGMENT;

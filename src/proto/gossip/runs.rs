@@ -8,37 +8,47 @@ use std::collections::VecDeque;
 
 use crate::proto::message::Runs;
 
-/// Maximum number of runs, so that gaps between numbers cannot grow the set without bound. It allows for every
-/// second message that a peer keeps of one publisher, because a comparison may find them in any order.
+/// Maximum number of runs, so that gaps between numbers cannot grow the set without bound. It
+/// allows for every second message that a peer keeps of one publisher, because a comparison may
+/// find them in any order.
 pub(super) const MAX_RUNS: usize = 8_192;
 
+/// Consecutive numbers. Both ends are inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Run {
+    first: u64,
+    last: u64,
+}
+
+/// A set of message numbers, stored as runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunSet {
-    /// `(first, last)`, both inclusive, ascending, and never adjacent.
-    runs: Vec<(u64, u64)>,
+    /// The runs ascend, and are never adjacent.
+    runs: Vec<Run>,
 }
 
 impl RunSet {
     pub(super) const EMPTY: &Self = &Self { runs: Vec::new() };
 
     pub fn contains(&self, number: u64) -> bool {
-        match self.runs.last() {
-            Some((first, last)) if *first <= number => return number <= *last,
-            None => return false,
-            _ => {}
+        // A number in the last run or beyond it needs no search.
+        let Some(highest) = self.runs.last() else { return false };
+        if highest.first <= number {
+            return number <= highest.last;
         }
-        let after = self.runs.partition_point(|(first, _)| *first <= number);
-        after > 0 && number <= self.runs[after - 1].1
+
+        let after = self.runs.partition_point(|run| run.first <= number);
+        after > 0 && number <= self.runs[after - 1].last
     }
 
     /// The lowest number.
     pub(super) fn first(&self) -> Option<u64> {
-        self.runs.first().map(|(first, _)| *first)
+        self.runs.first().map(|run| run.first)
     }
 
     /// The highest number.
     pub(super) fn last(&self) -> Option<u64> {
-        self.runs.last().map(|(_, last)| *last)
+        self.runs.last().map(|run| run.last)
     }
 
     /// Whether a number may be inserted. Starting a run is subject to `MAX_RUNS`, but extending one
@@ -52,40 +62,36 @@ impl RunSet {
             || touches(number.checked_add(1))
     }
 
-    /// The numbers of a received run that are not in the set, as runs `(first, last)`.
+    /// The numbers in `first..first + many` that are not in the set, as ascending runs
+    /// `(first, last)`.
+    ///
+    /// For example, if the set has 3, 4 and 7, the gaps in `1..10` are `(1, 2)`, `(5, 6)` and
+    /// `(8, 9)`.
     pub fn gaps(&self, first: u64, many: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let end = first.saturating_add(many);
-        let start = self.runs.partition_point(|(_, last)| *last < first);
-        let mut next = first;
-        let inside = self.runs.get(start..).unwrap_or(&[]).iter().map_while(move |(low, high)| {
-            if *low >= end {
-                return None;
-            }
-            let gap = (next < *low).then(|| (next, low - 1));
-            next = high.saturating_add(1);
-            Some((gap, next))
-        });
-        let mut tail = Some(first);
-        let mut inside = inside.fuse();
+        let start = self.runs.partition_point(|run| run.last < first);
+        let later = self.runs.get(start..).unwrap_or(&[]);
+        let mut overlapping = later.iter().take_while(move |run| run.first < end);
+
+        // The lowest number that is not examined yet. None once the last gap is returned.
+        let mut next = Some(first);
         std::iter::from_fn(move || {
             loop {
-                match inside.next() {
-                    Some((gap, after)) => {
-                        tail = Some(after);
-                        if gap.is_some() {
-                            return gap;
-                        }
-                    }
-                    None => {
-                        let after = tail.take()?;
-                        return (after < end).then(|| (after, end - 1));
-                    }
+                let from = next.take()?;
+                let Some(run) = overlapping.next() else {
+                    // The numbers after the last overlapping run are the last gap.
+                    return (from < end).then(|| (from, end - 1));
+                };
+
+                next = Some(run.last.saturating_add(1));
+                if from < run.first {
+                    return Some((from, run.first - 1));
                 }
             }
         })
     }
 
-    /// The numbers of received runs that are not in the set.
+    /// The numbers of received runs that are not in the set. Both are runs `(first, how many)`.
     pub(super) fn lacking(&self, runs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
         let gaps = runs.iter().flat_map(|(first, many)| self.gaps(*first, *many));
         gaps.map(|(first, last)| (first, last - first + 1))
@@ -93,39 +99,43 @@ impl RunSet {
 
     /// Inserts a number. Check [`Self::has_room_for`] first.
     pub fn insert(&mut self, number: u64) {
-        let after = self.runs.partition_point(|(first, _)| *first <= number);
-        if after > 0 && number <= self.runs[after - 1].1 {
+        let after = self.runs.partition_point(|run| run.first <= number);
+        if after > 0 && number <= self.runs[after - 1].last {
             return;
         }
-        let joins_before = after > 0 && self.runs[after - 1].1.checked_add(1) == Some(number);
+
+        // The number may close the gap between two runs, extend one of them, or begin a new one.
+        let joins_before = after > 0 && self.runs[after - 1].last.checked_add(1) == Some(number);
         let joins_after =
-            self.runs.get(after).is_some_and(|(first, _)| first.checked_sub(1) == Some(number));
+            self.runs.get(after).is_some_and(|run| run.first.checked_sub(1) == Some(number));
         match (joins_before, joins_after) {
             (true, true) => {
-                self.runs[after - 1].1 = self.runs[after].1;
+                self.runs[after - 1].last = self.runs[after].last;
                 self.runs.remove(after);
             }
-            (true, false) => self.runs[after - 1].1 = number,
-            (false, true) => self.runs[after].0 = number,
-            (false, false) => self.runs.insert(after, (number, number)),
+            (true, false) => self.runs[after - 1].last = number,
+            (false, true) => self.runs[after].first = number,
+            (false, false) => self.runs.insert(after, Run { first: number, last: number }),
         }
     }
 
     /// The runs as they are sent: `(first, how many)`.
     pub fn to_wire(&self) -> Runs {
-        self.runs.iter().map(|(first, last)| (*first, (last - first).saturating_add(1))).collect()
+        self.runs.iter().map(|run| (run.first, (run.last - run.first).saturating_add(1))).collect()
     }
 }
 
 /// Whether received runs are ascending, not empty, and within the valid numbers.
 pub fn is_sane(runs: &Runs) -> bool {
     let mut next = 1;
-    runs.iter().all(|(first, many)| {
-        let end = first.checked_add(*many);
-        let sane = *first >= next && *many > 0 && end.is_some();
-        next = end.unwrap_or(u64::MAX);
-        sane
-    })
+    for (first, many) in runs {
+        let Some(end) = first.checked_add(*many) else { return false };
+        if *first < next || *many == 0 {
+            return false;
+        }
+        next = end;
+    }
+    true
 }
 
 /// Gathers ascending numbers into runs. A number that occurs twice counts once.
@@ -145,20 +155,27 @@ pub(super) fn count_of(runs: &Runs) -> u64 {
     runs.iter().map(|(_, many)| many).sum()
 }
 
-/// The numbers of `runs` that are in none of `removed`. Both ascend by their first numbers, and `removed` may overlap.
+/// The numbers of `runs` that are in none of `removed`. All runs are `(first, how many)`. Both
+/// lists ascend by their first numbers, and the runs of `removed` may overlap.
 pub(super) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
-    let (mut left, mut removed, mut removed_below) = (Vec::new(), removed.iter().peekable(), 0);
+    let mut left = Vec::new();
+    let mut removed = removed.iter().peekable();
+    // The end of the removed runs so far. One of them may reach into the next of `runs`.
+    let mut removed_below = 0;
+
     for (first, many) in runs {
         let end = first + many;
         loop {
+            // Keep the numbers up to the next removed run, or up to the end of this run.
             let start = removed_below.max(*first);
-            let cut = removed.next_if(|(first, _)| *first < end);
-            let stop = cut.map_or(end, |(first, _)| *first);
+            let cut = removed.next_if(|(cut_first, _)| *cut_first < end);
+            let stop = cut.map_or(end, |(cut_first, _)| *cut_first);
             if start < stop {
                 left.push((start, stop - start));
             }
-            let Some((first, many)) = cut else { break };
-            removed_below = removed_below.max(first.saturating_add(*many));
+
+            let Some((cut_first, cut_many)) = cut else { break };
+            removed_below = removed_below.max(cut_first.saturating_add(*cut_many));
         }
     }
     left
@@ -166,12 +183,16 @@ pub(super) fn without(runs: &[(u64, u64)], removed: &[(u64, u64)]) -> Runs {
 
 /// The lowest `count` numbers of some runs.
 pub(super) fn lowest(runs: &[(u64, u64)], mut count: u64) -> Runs {
-    let shortened = |(first, many): &(u64, u64)| {
+    let mut lowest = Runs::new();
+    for (first, many) in runs {
         let taken = count.min(*many);
+        if taken == 0 {
+            break;
+        }
+        lowest.push((*first, taken));
         count -= taken;
-        (taken > 0).then_some((*first, taken))
-    };
-    runs.iter().map_while(shortened).collect()
+    }
+    lowest
 }
 
 /// A sliding bitmap indexed by position in the message log. Bits before the window read as unset.
@@ -188,6 +209,7 @@ impl BitWindow {
         Self { base: start & !63, words: VecDeque::new() }
     }
 
+    /// The index in `words` for a position. None if the position is before the window.
     fn word(&self, position: u64) -> Option<usize> {
         usize::try_from(position.checked_sub(self.base)? / 64).ok()
     }
@@ -215,6 +237,7 @@ impl BitWindow {
     pub fn forget_before(&mut self, start: u64) {
         while self.base + 64 <= start {
             self.base += 64;
+            // Once no word is left, the window can jump to `start`.
             if self.words.pop_front().is_none() {
                 self.base = start & !63;
             }
