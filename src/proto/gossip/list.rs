@@ -6,9 +6,9 @@
 //! the sum of the times that peers have held it. The list also estimates each origin's clock
 //! offset.
 //!
-//! Messages are kept in a log, in order of arrival. A message's position
-//! is its sequence number in that order. Each link tracks the messages that crossed it in a bitmap
-//! indexed by log position. This takes one bit for each message instead of an entry in a hash set.
+//! Messages are kept in a log, in order of arrival. A message's position is its sequence number in
+//! that order. Each link tracks the messages that crossed it in a bitmap indexed by log position.
+//! This takes one bit for each message instead of an entry in a hash set.
 //!
 //! Anti-entropy compares an index of these messages, without those that are too fresh or too old
 //! ([`MessageList::settle`]). The index is updated only when a comparison needs it, so that
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use self::recent::RecentIndex;
 use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
-use super::origins::{OriginState, OriginTable, clock_ahead};
+use super::origins::{Amount, OfferedNumber, OriginState, OriginTable, clock_ahead};
 use super::runs::RunSet;
 use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 pub use crate::compat::proto::gossip_list::*;
@@ -55,8 +55,8 @@ pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 /// Approximate bytes that a message takes in addition to its payload.
 const OVERHEAD: usize = 512;
 /// Maximum distance between the log positions of the oldest and the newest message. Each dropped
-/// message within that span still costs a little memory here and a few bits per link. An oldest message that is still
-/// needed may be four times as far.
+/// message within that span still costs a little memory here and a few bits per link. An oldest
+/// message that is still needed may be four times as far.
 const MAX_POSITIONS: u64 = 4 * MAX_MESSAGES as u64;
 /// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
 /// would find a difference in every busy network. All peers round the cutoff down to a whole
@@ -72,7 +72,8 @@ const AGE_STEP: Duration = Duration::from_secs(60);
 /// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
 /// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
-/// Time for which an origin is spared after its backlog has ended. Streams read its messages from the list.
+/// Time for which an origin is spared after its backlog has ended. Streams read its messages from
+/// the list.
 const READING_TIME: Duration = Duration::from_secs(2);
 
 /// A message in the list.
@@ -197,6 +198,33 @@ pub enum Offer {
     Refused(Rejection),
 }
 
+/// The backlog of an origin: its messages that are still owed to a neighbour, or wait for their
+/// delivery (`room`).
+#[derive(Clone, Copy, Debug)]
+struct Needed {
+    /// The lowest number that is still needed. `u64::MAX` once the backlog has ended.
+    first: u64,
+    /// The time at which there last was a backlog.
+    at: Time,
+}
+
+/// The origin whose messages a full list drops in place of needed ones.
+#[derive(Clone, Copy, Debug, Default)]
+struct Substitute {
+    origin_index: usize,
+    /// Number of further messages that it gives before another origin is chosen.
+    remaining: usize,
+}
+
+/// The messages of an origin that are below its backlog. The derived order compares `weight` first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Spare {
+    /// Their count or their bytes, whichever the list has too much of.
+    weight: usize,
+    origin_index: usize,
+    count: usize,
+}
+
 /// The messages held, and the numbers of all messages that were ever accepted.
 #[derive(Clone, Debug, Default)]
 pub struct MessageList {
@@ -217,10 +245,10 @@ pub struct MessageList {
     quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
-    /// The origins with a backlog: the lowest number that is still needed, and the time at which there last was one.
-    needed: SortedMap<Tag, (u64, Time)>,
-    /// The origin whose messages are dropped in place of needed ones, and the number of further ones that it gives.
-    substitute: (usize, usize),
+    /// The origins that have a backlog, or had one within `READING_TIME`.
+    needed: SortedMap<Tag, Needed>,
+    substitute: Substitute,
+    /// The indexes for links with a shorter history, the most recently used one first.
     recent: Vec<RecentIndex>,
     origins: OriginTable,
 }
@@ -237,17 +265,18 @@ impl MessageList {
         self.offer_checked(now, gossip, None, is_member, |_, _| Ok(None))
     }
 
-    /// Adds to the age of an arriving message the time that it is known to have waited on links. The
-    /// origin's own clock shows that: the message was published that long after a prompter one.
+    /// Adds to the age of an arriving message the time that it is known to have waited on links.
+    /// The origin's own clock shows that: the message was published that long after a prompter one.
     pub(super) fn add_delay(&self, now: Time, gossip: &mut Gossip) {
-        let index = self.origins.by_name((gossip.origin, gossip.life));
+        let index = self.origins.by_name(gossip.origin, gossip.life);
         if let Some(origin) = index.and_then(|index| self.origin(index)) {
             gossip.age = origin.age_with_delay(now, gossip);
         }
     }
 
     /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. `check`
-    /// runs last, and gets the message ID and the origin, if that is known. A caller that has the `id` saves a hash.
+    /// gets the message ID and the origin, if that is known. It returns the identity that has
+    /// signed. A caller that has the `id` saves a hash.
     pub(super) fn offer_checked(
         &mut self,
         now: Time,
@@ -256,39 +285,55 @@ impl MessageList {
         is_member: impl Fn(&Addr, Incarnation) -> bool,
         check: impl FnOnce(&MessageId, Option<&OriginState>) -> Result<Option<Identity>, Rejection>,
     ) -> Offer {
-        let name = (gossip.origin, gossip.life);
-        let known = self.origins.by_name(name);
+        // The cheap checks come first, so that duplicates and old messages cost no hash and no
+        // check of a signature.
+        let known = self.origins.by_name(gossip.origin, gossip.life);
         if let Some(offer) = known.and_then(|index| self.check_number(index, gossip)) {
             return offer;
         }
         if let Some(refusal) = self.check_limits(now, known, gossip) {
             return Offer::Refused(refusal);
         }
+
         let id = id.unwrap_or_else(|| message_id(gossip));
         let identity = match check(&id, known.and_then(|index| self.origin(index))) {
             Ok(identity) => identity,
             Err(refusal) => return Offer::Refused(refusal),
         };
-        let ahead = clock_ahead(now, gossip);
-        while known.is_none()
-            && let Some(former) = self.origins.give_way(now, name, &is_member)
+
+        let Some(index) = known.or_else(|| self.add_origin(now, gossip, is_member)) else {
+            return Offer::Refused(Rejection::Crowded);
+        };
+        Offer::New(self.insert(now, gossip, index, identity, id))
+    }
+
+    /// Adds the origin of a first message, and returns its index. If the table of origins is full,
+    /// an old origin may be removed with all its messages. None if there is no room even so.
+    fn add_origin(
+        &mut self,
+        now: Time,
+        gossip: &Gossip,
+        is_member: impl Fn(&Addr, Incarnation) -> bool,
+    ) -> Option<usize> {
+        while let Some(former) = self.origins.give_way(now, gossip.origin, gossip.life, &is_member)
         {
             for position in self.positions_in(former, 0, u64::MAX).collect::<Vec<_>>() {
                 self.evict_for_quota(now, position);
             }
             self.origins.remove(former);
         }
-        let Some(index) = known.or_else(|| self.origins.add(name, ahead, is_member)) else {
-            return Offer::Refused(Rejection::Crowded);
-        };
-        Offer::New(self.insert(now, gossip, index, identity, id))
+
+        self.origins.add(gossip.origin, gossip.life, clock_ahead(now, gossip), is_member)
     }
 
-    /// Counts the check of a signature against the origin of a held message, and keeps the burst that was checked.
+    /// Counts the check of a signature against the origin of a held message, and keeps the burst
+    /// that was checked.
     pub(super) fn count_check(&mut self, now: Time, gossip: &Gossip, burst: Option<Arc<Burst>>) {
-        let Some(index) = self.origins.by_name((gossip.origin, gossip.life)) else { return };
+        let Some(index) = self.origins.by_name(gossip.origin, gossip.life) else { return };
         self.origins.count_check(now, gossip, index);
-        if let Some((origin, burst)) = self.origins.get_mut(index).zip(burst) {
+        if let Some(burst) = burst
+            && let Some(origin) = self.origins.get_mut(index)
+        {
             origin.add_burst(burst);
         }
     }
@@ -297,13 +342,16 @@ impl MessageList {
         self.log.mark_checked_only_by_burst(position);
     }
 
-    /// Keeps the past of the message at a position.
+    /// Keeps the past of the message at a position: the writes that its delivery waits for. None
+    /// for an unordered message.
     pub(super) fn add_past(&mut self, position: u64, past: Option<&VersionVector>) {
-        if past.is_none_or(|past| !past.is_empty())
-            && let Some((index, number)) =
-                self.entry(position).map(|entry| (entry.origin_index(), entry.number()))
-            && let Some(origin) = self.origins.get_mut(index)
-        {
+        if past.is_some_and(VersionVector::is_empty) {
+            return;
+        }
+
+        let Some(entry) = self.entry(position) else { return };
+        let number = entry.number();
+        if let Some(origin) = self.origins.get_mut(entry.origin_index()) {
             origin.add_past(number, past);
         }
     }
@@ -312,18 +360,24 @@ impl MessageList {
     pub(super) fn note_offered(&mut self, now: Time, tag: &Tag, number: u64) {
         if let Some(origin) = self.origins.by_tag(tag).and_then(|index| self.origins.get_mut(index))
         {
-            origin.offered = (number, now);
+            origin.offered = OfferedNumber { number, at: now };
         }
     }
 
-    /// The lowest number of an origin that is held, not too old for a comparison, and published after the time `from`.
+    /// The lowest number of an origin that is held, not too old for a comparison, and published
+    /// after the time `from`.
     pub(super) fn lowest_compared(&self, index: usize, from: Time) -> Option<u64> {
-        let is_compared = |held: &HeldMessage<'_>| {
-            held.published() >= held.origin.compared_from && held.published_here() > from
+        let compared = |short_position: &u32| {
+            let message = self.entry(self.log.full_position(*short_position))?;
+            let is_compared = message.published() >= message.origin.compared_from
+                && message.published_here() > from;
+            is_compared.then_some(message)
         };
-        let compared = |held: &u32| self.entry(self.log.full_position(*held)).filter(is_compared);
+
+        // Higher numbers were published later, so a binary search finds the first one.
         let held = &self.origin(index)?.held;
-        Some(compared(held.get(held.partition_point(|held| compared(held).is_none()))?)?.number())
+        let place = held.partition_point(|short_position| compared(short_position).is_none());
+        Some(compared(held.get(place)?)?.number())
     }
 
     /// The numbers of all messages that were ever accepted, by origin.
@@ -331,7 +385,9 @@ impl MessageList {
         self.origins.iter().map(|(_, origin)| (origin.tag, origin.seen.to_wire()))
     }
 
-    /// Adds a message and returns its log position.
+    /// Adds a message that has passed all checks, and returns its log position. Other messages are
+    /// evicted if the list is then over a limit. `index` is that of its origin, and `identity` has
+    /// signed it.
     fn insert(
         &mut self,
         now: Time,
@@ -340,18 +396,26 @@ impl MessageList {
         identity: Option<Identity>,
         id: MessageId,
     ) -> u64 {
+        // The ID is only stored here. It enters the set that anti-entropy compares with the next
+        // `settle`.
         self.remove_placeholder(&id);
-        let key = self.index.hold(id, self.log.next_position());
+        let slot = self.index.hold(id, self.log.next_position());
         // Always fits: `MAX_ORIGINS` is far below `u16::MAX`.
-        let of = u16::try_from(index).unwrap_or(u16::MAX);
-        let position = self.log.push(Header::new(gossip, now, of, key), gossip);
+        let short_index = u16::try_from(index).unwrap_or(u16::MAX);
+        let position = self.log.push(Header::new(gossip, now, short_index, slot), gossip);
+
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
             if gossip.number == 1 {
                 origin.began = Some(now.saturating_sub(Duration::from_millis(gossip.age)));
             }
-            let (number, next) = (gossip.number, origin.in_order.end);
+
+            // The origin's messages are sorted by number, and `in_order` is the run of consecutive
+            // numbers at their end. A message with the highest number is appended. Any other one
+            // needs a search for its place, and shortens that run.
+            let number = gossip.number;
+            let next = origin.in_order.end;
             let at = if number < next {
                 origin.in_order.start = origin.in_order.start.max(number + 1);
                 let order = order_by_number(&self.log, &self.index, number, &id);
@@ -364,9 +428,11 @@ impl MessageList {
             origin.hold(at, MessageLog::short_position(position), cost_of(gossip.payload.len()));
             origin.observe_clock(now, gossip);
         }
+
         self.origins.count_held(now, gossip, index, cost_of(gossip.payload.len()));
         self.held += 1;
         self.bytes += gossip.payload.len();
+
         self.evict(now, index);
         debug_assert!(
             self.held <= MAX_MESSAGES && self.bytes <= MAX_BYTES,
@@ -375,95 +441,117 @@ impl MessageList {
         position
     }
 
-    /// Evicts messages until all limits hold. If the new message's publisher is over its quota, its
-    /// messages go first.
+    /// Evicts messages until all limits hold. `index` is the origin of the message that has just
+    /// been added.
     fn evict(&mut self, now: Time, index: usize) {
-        let is_over = |(messages, bytes)| {
-            // Always keep one message per publisher, even over the byte quota. Otherwise that
-            // message could not be forwarded.
-            messages > MAX_MESSAGES_OF_PEER || (bytes > MAX_BYTES_OF_PEER && messages > 1)
-        };
-        // Cheap check first: no publisher is over its quota while the whole list is under it.
-        while is_over((self.held, self.bytes + self.held * OVERHEAD))
-            && is_over(self.origins.held_of_peer(index))
+        // If the new message's publisher is over its quota, its own messages go first. The cheap
+        // check comes first: no publisher is over its quota while the whole list is under it.
+        while is_over_quota(Amount { count: self.held, bytes: self.bytes + self.held * OVERHEAD })
+            && is_over_quota(self.origins.held_of_peer(index))
         {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
             self.evict_for_quota(now, self.log.full_position(oldest));
         }
+
+        // A full list drops its oldest message. But if that one's origin has a backlog, which
+        // neighbours or deliveries still need, a message that is not needed goes in its place.
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES {
-            match self.oldest_of_backlog().is_some().then(|| self.next_substitute()).flatten() {
-                Some(position) => self.evict_for_quota(now, position),
-                None => self.evict_oldest(now),
+            let has_backlog = self.is_oldest_needed().is_some();
+            if has_backlog && let Some(position) = self.next_substitute() {
+                self.evict_for_quota(now, position);
+            } else {
+                self.evict_oldest(now);
             }
         }
+
+        // Dropped messages between the oldest and the newest one still cost memory, so that span is
+        // limited too. It may be longer while the oldest message is needed.
         while let span = self.next_position() - self.first_position()
             && span > MAX_POSITIONS
-            && (span > 4 * MAX_POSITIONS || self.oldest_of_backlog() != Some(true))
+            && (span > 4 * MAX_POSITIONS || self.is_oldest_needed() != Some(true))
         {
             self.evict_oldest(now);
         }
     }
 
-    /// Sets the lowest number of each origin that is still needed. Returns whether some origin is spared.
+    /// Sets the lowest number of each origin that is still needed. Returns whether some origin is
+    /// spared.
     pub(super) fn set_needed(&mut self, now: Time, needed: SortedMap<Tag, u64>) -> bool {
-        self.needed.retain(|_, (first, at)| {
-            *first = u64::MAX;
-            now.since(*at) < READING_TIME
+        // An origin whose backlog has ended is spared a little longer, because streams still read
+        // its messages.
+        self.needed.retain(|_, backlog| {
+            backlog.first = u64::MAX;
+            now.since(backlog.at) < READING_TIME
         });
-        self.needed.extend(needed.into_iter().map(|(tag, first)| (tag, (first, now))));
-        self.substitute = (0, 0);
+        self.needed.extend(needed.into_iter().map(|(tag, first)| (tag, Needed { first, at: now })));
+
+        self.substitute = Substitute::default();
         !self.needed.is_empty()
     }
 
     /// Whether the oldest message is still needed or read. None if its origin has no backlog.
-    fn oldest_of_backlog(&self) -> Option<bool> {
+    fn is_oldest_needed(&self) -> Option<bool> {
         let oldest = self.entry(self.first_position())?;
-        self.needed
-            .get(&oldest.origin.tag)
-            .map(|(first, _)| *first <= oldest.number() || *first == u64::MAX)
+        let backlog = self.needed.get(&oldest.origin.tag)?;
+        let is_only_read = backlog.first == u64::MAX;
+        Some(is_only_read || backlog.first <= oldest.number())
     }
 
-    /// The lowest message of the origin that has most to spare. None if all messages are needed.
+    /// The log position of a message that a full list can drop in place of a needed one. It is the
+    /// lowest message of the origin that has most to spare. None if all messages are needed.
     fn next_substitute(&mut self) -> Option<u64> {
-        if self.substitute.1 == 0
-            || self.origin(self.substitute.0).is_none_or(|origin| origin.held.is_empty())
-        {
-            let spare = self.origins.iter().map(|(index, origin)| {
-                let needed = self.needed.get(&origin.tag).map_or(u64::MAX, |(first, _)| *first);
-                let count = self.held_below(origin, needed);
-                (
-                    if self.held > MAX_MESSAGES { count } else { origin.cost_of(0..count) },
-                    index,
-                    count,
-                )
-            });
-            let (_, index, count) = spare.max()?;
+        let is_used_up = self.substitute.remaining == 0
+            || self
+                .origin(self.substitute.origin_index)
+                .is_none_or(|origin| origin.held.is_empty());
+        if is_used_up {
             // One search serves many evictions.
-            self.substitute = (index, count.div_ceil(16));
+            let most =
+                self.origins.iter().map(|(index, origin)| self.spare_of(index, origin)).max()?;
+            self.substitute =
+                Substitute { origin_index: most.origin_index, remaining: most.count.div_ceil(16) };
         }
-        self.substitute.1 = self.substitute.1.checked_sub(1)?;
-        self.positions_in(self.substitute.0, 0, u64::MAX).next()
+
+        self.substitute.remaining = self.substitute.remaining.checked_sub(1)?;
+        self.positions_in(self.substitute.origin_index, 0, u64::MAX).next()
     }
 
-    /// Looks a message up by its number. Returns a verdict for a duplicate, an already dropped
-    /// message, or a number that would add too many gaps. None if the message may be new.
+    /// Measures the messages of an origin that are not needed.
+    fn spare_of(&self, origin_index: usize, origin: &OriginState) -> Spare {
+        let first_needed = self.needed.get(&origin.tag).map_or(u64::MAX, |backlog| backlog.first);
+        let count = self.held_below(origin, first_needed);
+        let weight = if self.held > MAX_MESSAGES { count } else { origin.cost_of(0..count) };
+        Spare { weight, origin_index, count }
+    }
+
+    /// Looks a message up by its number, among those of the origin with this index. Returns a
+    /// verdict for a duplicate, an already dropped message, or a number that would add too many
+    /// gaps. None if the message may be new.
+    ///
+    /// A forger may have used the number too. So a message with a held number is a duplicate only
+    /// if it is the same.
     fn check_number(&self, index: usize, gossip: &Gossip) -> Option<Offer> {
         let origin = self.origin(index)?;
         let mut positions = self.positions_in(index, gossip.number, 1);
         match (positions.next(), positions.next()) {
-            // Comparing the bytes is cheaper than hashing each duplicate.
+            // One message has this number. Comparing the bytes is cheaper than hashing each
+            // duplicate.
             (Some(position), None) => {
                 let arrival = self.log.get(position)?;
                 let same =
                     arrival.header.offset == gossip.offset && arrival.has_payload(&gossip.payload);
                 same.then_some(Offer::Known(position))
             }
+
+            // Several messages have this number. They are sorted by ID.
             (Some(_), Some(_)) => {
                 let id = message_id(gossip);
                 let order = order_by_number(&self.log, &self.index, gossip.number, &id);
                 let at = origin.held.binary_search_by(order).ok()?;
                 origin.held.get(at).map(|held| Offer::Known(self.log.full_position(*held)))
             }
+
+            // No held message has this number.
             (None, _) if origin.seen.contains(gossip.number) => {
                 Some(Offer::Refused(Rejection::Dropped))
             }
@@ -488,11 +576,13 @@ impl MessageList {
         if self.origins.is_forgotten(now, gossip) {
             return Some(Rejection::Dropped);
         }
+
         // Do not also check the age against the origin's clock. That clock is only an estimate,
         // based on the ages that neighbours report.
         self.origins.is_over_rate(now, gossip, origin).then_some(Rejection::Flood)
     }
 
+    /// Evicts a message that need not be the oldest one, and moves `quota_cutoff` up to it.
     fn evict_for_quota(&mut self, now: Time, position: u64) {
         let published = self.entry(position).map(|entry| entry.published_here().min(now));
         self.quota_cutoff = self.quota_cutoff.max(published);
@@ -500,6 +590,7 @@ impl MessageList {
         self.evict_at(position);
     }
 
+    /// Evicts the message that has arrived first, and moves `cutoff` up to it.
     fn evict_oldest(&mut self, now: Time) {
         let first = self.first_position();
         let Some(entry) = self.entry(first) else { return };
@@ -509,32 +600,36 @@ impl MessageList {
         self.evict_at(first);
     }
 
-    /// Whether all held messages of an origin have arrived after `since`, and have replaced earlier ones. No two peers
-    /// then hold the same ones.
+    /// Whether all held messages of an origin have arrived after `since`, and have replaced earlier
+    /// ones. No two peers then hold the same ones.
     pub(super) fn has_turned_over(&self, index: usize, since: Time) -> bool {
         self.lowest_held(index) > 0
             && self.held_of(index).next().is_some_and(|oldest| oldest.received() > since)
     }
 
-    /// Drops a message that a neighbour may still miss.
+    /// Drops a message that a neighbour may still miss, and records that for
+    /// [`MessageList::evicted`].
     pub(super) fn evict_at(&mut self, position: u64) {
-        let facts = self
-            .entry(position)
-            .map(|entry| (entry.origin_index(), entry.number(), entry.published_by_age()));
-        if let Some((index, number, published)) = facts
-            && let Some(origin) = self.origins.get_mut(index)
-        {
-            origin.evictions.add(number, published);
+        if let Some(entry) = self.entry(position) {
+            let number = entry.number();
+            let published = entry.published_by_age();
+            if let Some(origin) = self.origins.get_mut(entry.origin_index()) {
+                origin.evictions.add(number, published);
+            }
         }
         self.drop(position);
     }
 
-    /// The messages that were evicted, and would not be too old yet. Held ones count too if they were published before `from`.
+    /// The messages that were evicted, and would not be too old yet. Held ones count too if they
+    /// were published before `from`.
     pub(super) fn evicted(&self, now: Time, from: Option<Time>) -> impl Iterator<Item = Evicted> {
         self.origins.iter().filter_map(move |(index, _)| self.evicted_of(now, index, from))
     }
 
-    /// Those of the origin with this index.
+    /// The notice for a neighbour about the evicted messages of the origin with this index. None if
+    /// there are none, or all of them would be too old by now. Held ones count too if they were
+    /// published before `from`: they are beyond the history of that link, and so will not be sent
+    /// either.
     pub(super) fn evicted_of(
         &self,
         now: Time,
@@ -542,15 +637,27 @@ impl MessageList {
         from: Option<Time>,
     ) -> Option<Evicted> {
         let origin = self.origin(index)?;
-        let (mut evictions, mut held_from) = (origin.evictions.clone(), self.lowest_held(index));
-        for old in self.held_of(index).take_while(|held| Some(held.published_by_age()) < from) {
-            evictions.add(old.number(), old.published_by_age());
-            held_from = old.number() + 1;
+        let mut evictions = origin.evictions.clone();
+        let mut held_from = self.lowest_held(index);
+
+        for message in self.held_of(index) {
+            let published = message.published_by_age();
+            if from.is_none_or(|from| published >= from) {
+                break;
+            }
+            evictions.add(message.number(), published);
+            held_from = message.number() + 1;
         }
-        let groups = Some(evictions.groups(now)).filter(|groups| !groups.is_empty())?;
+
+        let groups = evictions.groups(now);
+        if groups.is_empty() {
+            return None;
+        }
         Some(Evicted { origin: origin.addr, life: origin.life, held_from, groups })
     }
 
+    /// Removes the message at a log position from the log, from its origin and from the indexes.
+    /// Its number stays in the origin's `seen`, so it is not accepted again.
     fn drop(&mut self, position: u64) {
         let Some(Header { number, id, length, origin, .. }) =
             self.log.get(position).map(|arrival| *arrival.header)
@@ -560,13 +667,20 @@ impl MessageList {
         let length = length as usize;
         self.held -= 1;
         self.bytes -= length;
+
         if let Some(origin) = self.origins.get_mut(origin.into()) {
+            // Find its place among the origin's messages. Under load each new message drops the
+            // lowest one, which needs no search.
             let order = order_by_number(&self.log, &self.index, number, self.index.id(id));
-            // Under load each new message drops the lowest one.
             let is_lowest = origin.held.front() == Some(&MessageLog::short_position(position));
-            if let Ok(at) = if is_lowest { Ok(0) } else { origin.held.binary_search_by(order) } {
+            let place = if is_lowest { Ok(0) } else { origin.held.binary_search_by(order) };
+
+            if let Ok(at) = place {
                 origin.release(at, cost_of(length));
                 origin.in_order.start = origin.in_order.start.max(number + 1);
+
+                // Bursts and pasts hold for ranges of numbers, so they end only when the lowest
+                // message goes.
                 let below = if at == 0 { number + 1 } else { 0 };
                 origin.forget_bursts(below);
                 origin.forget_pasts(below);
@@ -574,6 +688,7 @@ impl MessageList {
             }
         }
         self.origins.count_dropped(origin.into(), cost_of(length));
+
         let whole_id = *self.index.id(id);
         self.remove_from_recent(&whole_id);
         self.index.release(id);
@@ -583,24 +698,32 @@ impl MessageList {
     /// Drops messages that are too old. Then forgets the origins whose messages would all be
     /// refused for their age, and returns the number of these origins.
     pub fn expire(&mut self, now: Time) -> usize {
-        let old = |(_, arrival): &(u64, LoggedMessage<'_>)| {
-            let header = arrival.header;
-            let (here, told) =
-                (now.since(header.received), Duration::from_millis(header.age.into()));
-            // A neighbour may have reported a wrong age. The origin's clock is more reliable,
-            // because it is estimated from many reports.
-            let is_old_by_its_clock = || {
-                let origin = self.origins.get(header.origin.into());
-                origin
-                    .is_none_or(|origin| now.since(origin.published_here(header.offset)) > MAX_AGE)
-            };
-            here > MAX_AGE || (here + told > MAX_AGE && is_old_by_its_clock())
-        };
-        let old: Vec<u64> = self.log.iter().filter(old).map(|(position, _)| position).collect();
-        old.into_iter().for_each(|position| self.drop(position));
+        let old = self.log.iter().filter(|(_, arrival)| self.is_too_old(now, arrival.header));
+        let old: Vec<u64> = old.map(|(position, _)| position).collect();
+        for position in old {
+            self.drop(position);
+        }
         self.origins.remove_old(now)
     }
 
+    /// Whether a held message has passed `MAX_AGE`.
+    fn is_too_old(&self, now: Time, header: &Header) -> bool {
+        let held_for = now.since(header.received);
+        if held_for > MAX_AGE {
+            return true;
+        }
+        let reported_age = Duration::from_millis(header.age.into());
+        if held_for + reported_age <= MAX_AGE {
+            return false;
+        }
+
+        // A neighbour may have reported a wrong age. The origin's clock is more reliable,
+        // because it is estimated from many reports.
+        let origin = self.origins.get(header.origin.into());
+        origin.is_none_or(|origin| now.since(origin.published_here(header.offset)) > MAX_AGE)
+    }
+
+    /// The message at a log position, if it is held.
     pub fn entry(&self, position: u64) -> Option<HeldMessage<'_>> {
         self.entry_of(self.log.get(position)?)
     }
@@ -636,8 +759,8 @@ impl MessageList {
         held.filter_map(|held| self.entry(self.log.full_position(*held)))
     }
 
-    /// Whether a needed message may be dropped soon, because later ones take three quarters of a limit. `needed` is the
-    /// share of all needed messages.
+    /// Whether a needed message may be dropped soon, because later ones take three quarters of a
+    /// limit. `needed` is the share of all needed messages.
     pub(crate) fn is_at_risk(&self, tag: &Tag, number: u64, position: u64, needed: usize) -> bool {
         let Some(origin) = self.origin_of(tag) else { return false };
         let later = self.share_between(tag, number..u64::MAX) + self.origins.bytes_of_later(origin);
@@ -646,16 +769,24 @@ impl MessageList {
             || self.next_position() - position > 3 * MAX_POSITIONS
     }
 
-    /// The number after that of an origin's last message from before `since`, if message `old` is such a one.
+    /// Where the new messages of an origin begin: the number after that of its last message from
+    /// before `since`. None unless the message with the number `old` is held, and is from before
+    /// `since`.
     pub(super) fn first_new_after(&self, index: usize, old: u64, since: Time) -> Option<u64> {
         let as_old = |position| self.entry(position).filter(|held| held.published_by_age() < since);
-        as_old(self.positions_in(index, old, 1).next()?)?;
+        let position_of_old = self.positions_in(index, old, 1).next()?;
+        as_old(position_of_old)?;
+
+        // Higher numbers were published later, so a binary search finds the last old message.
         let held = &self.origin(index)?.held;
-        let count = held.partition_point(|held| as_old(self.log.full_position(*held)).is_some());
-        Some(as_old(self.log.full_position(*held.get(count.checked_sub(1)?)?))?.number() + 1)
+        let old_count =
+            held.partition_point(|held| as_old(self.log.full_position(*held)).is_some());
+        let last_old = held.get(old_count.checked_sub(1)?)?;
+        Some(as_old(self.log.full_position(*last_old))?.number() + 1)
     }
 
-    /// The number below which no message of an origin is held any more.
+    /// The number below which no message of an origin is held any more. 0 if none was dropped
+    /// there.
     pub(super) fn lowest_held(&self, index: usize) -> u64 {
         let Some(origin) = self.origin(index) else { return 0 };
         let lowest =
@@ -669,36 +800,41 @@ impl MessageList {
     }
 
     /// Count and cost in bytes of an origin's held messages with these numbers.
-    pub(super) fn held_between(&self, tag: &Tag, numbers: Range<u64>) -> (usize, usize) {
-        let Some(origin) = self.origin_of(tag) else { return (0, 0) };
+    pub(super) fn held_between(&self, tag: &Tag, numbers: Range<u64>) -> Amount {
+        let Some(origin) = self.origin_of(tag) else { return Amount::default() };
         let places = self.held_below(origin, numbers.start)..self.held_below(origin, numbers.end);
-        (places.len(), origin.cost_of(places))
+        Amount { count: places.len(), bytes: origin.cost_of(places) }
     }
 
-    /// The bytes that those messages take of their publisher's quota, by the tighter one of its two limits.
+    /// The bytes that an origin's held messages with these numbers take of their publisher's quota,
+    /// by the tighter one of its two limits.
     pub(crate) fn share_between(&self, tag: &Tag, numbers: Range<u64>) -> usize {
-        let (count, bytes) = self.held_between(tag, numbers);
-        bytes.max(count * share_of(0))
+        let held = self.held_between(tag, numbers);
+        held.bytes.max(held.count * share_of(0))
     }
 
-    /// Log positions of an origin's messages that its publisher's quota would drop for a further one of this cost.
-    pub(super) fn dropped_for(&self, tag: &Tag, bytes: usize) -> impl Iterator<Item = u64> {
+    /// Log positions of an origin's messages that its publisher's quota would drop for a further
+    /// one of this cost.
+    pub(super) fn dropped_for(&self, tag: &Tag, cost: usize) -> impl Iterator<Item = u64> {
+        // Only this origin counts, because the messages of earlier incarnations are dropped first.
         let index = self.by_tag(tag).unwrap_or(usize::MAX);
-        // The messages of earlier incarnations are dropped first.
-        let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
-        let (mut count, mut bytes) = (held.0 + 1, held.1 + bytes);
+        let origin = self.origin(index);
+        let mut count = origin.map_or(0, |origin| origin.held.len()) + 1;
+        let mut bytes = origin.map_or(0, |origin| origin.bytes) + cost;
+
         self.positions_in(index, 0, u64::MAX).map_while(move |position| {
             if count <= MAX_MESSAGES_OF_PEER && bytes <= MAX_BYTES_OF_PEER {
                 return None;
             }
-            let entry = self.entry(position)?;
-            (count, bytes) = (count - 1, bytes - entry.cost());
+            bytes -= self.entry(position)?.cost();
+            count -= 1;
             Some(position)
         })
     }
 
     /// Counts the held messages of an origin whose numbers are lower than this one.
     fn held_below(&self, origin: &OriginState, number: u64) -> usize {
+        // The numbers at the end are consecutive, so a recent one needs no search.
         if number >= origin.in_order.start {
             let later = usize::try_from(origin.in_order.end.saturating_sub(number));
             return origin.held.len().saturating_sub(later.unwrap_or(usize::MAX));
@@ -706,6 +842,7 @@ impl MessageList {
         if number == 0 {
             return 0;
         }
+
         origin.held.partition_point(|held| {
             self.log
                 .get(self.log.full_position(*held))
@@ -743,7 +880,7 @@ impl MessageList {
     /// By how much the clock of an origin is ahead of this peer's, in microseconds. 0 if no
     /// difference is known.
     pub fn ahead(&self, origin: &Addr, incarnation: Incarnation) -> i64 {
-        let index = self.origins.by_name((*origin, incarnation));
+        let index = self.origins.by_name(*origin, incarnation);
         index.and_then(|index| self.origin(index)).map_or(0, OriginState::ahead)
     }
 
@@ -760,14 +897,18 @@ impl MessageList {
         self.held == 0
     }
 
-    /// Updates the index to the messages that are held at `now`. With `all`, it includes those that
-    /// gossip is still spreading.
+    /// Updates the index that anti-entropy compares to the messages that are held at `now`. Fresh
+    /// messages are left out, because gossip is still spreading them, and each comparison would
+    /// find a difference. With `all` they are included.
     pub fn settle(&mut self, now: Time, all: bool) {
         self.exclude_old(now);
+
+        // Examine the messages that were too fresh at the last call, and those that have arrived
+        // since.
         let end = self.next_position();
         let mut fresh = Vec::new();
-        let positions = std::mem::take(&mut self.fresh);
-        for position in positions.into_iter().chain(self.indexed.max(self.first_position())..end) {
+        let were_fresh = std::mem::take(&mut self.fresh);
+        for position in were_fresh.into_iter().chain(self.indexed.max(self.first_position())..end) {
             let Some(Header { offset, received, id, origin, .. }) =
                 self.log.get(position).map(|arrival| *arrival.header)
             else {
@@ -775,48 +916,56 @@ impl MessageList {
             };
             let Some(origin) = self.origins.get(origin.into()) else { continue };
             let published = published(origin.life, offset);
+
             // A delayed message makes its origin's clock look slow, so use at least the local time.
             let clock = origin.clock(now).max(now);
-            let step = step_before(clock, FRESH_AGE, FRESH_AGE);
-            let is_fresh = published >= step && now.since(received) < MAX_FRESH_HERE;
+            let fresh_from = step_before(clock, FRESH_AGE, FRESH_AGE);
+            let is_fresh = published >= fresh_from && now.since(received) < MAX_FRESH_HERE;
             if is_fresh && !all {
                 fresh.push(position);
             } else if published >= origin.compared_from {
                 self.index.include(id);
             }
         }
+
         self.fresh = fresh;
         self.indexed = end;
     }
 
-    /// Removes the messages from the index that are now too old to be compared.
+    /// Removes the messages from the index that are now too old to be compared. Each origin has its
+    /// own limit, `compared_from`, which follows the estimate of its clock.
     fn exclude_old(&mut self, now: Time) {
-        let (mut advanced, mut returned) = (false, false);
+        let mut has_advanced = false;
+        let mut has_moved_back = false;
         for origin in self.origins.iter_mut() {
-            let old = oldest_compared(origin, now);
-            if old > origin.compared_from {
-                origin.compared_from = old;
-                advanced = true;
-            } else if old + AGE_ERROR < origin.compared_from {
+            let limit = oldest_compared(origin, now);
+            if limit > origin.compared_from {
+                origin.compared_from = limit;
+                has_advanced = true;
+            } else if limit + AGE_ERROR < origin.compared_from {
                 // The clock of the origin was estimated too far ahead.
-                origin.compared_from = old;
-                returned = true;
+                origin.compared_from = limit;
+                has_moved_back = true;
             }
         }
-        if returned {
-            // All messages are indexed again.
+
+        // Messages may have been excluded too early, so `settle` indexes all of them again.
+        if has_moved_back {
             self.indexed = self.first_position();
             self.fresh.clear();
             self.recent.clear();
         }
-        if !advanced {
-            return;
-        }
-        for (_, arrival) in self.log.iter() {
-            let Header { offset, id, origin, .. } = *arrival.header;
-            let origin = self.origins.get(origin.into());
-            if origin.is_some_and(|origin| published(origin.life, offset) < origin.compared_from) {
-                self.index.exclude(id);
+
+        // A limit moves in whole steps of `AGE_STEP`, so most calls need no walk through the log.
+        if has_advanced {
+            for (_, arrival) in self.log.iter() {
+                let Header { offset, id, origin, .. } = *arrival.header;
+                let origin = self.origins.get(origin.into());
+                if origin
+                    .is_some_and(|origin| published(origin.life, offset) < origin.compared_from)
+                {
+                    self.index.exclude(id);
+                }
             }
         }
     }
@@ -833,7 +982,9 @@ impl MessageList {
     pub(super) fn add_placeholder(&mut self, id: MessageId) -> bool {
         let is_new = self.index.insert(id, PLACEHOLDER) && self.placeholders.insert(id);
         if is_new {
-            self.recent.iter_mut().for_each(|recent| _ = recent.index.insert(id, PLACEHOLDER));
+            for recent in &mut self.recent {
+                recent.index.insert(id, PLACEHOLDER);
+            }
         }
         is_new
     }
@@ -854,7 +1005,8 @@ impl MessageList {
 
     /// Whether this peer has reached its publish rate limit. `me` is its address and incarnation.
     pub fn is_over_publish_rate(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
-        self.origins.is_over_publish_rate(now, me)
+        let (addr, incarnation) = me;
+        self.origins.is_over_publish_rate(now, addr, *incarnation)
     }
 
     /// Returns how many messages were dropped for lack of room since the last call.
@@ -867,18 +1019,24 @@ impl MessageList {
         &mut self.index
     }
 
-    /// The *cutoff*: the latest time of publication among the messages dropped for lack of room, by this peer's
-    /// clock. Anti-entropy must not bring back messages of that time or earlier. None if none was
-    /// dropped.
+    /// The *cutoff*: the latest time of publication among the messages dropped for lack of room, by
+    /// this peer's clock. Anti-entropy must not bring back messages of that time or earlier. None
+    /// if none was dropped.
     pub fn floor(&self) -> Option<Time> {
         self.cutoff
     }
 
-    /// Like [`MessageList::floor`], but also for the quotas of publishers. Other publishers' messages
-    /// from before that time may still be missing.
+    /// Like [`MessageList::floor`], but also for the quotas of publishers. Other publishers'
+    /// messages from before that time may still be missing.
     pub(super) fn cutoff_with_quotas(&self) -> Option<Time> {
         self.cutoff.max(self.quota_cutoff)
     }
+}
+
+/// Whether these messages are more than one publisher may have in the list. One message is always
+/// kept, even over the byte quota. Otherwise that message could not be forwarded.
+fn is_over_quota(held: Amount) -> bool {
+    held.count > MAX_MESSAGES_OF_PEER || (held.bytes > MAX_BYTES_OF_PEER && held.count > 1)
 }
 
 /// The oldest publication time that is still compared at `now`, by the origin's clock.

@@ -1,13 +1,14 @@
-//! Finds the messages that this peer has missed, because its neighbours dropped them before it could
-//! fetch them.
+//! Finds the messages that this peer has missed, because its neighbours dropped them before it
+//! could fetch them.
 //!
-//! Each offer names the lowest number that its sender still holds. A gap below that number is reported
-//! once no other neighbour offers anything from it. The report does not keep a message out, so a
-//! neighbour that lies about the messages that it holds suppresses nothing.
+//! Each offer names the lowest number that its sender still holds. A gap below that number is
+//! reported once no other neighbour offers anything from it. The report does not keep a message
+//! out, so a neighbour that lies about the messages that it holds suppresses nothing.
 //!
-//! A peer that was away gets no offers. So each link begins with the messages that either side had no
-//! room for, and their ages. A member has missed those that were published since it started, or since
-//! its earlier run ended. The same holds for messages that arrive, and that it can never check.
+//! A peer that was away gets no offers. So each link begins with the messages that either side had
+//! no room for, and their ages. A member has missed those that were published since it started, or
+//! since its earlier run ended. The same holds for messages that arrive, and that it can never
+//! check.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Evicted, Offer};
 use crate::proto::message::{Breach, Tag};
 
-/// Time for other neighbours to offer a message that one has dropped. It is also the least time between
-/// two reports about one origin.
+/// Time for other neighbours to offer a message that one has dropped. It is also the least time
+/// between two reports about one origin.
 const GRACE: Duration = Duration::from_secs(3);
 /// Ages travel in whole milliseconds.
 const AGE_ERROR: Duration = Duration::from_millis(1);
@@ -40,8 +41,8 @@ struct Dropped {
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
-    /// The needed number of the latest offer within the gap, and its time. The next such offer may take
-    /// longer than `GRACE` under load.
+    /// The needed number of the latest offer within the gap, and its time. The next such offer may
+    /// take longer than `GRACE` under load.
     closing: (u64, Time),
     /// The number at which the first report began.
     reported_from: Option<u64>,
@@ -107,7 +108,8 @@ impl MissedMessages {
         self.since = Some(self.since.map_or(since, |known| known.min(since)));
     }
 
-    /// The number below which some neighbour has dropped the messages of an origin, or they are beyond the history.
+    /// The number below which some neighbour has dropped the messages of an origin, or they are
+    /// beyond the history.
     pub fn dropped_below(&self, tag: &Tag) -> u64 {
         self.origins.get(tag).map_or(0, |dropped| dropped.below)
     }
@@ -130,20 +132,22 @@ impl MissedMessages {
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = evicted.held_from.min(first).max(1);
         let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, evicted.held_from));
-        // The messages between two notices are no gap by themselves. Their times show which ones were expected.
+        // The messages between two notices are no gap by themselves. Their times show which ones
+        // were expected.
         if dropped.reported_from.is_none() && dropped.from >= dropped.below {
             dropped.from = dropped.from.max(from);
         }
         dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some((evicted, now));
-        if let Some(origin) = origin.filter(|origin| origin.offered.0 < dropped.below) {
-            dropped.closing = origin.offered;
+        if let Some(origin) = origin.filter(|origin| origin.offered.number < dropped.below) {
+            dropped.closing = (origin.offered.number, origin.offered.at);
         }
         Ok(Some(now + GRACE))
     }
 
-    /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that this
-    /// peer lacks. Returns the time for `report` if messages are missing that the sender has dropped.
+    /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that
+    /// this peer lacks. Returns the time for `report` if messages are missing that the sender has
+    /// dropped.
     pub fn note_offer(
         &mut self,
         now: Time,
@@ -154,7 +158,8 @@ impl MissedMessages {
         let origin = list.origin_of(&tag);
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |gap| gap.from);
-        // Earlier messages may have arrived since the first gap was noted. The gaps between them count too.
+        // Earlier messages may have arrived since the first gap was noted. The gaps between them
+        // count too.
         let counted_from =
             self.origins.get(&tag).and_then(|gap| gap.reported_from).unwrap_or(from).min(held_from);
         let has_earlier_gap = first < counted_from
@@ -181,7 +186,8 @@ impl MissedMessages {
     }
 
     /// Reports the dropped messages of an origin that can no longer be expected. `requested` is its
-    /// lowest number that is announced or on its way. Returns the time of the next report, if one is due.
+    /// lowest number that is announced or on its way. Returns the time of the next report, if one
+    /// is due.
     pub fn report(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -237,7 +243,8 @@ impl MissedMessages {
         (end < dropped.below || has_earlier_gaps).then(|| turn.now + GRACE)
     }
 
-    /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is due.
+    /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is
+    /// due.
     pub fn note_unprovable(&mut self, published: Time, origin: Addr, cause: Unprovable) -> bool {
         let is_expected = self.since.is_some_and(|since| since <= published + AGE_ERROR);
         if is_expected {
@@ -253,7 +260,8 @@ impl MissedMessages {
         }
     }
 
-    /// Forgets the origins that have been reported on, and that neither the list nor a neighbour knows.
+    /// Forgets the origins that have been reported on, and that neither the list nor a neighbour
+    /// knows.
     pub fn forget_old(&mut self, now: Time, list: &MessageList) {
         self.origins.retain(|tag, gap| {
             let is_noticed = gap.notice.as_ref().is_some_and(|(_, at)| now.since(*at) < MAX_AGE);

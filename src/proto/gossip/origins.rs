@@ -3,6 +3,10 @@
 //!
 //! The number of origins is bounded, and fake origins cannot crowd out members. For each peer this
 //! file also limits the rate of its messages, and estimates its clock.
+//!
+//! Rates are limited with leaky buckets of processor time. Each message adds its cost to its
+//! publisher's bucket, which drains in real time. So a bucket is stored as the time at which it
+//! will be empty (`paid_until`).
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -20,28 +24,33 @@ use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::{MessageId, published, tag};
 use crate::proto::message::{Gossip, Tag};
 
-/// Maximum number of known origins. A further one replaces the one that has been silent for longest.
+/// Maximum number of known origins. A further one replaces the one that has been silent for
+/// longest.
 const MAX_ORIGINS: usize = 16_384;
 /// Maximum number of known origins that are not in this peer's member list. A message may arrive
 /// before the seeds report that its origin has registered. The limit allows for that, but leaves
 /// little room for fake origins.
 pub(super) const MAX_NON_MEMBERS: usize = 256;
-/// Maximum number of incarnations per member, so that one member cannot crowd out the others. A further one replaces
-/// the oldest.
+/// Maximum number of incarnations per member, so that one member cannot crowd out the others. A
+/// further one replaces the oldest.
 pub(super) const MAX_LIVES: usize = 384;
-/// Time on links that a message's age may lack. An origin is replaced only after twice this silence, so that its messages
-/// can be told from new ones by their age.
+/// Time on links that a message's age may lack. An origin is replaced only after twice this
+/// silence, so that the age distinguishes its messages from new ones.
 const AGE_MARGIN: Duration = Duration::from_secs(30);
 
-/// Leaky-bucket cost of one message and of each of its bytes, which limits each publisher to 50,000 messages or
-/// 1 GB a second. Every receiver enforces it, so a flood cannot take all of its processor.
+/// Leaky-bucket cost of one message and of each of its bytes, which limits each publisher to 50,000
+/// messages or 1 GB a second. Every receiver enforces it, so a flood cannot take all of its
+/// processor.
 const MESSAGE_COST: Duration = Duration::from_micros(20);
 const BYTE_COST: Duration = Duration::from_nanos(1);
 /// Leaky-bucket cost of one check of a signature, which takes 25 to 70 µs.
 const CHECK_COST: Duration = Duration::from_micros(200);
-/// Leaky-bucket cost of a message at a peer of an earlier release: without a signature, and with one.
-const EARLIER_COST: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(1)];
-/// The part of its bucket that such a peer gets as pushes. It fills the rest with the offers that it accepts.
+/// Leaky-bucket cost of a message at a peer of an earlier release: without a signature, and with
+/// one.
+const EARLIER_UNSIGNED_COST: Duration = Duration::from_micros(200);
+const EARLIER_SIGNED_COST: Duration = Duration::from_millis(1);
+/// The part of its bucket that such a peer gets as pushes. It fills the rest with the offers that
+/// it accepts.
 const EARLIER_BURST: Duration = Duration::from_millis(200);
 /// Burst limit: the size of a publisher's leaky bucket.
 const BURST: Duration = Duration::from_secs(1);
@@ -49,7 +58,8 @@ const BURST: Duration = Duration::from_secs(1);
 /// bunch them up.
 const OWN_BURST: Duration = Duration::from_millis(500);
 /// Burst limit for messages that are older than `LATE_AGE` when they arrive. Anti-entropy delivers
-/// them in bulk to a peer that was offline. The limit fits `MAX_MESSAGES_OF_PEER` signed messages of any release.
+/// them in bulk to a peer that was offline. The limit fits `MAX_MESSAGES_OF_PEER` signed messages
+/// of any release.
 const LATE_BURST: Duration = Duration::from_secs(17);
 const LATE_AGE: Duration = Duration::from_secs(5);
 
@@ -67,8 +77,8 @@ const OUTLIERS_BELIEVED: u8 = 3;
 /// Bound on the drift between two monotonic clocks: 1 part in 5,000, or 200 ppm.
 const DRIFT_DIVISOR: i64 = 5_000;
 
-/// Time for which a prompt message shows how late the next ones are, and the longest delay that it can
-/// show. A forged age, or an origin's clock that has stood still, does no harm beyond it.
+/// Time for which a prompt message shows how late the next ones are, and the longest delay that it
+/// can show. A forged age, or an origin's clock that has stood still, does no harm beyond it.
 const TRANSIT_HORIZON: Duration = Duration::from_secs(60);
 
 /// Time for which an offer that was deferred still stands. Its sender repeats it sooner.
@@ -79,34 +89,72 @@ const GROUP_MILLIS: u64 = 100;
 /// Maximum number of groups of one origin. Older ones are merged, so a report may count too many.
 pub(super) const MAX_GROUPS: usize = 32;
 
-/// When the evicted messages of one origin were published: the first number of each group, and the
-/// time of its last message.
+/// A number of messages, and their cost in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    pub count: usize,
+    pub bytes: usize,
+}
+
+/// Evicted messages that were published at about the same time.
+#[derive(Clone, Copy, Debug)]
+struct EvictedGroup {
+    first_number: u64,
+    last_published: Time,
+}
+
+/// When the evicted messages of one origin were published. A neighbour that was away learns from
+/// that which of them it has missed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Evictions(Vec<(u64, Time)>);
+pub(super) struct Evictions {
+    /// The oldest group comes first.
+    groups: Vec<EvictedGroup>,
+}
 
 impl Evictions {
+    /// Records an evicted message. It joins the last group, unless it was published in a later span
+    /// of `GROUP_MILLIS`.
     pub fn add(&mut self, number: u64, published: Time) {
-        match self.0.last_mut() {
-            Some((first, last))
-                if published.millis() / GROUP_MILLIS <= last.millis() / GROUP_MILLIS =>
-            {
-                (*first, *last) = (number.min(*first), published.max(*last));
-            }
-            _ => self.0.push((number, published)),
+        if let Some(last) = self.groups.last_mut()
+            && published.millis() / GROUP_MILLIS <= last.last_published.millis() / GROUP_MILLIS
+        {
+            last.first_number = number.min(last.first_number);
+            last.last_published = published.max(last.last_published);
+        } else {
+            self.groups.push(EvictedGroup { first_number: number, last_published: published });
         }
-        if self.0.len() > MAX_GROUPS {
-            let merged = self.0[..MAX_GROUPS / 2]
-                .chunks_exact(2)
-                .map(|two| (two[0].0.min(two[1].0), two[1].1));
-            self.0.splice(..MAX_GROUPS / 2, merged.collect::<Vec<_>>());
+
+        // To stay within the limit, the older half of the groups is merged in pairs.
+        if self.groups.len() > MAX_GROUPS {
+            let merged = self.groups[..MAX_GROUPS / 2].chunks_exact(2).map(|pair| EvictedGroup {
+                first_number: pair[0].first_number.min(pair[1].first_number),
+                last_published: pair[1].last_published,
+            });
+            self.groups.splice(..MAX_GROUPS / 2, merged.collect::<Vec<_>>());
         }
     }
 
-    /// The groups that are not too old, with their ages.
+    /// The groups that are not too old, as they are sent: the first number of each, and the age of
+    /// its last message.
     pub fn groups(&self, now: Time) -> Vec<(u64, Duration)> {
-        let groups = self.0.iter().map(|(first, last)| (*first, now.since(*last)));
+        let groups =
+            self.groups.iter().map(|group| (group.first_number, now.since(group.last_published)));
         groups.filter(|(_, age)| *age < MAX_AGE).collect()
     }
+}
+
+/// The lowest missing number in an offer of a neighbour, and the time of that offer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OfferedNumber {
+    pub number: u64,
+    pub at: Time,
+}
+
+/// The [`clock_ahead`] of one message, and the time of its arrival.
+#[derive(Clone, Copy, Debug)]
+struct ClockSample {
+    ahead: i64,
+    at: Time,
 }
 
 /// The estimated clock of an origin.
@@ -132,18 +180,19 @@ pub struct OriginState {
     /// origin uses each number once, but a forger may use that number first. To avoid losing the
     /// genuine message, all messages that share a number are kept, sorted by ID.
     pub(super) held: VecDeque<u32>,
-    /// For each entry of `held`: the cost in bytes of all before it, from any start and wrapping. So the cost of a range
-    /// takes no walk.
+    /// For each entry of `held`: the cost in bytes of all before it, from any start and wrapping.
+    /// So the cost of a range takes no walk.
     costs_before: VecDeque<u32>,
     /// Bytes that the stored messages take of the publisher's quota.
     pub(super) bytes: usize,
     /// The range of consecutive message numbers at the end of `held`. All other held messages have
     /// lower numbers. So recent messages are found without a search.
     pub(super) in_order: Range<u64>,
+    /// The time at which the latest message of this origin was accepted.
     newest: Time,
     clock: ClockEstimate,
-    /// The `clock_ahead` of the recent message that has spent the least time on links, and its arrival.
-    promptest: Option<(i64, Time)>,
+    /// The sample of the recent message that has spent the least time on links.
+    promptest: Option<ClockSample>,
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
     pub(super) evictions: Evictions,
@@ -151,17 +200,45 @@ pub struct OriginState {
     bursts: SortedMap<u64, Arc<Burst>>,
     /// The pasts of the stored messages. Each holds from its number up to the next entry.
     pasts: SortedMap<u64, VersionVector>,
-    /// The numbers of the stored messages that do without the order.
+    /// The numbers of the stored messages that are unordered: their delivery waits for no other
+    /// message or write.
     pub(super) unordered: SortedSet<u64>,
     /// The lowest missing number that a neighbour has last offered, and when.
-    pub(super) offered: (u64, Time),
+    pub(super) offered: OfferedNumber,
     /// When message 1 was published, if this peer has had it.
     pub(super) began: Option<Time>,
-    /// The time at which a peer of an earlier release would have an empty bucket for these messages.
+    /// The time at which a peer of an earlier release would have an empty bucket for these
+    /// messages.
     earlier_paid_until: Time,
 }
 
 impl OriginState {
+    /// An origin without messages. `ahead` is the first estimate of its clock.
+    fn new(addr: Addr, life: Incarnation, tag: Tag, ahead: i64) -> Self {
+        Self {
+            addr,
+            life,
+            tag,
+            identity: None,
+            seen: RunSet::default(),
+            held: VecDeque::new(),
+            costs_before: VecDeque::new(),
+            bytes: 0,
+            in_order: 0..0,
+            newest: Time::default(),
+            clock: ClockEstimate { ahead, outliers: 0 },
+            promptest: None,
+            compared_from: Time::default(),
+            evictions: Evictions::default(),
+            bursts: SortedMap::new(),
+            pasts: SortedMap::new(),
+            unordered: SortedSet::new(),
+            offered: OfferedNumber::default(),
+            began: None,
+            earlier_paid_until: Time::default(),
+        }
+    }
+
     /// Adds a message with this cost in bytes at a place in `held`.
     pub(super) fn hold(&mut self, at: usize, position: u32, cost: usize) {
         self.costs_before.insert(at, self.cost_before(at));
@@ -170,6 +247,7 @@ impl OriginState {
         self.bytes += cost;
     }
 
+    /// Removes the message with this cost in bytes from a place in `held`.
     pub(super) fn release(&mut self, at: usize, cost: usize) {
         self.held.remove(at);
         self.costs_before.remove(at);
@@ -177,17 +255,29 @@ impl OriginState {
         self.bytes -= cost;
     }
 
-    /// Raises the entries from `at` on against the earlier ones. Like `VecDeque`, it moves the shorter side.
+    /// Raises the entries of `costs_before` from `at` on against the earlier ones. Only their
+    /// differences count, so lowering the earlier ones has the same effect. Like `VecDeque`, this
+    /// changes the shorter side.
     fn shift_costs(&mut self, at: usize, by: u32) {
         let length = self.costs_before.len();
-        let (side, by) =
-            if at < length - at { (0..at, by.wrapping_neg()) } else { (at..length, by) };
-        self.costs_before.range_mut(side).for_each(|cost| *cost = cost.wrapping_add(by));
+        if at < length - at {
+            for cost in self.costs_before.range_mut(..at) {
+                *cost = cost.wrapping_sub(by);
+            }
+        } else {
+            for cost in self.costs_before.range_mut(at..) {
+                *cost = cost.wrapping_add(by);
+            }
+        }
     }
 
+    /// The entry of `costs_before` for a place in `held`. The place after the last message has one
+    /// too.
     fn cost_before(&self, at: usize) -> u32 {
-        let of_all = || self.costs_before.front().unwrap_or(&0).wrapping_add(self.bytes as u32);
-        self.costs_before.get(at).copied().unwrap_or_else(of_all)
+        match self.costs_before.get(at) {
+            Some(cost) => *cost,
+            None => self.costs_before.front().unwrap_or(&0).wrapping_add(self.bytes as u32),
+        }
     }
 
     /// The cost in bytes of the messages at these places in `held`.
@@ -197,7 +287,8 @@ impl OriginState {
 
     /// Whether a peer of an earlier release might refuse its next message because of the rate.
     pub(super) fn is_too_fast_for_earlier(&self, now: Time, takes_offers: bool) -> bool {
-        self.earlier_paid_until.since(now) > if takes_offers { EARLIER_BURST } else { BURST }
+        let limit = if takes_offers { EARLIER_BURST } else { BURST };
+        self.earlier_paid_until.since(now) > limit
     }
 
     /// Whether a publisher of an earlier release would have to wait.
@@ -214,26 +305,35 @@ impl OriginState {
     /// The checked burst that has a message.
     pub(super) fn burst_of(&self, id: &MessageId, gossip: &Gossip) -> Option<&Arc<Burst>> {
         let burst = self.burst_at(gossip.number)?;
-        (*burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref())).then_some(burst)
+        let is_listed = *burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref());
+        is_listed.then_some(burst)
     }
 
-    /// The past of a message. It is that of an earlier one if the message came over a link without pasts. None if it
-    /// does without the order.
+    /// The past of a message: the writes that its delivery waits for. It is that of an earlier
+    /// message if this one came over a link without pasts. None if the message is unordered.
     pub(super) fn past_of(&self, number: u64) -> Option<VersionVector> {
-        (!self.unordered.contains(&number))
-            .then(|| self.last_past(number).cloned().unwrap_or_default())
+        if self.unordered.contains(&number) {
+            return None;
+        }
+        Some(self.last_past(number).cloned().unwrap_or_default())
     }
 
     fn last_past(&self, number: u64) -> Option<&VersionVector> {
         self.pasts.range(..=number).next_back().map(|(_, past)| past)
     }
 
+    /// Stores the past of a message, unless the past of an earlier message covers it. None marks
+    /// the message as unordered.
     pub(super) fn add_past(&mut self, number: u64, past: Option<&VersionVector>) {
-        match past {
-            None => _ = self.unordered.insert(number),
-            // A peer of version 13 gives an unordered message an older past. That must not hold for the later ones.
-            Some(past) if self.last_past(number).is_some_and(|last| last.covers(past)) => {}
-            Some(past) => _ = self.pasts.insert(number, past.clone()),
+        let Some(past) = past else {
+            self.unordered.insert(number);
+            return;
+        };
+
+        // A peer of version 13 gives an unordered message an older past. That must not hold for the
+        // later ones.
+        if !self.last_past(number).is_some_and(|last| last.covers(past)) {
+            self.pasts.insert(number, past.clone());
         }
     }
 
@@ -248,23 +348,25 @@ impl OriginState {
 
     /// Whether a neighbour has lately offered this missing message.
     pub(super) fn is_offered(&self, now: Time, number: u64) -> bool {
-        self.offered.0 <= number && now.since(self.offered.1) < OFFER_MEMORY
+        self.offered.number <= number && now.since(self.offered.at) < OFFER_MEMORY
     }
 
-    /// Keeps a checked burst. An honest one has two messages or more, so older ones are not needed.
+    /// Keeps a checked burst.
     pub(super) fn add_burst(&mut self, burst: Arc<Burst>) {
         self.bursts.insert(burst.first, burst);
         self.forget_bursts(0);
     }
 
-    /// Forgets the bursts that end below a number.
+    /// Forgets the bursts that end below a number, and the oldest ones if there are too many. An
+    /// honest burst has two messages or more, so about half as many bursts as held messages are
+    /// enough.
     pub(super) fn forget_bursts(&mut self, below: u64) {
-        let is_over = |(first, burst): (&u64, &Arc<Burst>)| {
-            first.saturating_add(burst.stamps.len() as u64) <= below
-        };
-        while self.bursts.len() > self.held.len() / 2 + 2
-            || self.bursts.first_key_value().is_some_and(is_over)
-        {
+        while let Some((first, burst)) = self.bursts.first_key_value() {
+            let is_over = first.saturating_add(burst.stamps.len() as u64) <= below;
+            let is_surplus = self.bursts.len() > self.held.len() / 2 + 2;
+            if !is_over && !is_surplus {
+                break;
+            }
             self.bursts.pop_first();
         }
     }
@@ -286,12 +388,15 @@ impl OriginState {
         Time::from_micros(published(self.life, offset).micros().saturating_add_signed(ahead))
     }
 
-    /// The microseconds by which a message has spent longer on links than the promptest recent one. None
-    /// if it is the promptest itself.
+    /// The microseconds by which a message has spent longer on links than the promptest recent one.
+    /// None if it is the promptest itself.
     fn delay_of(&self, now: Time, gossip: &Gossip) -> Option<u64> {
-        let (ahead, at) = self.promptest.filter(|(_, at)| now.since(*at) < TRANSIT_HORIZON)?;
-        let drifted = i64::try_from(now.since(at).as_micros()).ok()? / DRIFT_DIVISOR;
-        let delay = ahead.saturating_sub(drifted).saturating_sub(clock_ahead(now, gossip));
+        let promptest = self.promptest.filter(|sample| now.since(sample.at) < TRANSIT_HORIZON)?;
+        let drifted = i64::try_from(now.since(promptest.at).as_micros()).ok()? / DRIFT_DIVISOR;
+
+        // Time on links makes the origin's clock look further behind, by just that time.
+        let delay =
+            promptest.ahead.saturating_sub(drifted).saturating_sub(clock_ahead(now, gossip));
         u64::try_from(delay).ok().filter(|delay| Duration::from_micros(*delay) < TRANSIT_HORIZON)
     }
 
@@ -308,14 +413,19 @@ impl OriginState {
     pub(super) fn observe_clock(&mut self, now: Time, gossip: &Gossip) {
         let ahead = clock_ahead(now, gossip);
         if self.delay_of(now, gossip).is_none() {
-            self.promptest = Some((ahead, now));
+            self.promptest = Some(ClockSample { ahead, at: now });
         }
+
+        // The two clocks may have drifted apart since the last message, so the estimate is lowered
+        // by the greatest drift.
         let is_first = self.newest == Time::default();
         let since = if is_first { Duration::ZERO } else { now.since(self.newest) };
         let drifted = i64::try_from(since.as_micros()).unwrap_or(0) / DRIFT_DIVISOR;
         let known = self.clock.ahead.saturating_sub(drifted);
         self.newest = self.newest.max(now);
         self.clock.ahead = known;
+
+        // One forged message or wrong age must not set the clock.
         if ahead.saturating_sub(known).saturating_abs() > MAX_CLOCK_STEP {
             self.record_outlier(ahead);
         } else {
@@ -342,10 +452,10 @@ pub(super) fn rate_cost(messages: u32, checks: u32) -> Duration {
 /// By how much the origin's clock is ahead of this peer's, in microseconds, according to this
 /// message alone.
 pub(super) fn clock_ahead(now: Time, gossip: &Gossip) -> i64 {
-    let theirs = published(gossip.life, gossip.offset).micros();
-    let theirs = theirs.saturating_add(gossip.age.saturating_mul(1_000));
-    let whole = |micros| i64::try_from(micros).unwrap_or(i64::MAX);
-    whole(theirs).saturating_sub(whole(now.micros()))
+    let published = published(gossip.life, gossip.offset).micros();
+    let origin_now = published.saturating_add(gossip.age.saturating_mul(1_000));
+    let signed = |micros| i64::try_from(micros).unwrap_or(i64::MAX);
+    signed(origin_now).saturating_sub(signed(now.micros()))
 }
 
 /// Quota usage of one publisher, summed over its incarnations. A peer could bypass a
@@ -354,25 +464,32 @@ pub(super) fn clock_ahead(now: Time, gossip: &Gossip) -> i64 {
 struct PeerUsage {
     /// Indexes of its incarnations.
     origin_indices: Vec<usize>,
-    /// Number of messages held, and their bytes.
-    held: (usize, usize),
+    held: Amount,
     latest_incarnation: Incarnation,
     /// The incarnations below this one have given way to later ones.
     known_from: Incarnation,
-    paid_until: [PaidUntil; 2],
+    /// The rate limit buckets of the latest incarnation, and those that all former ones share.
+    latest_buckets: PaidUntil,
+    former_buckets: PaidUntil,
 }
 
 impl PeerUsage {
     /// The rate limit buckets of an incarnation. The latest incarnation has its own, so that
     /// old messages or a previous owner of the address cannot exhaust them.
     fn paid_until(&self, incarnation: Incarnation) -> PaidUntil {
-        let [last, former] = self.paid_until;
-        if incarnation >= self.latest_incarnation { last } else { former }
+        if incarnation >= self.latest_incarnation {
+            self.latest_buckets
+        } else {
+            self.former_buckets
+        }
     }
 
     fn paid_until_mut(&mut self, incarnation: Incarnation) -> &mut PaidUntil {
-        let [last, former] = &mut self.paid_until;
-        if incarnation >= self.latest_incarnation { last } else { former }
+        if incarnation >= self.latest_incarnation {
+            &mut self.latest_buckets
+        } else {
+            &mut self.former_buckets
+        }
     }
 }
 
@@ -381,6 +498,7 @@ impl PeerUsage {
 struct PaidUntil {
     /// Bucket for messages that arrived soon after they were published.
     prompt: Time,
+    /// Bucket for messages that were older than `LATE_AGE` when they arrived.
     late: Time,
 }
 
@@ -417,8 +535,8 @@ impl OriginTable {
     }
 
     /// Index of the origin with this address and incarnation.
-    pub fn by_name(&self, name: (Addr, Incarnation)) -> Option<usize> {
-        self.by_name.get(&name).copied()
+    pub fn by_name(&self, addr: Addr, life: Incarnation) -> Option<usize> {
+        self.by_name.get(&(addr, life)).copied()
     }
 
     /// Index of the origin with this tag.
@@ -429,10 +547,11 @@ impl OriginTable {
     /// Removes origins without held messages, once all of their messages would be refused for their
     /// age. Returns the number of these origins.
     pub fn remove_old(&mut self, now: Time) -> usize {
-        let is_over = |(_, origin): &(usize, &OriginState)| {
+        let over = self.iter().filter(|(_, origin)| {
             origin.held.is_empty() && now.since(origin.newest) > MAX_AGE + AGE_ERROR * 2
-        };
-        let over: Vec<usize> = self.iter().filter(is_over).map(|(index, _)| index).collect();
+        });
+        let over: Vec<usize> = over.map(|(index, _)| index).collect();
+
         for index in &over {
             self.remove(*index);
         }
@@ -443,6 +562,7 @@ impl OriginTable {
     pub fn remove(&mut self, index: usize) {
         let Some(origin) = self.slots.get_mut(index).and_then(Option::take) else { return };
         debug_assert!(origin.held.is_empty(), "an origin is removed before its messages");
+
         self.by_name.remove(&(origin.addr, origin.life));
         self.by_tag.remove(&origin.tag);
         if let Some(peer) = self.peers.get_mut(&origin.addr) {
@@ -455,41 +575,61 @@ impl OriginTable {
         self.free.push(index);
     }
 
-    /// Chooses an origin that has to give way to a new one of a member, if there is no room. The caller removes it. Its
-    /// messages count as [forgotten](Self::is_forgotten) from now on.
+    /// The indexes of the origins that have this address: one for each known run of that peer.
+    fn indices_of(&self, addr: &Addr) -> impl Iterator<Item = usize> + Clone {
+        self.peers.get(addr).into_iter().flat_map(|peer| &peer.origin_indices).copied()
+    }
+
+    /// Chooses an origin that has to give way to the new origin `addr` and `life`, and returns its
+    /// index. The caller removes it. Its messages count as [forgotten](Self::is_forgotten) from now
+    /// on.
+    ///
+    /// None if the table has room, or if no origin may be displaced for this one.
     pub fn give_way(
         &mut self,
         now: Time,
-        (addr, life): (Addr, Incarnation),
+        addr: Addr,
+        life: Incarnation,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Option<usize> {
-        let indices = self.peers.get(&addr).into_iter().flat_map(|peer| &peer.origin_indices);
-        let lives = indices.filter_map(|index| Some((self.get(*index)?.life, *index)));
-        // A forger must not displace the living with incarnations that the member has never had.
+        // If this peer has too many runs, its oldest one gives way to a later one. Only runs of the
+        // member count: a forger must not displace the living with incarnations that the member has
+        // never had.
+        let lives = self.indices_of(&addr).filter_map(|index| Some((self.get(index)?.life, index)));
         let lives = lives.filter(|(life, _)| is_member(&addr, *life));
         if lives.clone().count() >= MAX_LIVES {
             let (oldest, index) = lives.min().filter(|(oldest, _)| *oldest < life)?;
             self.peers.get_mut(&addr)?.known_from = oldest + 1;
             return Some(index);
         }
+        drop(lives);
+
+        // If the whole table is full, the origin that has been silent for longest gives way to a
+        // member.
         if self.by_name.len() < MAX_ORIGINS || !is_member(&addr, life) {
             return None;
         }
         let (newest, index) = self.iter().map(|(index, origin)| (origin.newest, index)).min()?;
-        (now.since(newest) > 2 * AGE_MARGIN).then(|| {
-            self.known_since = self.known_since.max(newest + AGE_MARGIN);
-            index
-        })
+
+        // Its messages will be recognised by their age alone, so they have to be clearly older than
+        // new ones.
+        if now.since(newest) <= 2 * AGE_MARGIN {
+            return None;
+        }
+        self.known_since = self.known_since.max(newest + AGE_MARGIN);
+        Some(index)
     }
 
-    /// Whether a message may be of an origin that has given way. It may then have been delivered before.
+    /// Whether a message may be of an origin that has given way. It may then have been delivered
+    /// before.
     pub fn is_forgotten(&self, now: Time, gossip: &Gossip) -> bool {
-        now.saturating_sub(Duration::from_millis(gossip.age)) < self.known_since
+        let published = now.saturating_sub(Duration::from_millis(gossip.age));
+        published < self.known_since
             || self.peers.get(&gossip.origin).is_some_and(|peer| gossip.life < peer.known_from)
     }
 
-    /// Whether a message arrived long after it was published. `origin_index` is the index of its origin, if
-    /// that is known.
+    /// Whether a message arrived long after it was published. `origin_index` is the index of its
+    /// origin, if that is known.
     fn is_late(&self, now: Time, gossip: &Gossip, origin_index: Option<usize>) -> bool {
         match origin_index.and_then(|origin_index| self.get(origin_index)) {
             Some(origin) => now.since(origin.published_here(gossip.offset)) > LATE_AGE,
@@ -509,40 +649,47 @@ impl OriginTable {
     }
 
     /// Whether this peer has reached its own publish rate limit (`OWN_BURST`).
-    pub fn is_over_publish_rate(&self, now: Time, origin: &(Addr, Incarnation)) -> bool {
-        let (me, incarnation) = origin;
+    pub fn is_over_publish_rate(&self, now: Time, me: &Addr, incarnation: Incarnation) -> bool {
         self.peers
             .get(me)
-            .is_some_and(|peer| peer.paid_until(*incarnation).prompt.since(now) > OWN_BURST)
+            .is_some_and(|peer| peer.paid_until(incarnation).prompt.since(now) > OWN_BURST)
     }
 
-    /// Number of an origin's messages that stay within its rate if they arrive at once, each with a signature of its own.
+    /// Number of an origin's messages that stay within its rate if they arrive at once, each with a
+    /// signature of its own.
     pub fn within_rate(&self, now: Time, origin_index: Option<usize>) -> u64 {
         let origin = origin_index.and_then(|index| self.get(index));
         let paid =
             origin.and_then(|origin| Some(self.peers.get(&origin.addr)?.paid_until(origin.life)));
         let PaidUntil { prompt, late } = paid.unwrap_or_default();
-        let left =
-            BURST.saturating_sub(prompt.since(now)).min(LATE_BURST.saturating_sub(late.since(now)));
-        left.div_duration_f64(rate_cost(1, 1)) as u64
+
+        // The messages may count against either bucket, so the fuller one decides.
+        let left_for_prompt = BURST.saturating_sub(prompt.since(now));
+        let left_for_late = LATE_BURST.saturating_sub(late.since(now));
+        left_for_prompt.min(left_for_late).div_duration_f64(rate_cost(1, 1)) as u64
     }
 
-    /// Counts a message of this size that is accepted at `now`.
+    /// Counts a message that is accepted at `now` against its publisher's quota and rate. `bytes`
+    /// is its cost in the list.
     pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
+        // Peers of earlier releases allow a lower rate. Their bucket is followed here too, so that
+        // this peer sends them no more than they accept.
         if let Some(origin) = self.get_mut(origin_index) {
-            let paid = now.max(origin.earlier_paid_until)
-                + EARLIER_COST[usize::from(gossip.signature.is_some())];
+            let cost = if gossip.signature.is_some() {
+                EARLIER_SIGNED_COST
+            } else {
+                EARLIER_UNSIGNED_COST
+            };
+            let paid = now.max(origin.earlier_paid_until) + cost;
             origin.earlier_paid_until = paid.min(now + LATE_BURST);
         }
+
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
-        peer.held.0 += 1;
-        peer.held.1 += bytes;
-        self.charge(
-            now,
-            gossip,
-            origin_index,
-            MESSAGE_COST + BYTE_COST * gossip.payload.len() as u32,
-        );
+        peer.held.count += 1;
+        peer.held.bytes += bytes;
+
+        let cost = MESSAGE_COST + BYTE_COST * gossip.payload.len() as u32;
+        self.charge(now, gossip, origin_index, cost);
     }
 
     /// Counts the check of a signature that an accepted message has taken.
@@ -550,11 +697,12 @@ impl OriginTable {
         self.charge(now, gossip, origin_index, CHECK_COST);
     }
 
+    /// Adds a cost to the bucket of the publisher that this message counts against.
     fn charge(&mut self, now: Time, gossip: &Gossip, origin_index: usize, cost: Duration) {
         let is_late = self.is_late(now, gossip, Some(origin_index));
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
-        let PaidUntil { prompt: soon, late } = peer.paid_until_mut(gossip.life);
-        let paid = if is_late { late } else { soon };
+        let PaidUntil { prompt, late } = peer.paid_until_mut(gossip.life);
+        let paid = if is_late { late } else { prompt };
         *paid = now.max(*paid) + cost;
     }
 
@@ -562,24 +710,22 @@ impl OriginTable {
     pub fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
         let addr = self.get(origin_index).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
-            peer.held.0 -= 1;
-            peer.held.1 -= bytes;
+            peer.held.count -= 1;
+            peer.held.bytes -= bytes;
         }
     }
 
-    /// Count and bytes of a publisher's stored messages, over all its incarnations. `origin_index` is the
-    /// origin index of any of them.
-    pub fn held_of_peer(&self, origin_index: usize) -> (usize, usize) {
+    /// Count and bytes of a publisher's stored messages, over all its incarnations. `origin_index`
+    /// is the origin index of any of them.
+    pub fn held_of_peer(&self, origin_index: usize) -> Amount {
         let peer = self.get(origin_index).and_then(|origin| self.peers.get(&origin.addr));
-        peer.map_or((0, 0), |peer| peer.held)
+        peer.map_or(Amount::default(), |peer| peer.held)
     }
 
     /// Bytes that the later incarnations of an origin's peer take of its quota.
     pub fn bytes_of_later(&self, origin: &OriginState) -> usize {
-        let indices =
-            self.peers.get(&origin.addr).into_iter().flat_map(|peer| &peer.origin_indices);
-        let later =
-            indices.filter_map(|index| self.get(*index)).filter(|other| other.life > origin.life);
+        let runs = self.indices_of(&origin.addr).filter_map(|index| self.get(index));
+        let later = runs.filter(|other| other.life > origin.life);
         later.map(|other| other.bytes).sum()
     }
 
@@ -608,64 +754,52 @@ impl OriginTable {
         index
     }
 
-    /// Adds an origin and returns its index. None if there is no room.
+    /// Adds an origin and returns its index. None if there is no room. `ahead` is the first
+    /// estimate of its clock, from [`clock_ahead`].
     pub fn add(
         &mut self,
-        name: (Addr, Incarnation),
+        addr: Addr,
+        life: Incarnation,
         ahead: i64,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Option<usize> {
-        let stranger = !is_member(&name.0, name.1);
-        let indices = self.peers.get(&name.0).into_iter().flat_map(|peer| &peer.origin_indices);
-        let lives = indices.filter_map(|index| self.get(*index));
-        if !stranger && lives.filter(|of| is_member(&of.addr, of.life)).count() >= MAX_LIVES {
+        // Members and other origins have separate limits, so that fake origins cannot crowd out
+        // members.
+        let is_of_member = is_member(&addr, life);
+        let has_room = if is_of_member {
+            let runs = self.indices_of(&addr).filter_map(|index| self.get(index));
+            runs.filter(|run| is_member(&run.addr, run.life)).count() < MAX_LIVES
+        } else {
+            self.make_room_for_non_member(is_member)
+        };
+        if !has_room || self.by_name.len() >= MAX_ORIGINS {
             return None;
         }
-        if stranger && self.non_members.len() >= MAX_NON_MEMBERS {
+
+        let tag = tag(&addr, life);
+        let index = self.insert(OriginState::new(addr, life, tag, ahead));
+        self.by_name.insert((addr, life), index);
+        self.by_tag.insert(tag, index);
+        if !is_of_member {
+            self.non_members.insert(index);
+        }
+
+        let peer = self.peers.entry(addr).or_default();
+        peer.origin_indices.push(index);
+        peer.latest_incarnation = peer.latest_incarnation.max(life);
+        Some(index)
+    }
+
+    /// Returns whether a further origin fits that is no member. At the limit, the origins that have
+    /// become members meanwhile stop counting against it.
+    fn make_room_for_non_member(&mut self, is_member: impl Fn(&Addr, Incarnation) -> bool) -> bool {
+        if self.non_members.len() >= MAX_NON_MEMBERS {
             let origins = &self.slots;
             self.non_members.retain(|index| {
                 let origin = origins.get(*index).and_then(Option::as_ref);
-                origin.is_some_and(|of| !is_member(&of.addr, of.life))
+                origin.is_some_and(|origin| !is_member(&origin.addr, origin.life))
             });
-            if self.non_members.len() >= MAX_NON_MEMBERS {
-                return None;
-            }
         }
-        if self.by_name.len() >= MAX_ORIGINS {
-            return None;
-        }
-        let tag = tag(&name.0, name.1);
-        let origin = OriginState {
-            addr: name.0,
-            life: name.1,
-            tag,
-            identity: None,
-            seen: RunSet::default(),
-            held: VecDeque::new(),
-            costs_before: VecDeque::new(),
-            bytes: 0,
-            in_order: 0..0,
-            newest: Time::default(),
-            clock: ClockEstimate { ahead, outliers: 0 },
-            promptest: None,
-            compared_from: Time::default(),
-            evictions: Evictions::default(),
-            bursts: SortedMap::new(),
-            pasts: SortedMap::new(),
-            unordered: SortedSet::new(),
-            offered: (0, Time::default()),
-            began: None,
-            earlier_paid_until: Time::default(),
-        };
-        let index = self.insert(origin);
-        let peer = self.peers.entry(name.0).or_default();
-        peer.origin_indices.push(index);
-        peer.latest_incarnation = peer.latest_incarnation.max(name.1);
-        self.by_name.insert(name, index);
-        self.by_tag.insert(tag, index);
-        if stranger {
-            self.non_members.insert(index);
-        }
-        Some(index)
+        self.non_members.len() < MAX_NON_MEMBERS
     }
 }

@@ -1,18 +1,22 @@
-//! The index of the messages within a shorter history, for the comparisons with a peer that has that history.
+//! The index of the messages within a shorter history, for the comparisons with a peer that has
+//! that history.
 //!
-//! It is built once. After that each message enters it once and leaves it once, however many steps are compared.
+//! It is built once. After that each message enters it once and leaves it once, however many steps
+//! are compared.
 
 use std::time::Duration;
 
-use super::{MAX_COMPARED_AGE, MessageList, step_before};
+use super::{HeldMessage, MAX_COMPARED_AGE, MessageList, step_before};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::index::{IdIndex, PLACEHOLDER};
 use crate::proto::message::id::MessageId;
 
-/// Granularity of the end of a history. Rounding to it makes all peers stop comparing a message at the same time.
+/// Granularity of the end of a history. Rounding to it makes all peers stop comparing a message at
+/// the same time.
 const HISTORY_STEP: Duration = Duration::from_secs(5);
-/// Maximum number of different histories with an index. A further one replaces the one that was used least recently.
+/// Maximum number of different histories with an index. A further one replaces the one that was
+/// used least recently.
 const MAX_INDEXES: usize = 4;
 
 #[derive(Clone, Debug, Default)]
@@ -27,18 +31,18 @@ pub(super) struct RecentIndex {
 }
 
 impl RecentIndex {
-    /// Adds the messages that the list has settled since the last call, and removes those that have become too old.
+    /// Brings this index up to date with the list, before a comparison. Adds the messages that the
+    /// list has indexed since the last call, and removes those that have left the history.
     fn follow(&mut self, now: Time, list: &MessageList) {
-        let history = self.history;
-        let is_recent = |held: &super::HeldMessage<'_>| {
-            held.published() >= step_before(held.origin.clock(now), history, HISTORY_STEP)
-        };
-        let earlier = std::mem::replace(&mut self.fresh, list.fresh.clone());
-        for position in
-            earlier.into_iter().chain(self.indexed.max(list.first_position())..list.indexed)
-        {
-            if list.fresh.binary_search(&position).is_err()
-                && let Some(held) = list.entry(position).filter(is_recent)
+        // Examine the messages that were too fresh to be compared at the last call, and those that
+        // have arrived since.
+        let were_fresh = std::mem::replace(&mut self.fresh, list.fresh.clone());
+        let arrived = self.indexed.max(list.first_position())..list.indexed;
+        for position in were_fresh.into_iter().chain(arrived) {
+            let is_fresh = list.fresh.binary_search(&position).is_ok();
+            if !is_fresh
+                && let Some(held) = list.entry(position)
+                && is_within(now, self.history, &held)
             {
                 self.index.insert(*held.id, position);
                 let lowest = self.lowest.entry(held.origin_index()).or_insert(u64::MAX);
@@ -46,12 +50,14 @@ impl RecentIndex {
             }
         }
         self.indexed = list.indexed;
+
+        // The messages of an origin leave the history in the order of their numbers. So each walk
+        // ends at the first one that is still within it. An origin without such a message is
+        // forgotten.
         self.lowest.retain(|origin, lowest| {
-            for held in list
-                .positions_in(*origin, *lowest, u64::MAX)
-                .filter_map(|position| list.entry(position))
-            {
-                if is_recent(&held) {
+            let positions = list.positions_in(*origin, *lowest, u64::MAX);
+            for held in positions.filter_map(|position| list.entry(position)) {
+                if is_within(now, self.history, &held) {
                     *lowest = held.number();
                     return true;
                 }
@@ -60,6 +66,11 @@ impl RecentIndex {
             false
         });
     }
+}
+
+/// Whether a message is within a history, by its origin's clock.
+fn is_within(now: Time, history: Duration, held: &HeldMessage<'_>) -> bool {
+    held.published() >= step_before(held.origin.clock(now), history, HISTORY_STEP)
 }
 
 impl MessageList {
@@ -73,18 +84,24 @@ impl MessageList {
         if history >= MAX_COMPARED_AGE {
             return compare(&mut self.index);
         }
+
         let mut recent = self.take_recent(history);
         recent.follow(now, self);
         let result = compare(&mut recent.index);
+
+        // The index that was used least recently is last, and is dropped if there are too many.
         self.recent.insert(0, recent);
         self.recent.truncate(MAX_INDEXES);
         result
     }
 
+    /// Takes the index for a history out of the list. A new one has only the placeholders, and
+    /// `follow` fills it.
     fn take_recent(&mut self, history: Duration) -> RecentIndex {
         if let Some(place) = self.recent.iter().position(|recent| recent.history == history) {
             return self.recent.remove(place);
         }
+
         let mut recent = RecentIndex { history, ..RecentIndex::default() };
         for id in &self.placeholders {
             recent.index.insert(*id, PLACEHOLDER);
