@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use super::list::MessageList;
-use super::origins::MAX_GROUPS;
+use super::origins::{MAX_GROUPS, OfferedNumber, OriginState};
 use super::{MAX_AGE, MAX_STALL};
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
@@ -33,21 +33,29 @@ const AGE_ERROR: Duration = Duration::from_millis(1);
 /// Maximum number of origins without a message here whose dropped messages are remembered.
 pub(super) const MAX_UNKNOWN_ORIGINS: usize = 256;
 
+/// A neighbour's notice of the messages that it has evicted.
+#[derive(Debug)]
+struct Notice {
+    evicted: Evicted,
+    arrived: Time,
+}
+
 /// The messages of one origin that some neighbour has dropped.
 #[derive(Debug)]
 struct Dropped {
     /// Lower numbers were reported already, or published before this peer took part.
     from: u64,
+    /// Some neighbour has dropped the messages below this number.
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
     /// The needed number of the latest offer within the gap, and its time. The next such offer may
     /// take longer than `GRACE` under load.
-    closing: (u64, Time),
+    closing: OfferedNumber,
     /// The number at which the first report began.
     reported_from: Option<u64>,
-    /// The last notice of evictions, and when it arrived.
-    notice: Option<(Evicted, Time)>,
+    /// The last notice of evictions.
+    notice: Option<Notice>,
 }
 
 impl Dropped {
@@ -56,7 +64,7 @@ impl Dropped {
             from,
             below,
             offered: u64::MAX,
-            closing: (u64::MAX, Time::default()),
+            closing: OfferedNumber { number: u64::MAX, at: Time::default() },
             reported_from: None,
             notice: None,
         }
@@ -64,10 +72,21 @@ impl Dropped {
 
     /// The lowest evicted number that may have been published at `since` or later.
     fn first_since(&self, since: Time) -> Option<u64> {
-        let (evicted, arrived) = self.notice.as_ref()?;
+        let Notice { evicted, arrived } = self.notice.as_ref()?;
         let recent =
             evicted.groups.iter().filter(|(_, age)| since + (*age).min(MAX_AGE) <= *arrived);
         recent.map(|(first, _)| (*first).max(1)).min()
+    }
+
+    /// The lowest number that may still arrive, because it is `requested` or was offered lately.
+    /// `u64::MAX` if there is none. The offers since the last call count only once.
+    fn take_lowest_expected(&mut self, now: Time, requested: Option<u64>) -> u64 {
+        let offered = std::mem::replace(&mut self.offered, u64::MAX);
+        let mut expected = offered.min(requested.unwrap_or(u64::MAX));
+        if now < self.closing.at + MAX_STALL {
+            expected = expected.min(self.closing.number);
+        }
+        expected
     }
 }
 
@@ -89,6 +108,7 @@ impl Unprovable {
     }
 }
 
+/// The messages that this peer may have missed, until they are reported.
 #[derive(Debug, Default)]
 pub(super) struct MissedMessages {
     /// Numbers of messages that could not be checked, and that are not reported yet.
@@ -114,7 +134,11 @@ impl MissedMessages {
         self.origins.get(tag).map_or(0, |dropped| dropped.below)
     }
 
-    /// Notes what a new neighbour has had no room for. Returns the time for `report`.
+    /// Handles a neighbour's notice of the messages of one origin that it has had no room for. They
+    /// are not missed yet, because another neighbour may still offer them.
+    ///
+    /// Returns the time at which `report` has to run, or None if the notice is ignored. Returns a
+    /// breach if it is too long.
     pub fn note_evicted(
         &mut self,
         now: Time,
@@ -129,65 +153,85 @@ impl MissedMessages {
         if origin.is_none() && self.origins.len() >= MAX_UNKNOWN_ORIGINS {
             return Ok(None);
         }
-        let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let from = evicted.held_from.min(first).max(1);
+
+        let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
+        let from = evicted.held_from.min(first_seen).max(1);
         let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, evicted.held_from));
+
         // The messages between two notices are no gap by themselves. Their times show which ones
         // were expected.
-        if dropped.reported_from.is_none() && dropped.from >= dropped.below {
+        let has_no_gap = dropped.reported_from.is_none() && dropped.from >= dropped.below;
+        if has_no_gap {
             dropped.from = dropped.from.max(from);
         }
         dropped.below = dropped.below.max(evicted.held_from);
-        dropped.notice = Some((evicted, now));
-        if let Some(origin) = origin.filter(|origin| origin.offered.number < dropped.below) {
-            dropped.closing = (origin.offered.number, origin.offered.at);
+        dropped.notice = Some(Notice { evicted, arrived: now });
+
+        // Another neighbour may be offering the dropped messages. They are not reported while it
+        // does.
+        if let Some(origin) = origin
+            && origin.offered.number < dropped.below
+        {
+            dropped.closing = origin.offered;
         }
         Ok(Some(now + GRACE))
     }
 
-    /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that
-    /// this peer lacks. Returns the time for `report` if messages are missing that the sender has
-    /// dropped.
+    /// Notes which messages the sender of an offer has dropped: all below `held_from`, and it still
+    /// owed those from `dropped_from` on. `needed` is the lowest offered number that this peer
+    /// lacks.
+    ///
+    /// Returns the time at which `report` has to run, if this peer lacks messages that the sender
+    /// has dropped.
     pub fn note_offer(
         &mut self,
         now: Time,
         list: &MessageList,
-        &Offer { tag, held_from, dropped_from, .. }: &Offer,
+        offer: &Offer,
         needed: Option<u64>,
     ) -> Option<Time> {
+        let Offer { tag, held_from, dropped_from, .. } = *offer;
         let origin = list.origin_of(&tag);
-        let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |gap| gap.from);
+        let known = self.origins.get(&tag);
+
+        // Messages are expected from the first one that this peer has seen or was owed, unless a
+        // gap is noted already.
+        let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
+        let from = known.map_or(dropped_from.min(first_seen).max(1), |dropped| dropped.from);
+
         // Earlier messages may have arrived since the first gap was noted. The gaps between them
         // count too.
         let counted_from =
-            self.origins.get(&tag).and_then(|gap| gap.reported_from).unwrap_or(from).min(held_from);
-        let has_earlier_gap = first < counted_from
-            && origin.is_some_and(|origin| {
-                origin.seen.gaps(first, counted_from - first).next().is_some()
-            });
-        let has_gap = has_earlier_gap
-            || from < held_from
-                && match origin {
-                    Some(origin) => origin.seen.gaps(from, held_from - from).next().is_some(),
-                    None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
-                };
+            known.and_then(|dropped| dropped.reported_from).unwrap_or(from).min(held_from);
+        let has_gap = match origin {
+            Some(origin) => {
+                lacks_any(origin, first_seen, counted_from) || lacks_any(origin, from, held_from)
+            }
+            None => from < held_from && self.origins.len() < MAX_UNKNOWN_ORIGINS,
+        };
         if has_gap {
             let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, held_from));
             dropped.below = dropped.below.max(held_from);
         }
-        if let (Some(dropped), Some(needed)) = (self.origins.get_mut(&tag), needed) {
+
+        // The offered messages may still arrive, so the next report ends below them.
+        if let Some(dropped) = self.origins.get_mut(&tag)
+            && let Some(needed) = needed
+        {
             dropped.offered = dropped.offered.min(needed);
             if needed < dropped.below {
-                dropped.closing = (needed, now);
+                dropped.closing = OfferedNumber { number: needed, at: now };
             }
         }
+
         has_gap.then(|| now + GRACE)
     }
 
-    /// Reports the dropped messages of an origin that can no longer be expected. `requested` is its
-    /// lowest number that is announced or on its way. Returns the time of the next report, if one
-    /// is due.
+    /// Reports the messages of an origin that neighbours have dropped, and that can no longer be
+    /// expected, to the log and the program. Each message is reported once. `requested` is the
+    /// lowest number that is announced or on its way.
+    ///
+    /// Returns the time of the next call, if dropped messages remain that may still arrive.
     pub fn report(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -196,40 +240,47 @@ impl MissedMessages {
         requested: Option<u64>,
     ) -> Option<Time> {
         let dropped = self.origins.get_mut(&tag)?;
-        let offered = std::mem::replace(&mut dropped.offered, u64::MAX);
-        let closing = (turn.now < dropped.closing.1 + MAX_STALL).then_some(dropped.closing.0);
-        let expected = requested.into_iter().chain(closing).fold(offered, u64::min);
+        let expected = dropped.take_lowest_expected(turn.now, requested);
+
+        // A report names the publisher's address, which only a message or a notice gives. Without
+        // one, wait for an expected message, or forget the origin.
         let origin = list.origin_of(&tag);
-        let noticed = dropped.notice.as_ref().map(|(evicted, _)| evicted.origin);
+        let noticed = dropped.notice.as_ref().map(|notice| notice.evicted.origin);
         let Some(publisher) = origin.map(|origin| origin.addr).or(noticed) else {
-            if expected == u64::MAX {
-                self.origins.remove(&tag);
+            if expected < u64::MAX {
+                return Some(turn.now + GRACE);
             }
-            return (expected < u64::MAX).then(|| turn.now + GRACE);
+            self.origins.remove(&tag);
+            return None;
         };
-        let count_gaps = |from: u64, end: u64| match origin {
-            Some(origin) => {
-                origin.seen.gaps(from, end - from).map(|(first, last)| last - first + 1).sum()
-            }
-            None => end - from,
-        };
-        let noticed_first = self.since.and_then(|since| dropped.first_since(since));
-        let first =
-            noticed_first.into_iter().chain(origin.and_then(|origin| origin.seen.first())).min();
-        let (mut count, mut has_earlier_gaps) = (0, false);
+
+        // This peer should have each message from the first one that it has seen, or that was
+        // published while it was a member.
+        let first_noticed = self.since.and_then(|since| dropped.first_since(since));
+        let first_seen = origin.and_then(|origin| origin.seen.first());
+        let first = first_noticed.into_iter().chain(first_seen).min();
+
+        let mut count = 0;
+        let mut has_earlier_gaps = false;
         match (first, dropped.reported_from) {
             (Some(first), None) => dropped.from = dropped.from.min(first),
-            // A later notice or message may reach further back than the first report.
+            // A later notice or message may reach further back than the first report. Those numbers
+            // are counted once none of them is expected.
             (Some(first), Some(reported)) if first < reported && reported <= expected => {
-                count = count_gaps(first, reported);
+                count = count_lacking(origin, first, reported);
                 dropped.reported_from = Some(first);
             }
             (Some(first), Some(reported)) => has_earlier_gaps = first < reported,
             (None, _) => {}
         }
-        let end = dropped.below.min(expected).max(dropped.from);
-        count += count_gaps(dropped.from, end);
-        let from = std::mem::replace(&mut dropped.from, end);
+
+        // Count on from the last report, up to the first number that is not dropped or may still
+        // arrive.
+        let from = dropped.from;
+        let end = dropped.below.min(expected).max(from);
+        count += count_lacking(origin, from, end);
+        dropped.from = end;
+
         if count > 0 {
             dropped.reported_from.get_or_insert(from);
             self.count = self.count.saturating_add(count);
@@ -240,7 +291,9 @@ impl MissedMessages {
                 "its neighbours dropped them before this peer could fetch them, or they are beyond the history",
             );
         }
-        (end < dropped.below || has_earlier_gaps).then(|| turn.now + GRACE)
+
+        let has_more = end < dropped.below || has_earlier_gaps;
+        has_more.then(|| turn.now + GRACE)
     }
 
     /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is
@@ -263,14 +316,32 @@ impl MissedMessages {
     /// Forgets the origins that have been reported on, and that neither the list nor a neighbour
     /// knows.
     pub fn forget_old(&mut self, now: Time, list: &MessageList) {
-        self.origins.retain(|tag, gap| {
-            let is_noticed = gap.notice.as_ref().is_some_and(|(_, at)| now.since(*at) < MAX_AGE);
-            list.by_tag(tag).is_some() || gap.from < gap.below || is_noticed
+        self.origins.retain(|tag, dropped| {
+            let is_noticed =
+                dropped.notice.as_ref().is_some_and(|notice| now.since(notice.arrived) < MAX_AGE);
+            let is_unreported = dropped.from < dropped.below;
+            list.by_tag(tag).is_some() || is_unreported || is_noticed
         });
     }
 }
 
-/// Tells the log and the program that messages were missed.
+/// Whether this peer has never had some message of an origin with a number in `from..end`.
+fn lacks_any(origin: &OriginState, from: u64, end: u64) -> bool {
+    from < end && origin.seen.gaps(from, end - from).next().is_some()
+}
+
+/// Counts the numbers in `from..end` that this peer has never had. Of an unknown origin it has had
+/// none.
+fn count_lacking(origin: Option<&OriginState>, from: u64, end: u64) -> u64 {
+    match origin {
+        Some(origin) => {
+            origin.seen.gaps(from, end - from).map(|(first, last)| last - first + 1).sum()
+        }
+        None => end - from,
+    }
+}
+
+/// Reports missed messages to the log and the program.
 fn warn(turn: &mut PeerTurn<'_>, origin: Addr, count: u64, reason: &str) {
     let keys = vec![
         ("origin", origin.to_string()),
