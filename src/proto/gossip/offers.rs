@@ -1,7 +1,7 @@
 //! Sends the messages that this peer owes (`owed`) as the windows of their links open (`uplink`).
 //!
-//! A short queue is pushed. A long one is offered, so that the neighbour takes only what it has room for, and what it
-//! does not get elsewhere (docs/design/slow-links.md).
+//! A short queue is pushed. A long one is offered, so that the neighbour takes only what it has
+//! room for, and what it does not get elsewhere (docs/design/slow-links.md).
 
 use std::time::Duration;
 
@@ -19,10 +19,11 @@ use crate::proto::message::order::{Cargo, MAX_HOPS, MAX_NOTICES, Notice, Ordered
 use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
 
-/// Number of copies of a stream's message that leave without pacing. Two are enough for a tree that doubles at each hop.
+/// Number of copies of a stream's message that leave without pacing. Two are enough for a tree that
+/// doubles at each hop.
 const PROMPT_COPIES: usize = 2;
-/// Number of transfers between two messages below which a stream can fill the uplink. In the time of this many, the
-/// holders of a message have doubled often enough to serve the other neighbours.
+/// Number of transfers between two messages below which a stream can fill the uplink. In the time
+/// of this many, the holders of a message have doubled often enough to serve the other neighbours.
 const FILLING_COPIES: u32 = 6;
 
 impl Plumtree {
@@ -43,12 +44,12 @@ impl Plumtree {
         })
     }
 
-    /// The time before which no further copy of the newest message is offered, if it is part of a stream. It comes with
-    /// the log position of the message before.
+    /// The time before which no further copy of the newest message is offered, if it is part of a
+    /// stream. It comes with the log position of the message before.
     ///
-    /// A hub that sends copies as fast as it can is still busy when the next message comes. That one then spreads later,
-    /// so even more neighbours need the hub. A pause for the time of one transfer lets them find other sources. It ends
-    /// with the next message, or when that is due.
+    /// A hub that sends copies as fast as it can is still busy when the next message comes. That
+    /// one then spreads later, so even more neighbours need the hub. A pause for the time of one
+    /// transfer lets them find other sources. It ends with the next message, or when that is due.
     fn end_of_pacing(&self) -> Option<(Time, u64)> {
         let before = self.list.next_position().checked_sub(2)?;
         let position = before + 1;
@@ -69,7 +70,7 @@ impl Plumtree {
         let ranges = self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins());
         let owed = ranges.map(|(tag, range)| self.list.held_between(tag, range.numbers()));
         owed.fold((0, self.uplink.under_way(conn) as usize), |sum, owed| {
-            (sum.0 + owed.0, sum.1 + owed.1)
+            (sum.0 + owed.count, sum.1 + owed.bytes)
         })
     }
 
@@ -97,7 +98,8 @@ impl Plumtree {
         }
     }
 
-    /// Sends the next batch that needs no offer. Over a stream large messages need none. Returns whether more may follow.
+    /// Sends the next batch that needs no offer. Over a stream large messages need none. Returns
+    /// whether more may follow.
     fn push_batch(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
         let (now, is_stream) = (turn.now, self.uplink.is_stream(conn));
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
@@ -107,8 +109,8 @@ impl Plumtree {
         let Some(batch) = self.next_batch(turn, conn, tag, room) else { return true };
         let positions = self.positions_of(&tag, &batch.runs);
         let Some(link) = self.links.get(&conn) else { return false };
-        // Only an offer reports a gap, and can be declined if a comparison has found a message that the receiver
-        // has dropped.
+        // Only an offer reports a gap, and can be declined if a comparison has found a message that
+        // the receiver has dropped.
         if batch.dropped_from < batch.held_from
             || positions.iter().any(|position| link.sent.get(*position))
             || range.needs_offer() && is_batch(&batch)
@@ -116,7 +118,8 @@ impl Plumtree {
             self.send_offer(turn, conn, batch);
             return false;
         }
-        // Only a link without long offers pushes a long queue. Its receiver refuses what exceeds the publisher's rate.
+        // Only a link without long offers pushes a long queue. Its receiver refuses what exceeds
+        // the publisher's rate.
         let pause = (!link.takes_long_offers && is_batch(&batch))
             .then(|| rate_cost(positions.len() as u32, self.count_checks(&positions)));
         let sent = self.send_messages(turn, conn, &positions, false);
@@ -164,7 +167,8 @@ impl Plumtree {
         }
     }
 
-    /// Takes the next batch of an origin, and tells the neighbour first where that origin's history ends.
+    /// Takes the next batch of an origin, and tells the neighbour first where that origin's history
+    /// ends.
     fn next_batch(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -196,8 +200,8 @@ impl Plumtree {
         turn.send(conn, Signal::Offer(offer));
     }
 
-    /// Tells a neighbour that rarely gets an offer which messages wait behind that of `offered`. Their turn may come
-    /// later than a delivery waits without a sign of progress.
+    /// Tells a neighbour that rarely gets an offer which messages wait behind that of `offered`.
+    /// Their turn may come later than a delivery waits without a sign of progress.
     fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, conn: Conn, offered: Tag) {
         if let Some(link) = self.links.get(&conn).filter(|link| link.takes_long_offers)
             && self.uplink.is_passed_over(turn.now, conn)
@@ -260,8 +264,8 @@ impl Plumtree {
         if wanted.is_empty() {
             self.uplink.end_offer(turn.now, conn);
         } else {
-            // The mark ends the neighbour's wait in either case, and unsent messages are offered again. An earlier release
-            // would take an empty transfer for a fast one.
+            // The mark ends the neighbour's wait in either case, and unsent messages are offered
+            // again. An earlier release would take an empty transfer for a fast one.
             if !link.takes_long_offers
                 || !self.uplink.awaits_turn(turn.now, Traffic::Messages, conn)
             {

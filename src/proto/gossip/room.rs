@@ -1,11 +1,12 @@
 //! How many further messages this peer takes, so that a receiver that makes progress sets the pace.
 //!
-//! The *backlog* of an origin is its held messages from the lowest one that is owed to a neighbour, or waits for its
-//! delivery here. A peer with a backlog asks for offers instead of pushes, and accepts only those messages that fit.
-//! Its neighbours then owe more, and so the wait reaches the publisher, which is `Busy`.
+//! The *backlog* of an origin is its held messages from the lowest one that is owed to a neighbour,
+//! or waits for its delivery here. A peer with a backlog asks for offers instead of pushes, and
+//! accepts only those messages that fit. Its neighbours then owe more, and so the wait reaches the
+//! publisher, which is `Busy`.
 //!
-//! A message waits only for lower numbers of its own origin, so waiting peers form no cycle. No peer waits for a
-//! neighbour that is slow or stuck (docs/design/slow-links.md).
+//! A message waits only for lower numbers of its own origin, so waiting peers form no cycle. No
+//! peer waits for a neighbour that is slow or stuck (docs/design/slow-links.md).
 //!
 //! A backlog is measured in bytes of the publisher's quota ([`share_of`]):
 //!
@@ -31,10 +32,11 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::Tag;
 
-/// Bytes of the messages before the first owed one that are kept too. They may be on their way, and are requested
-/// again if a link or a peer fails.
+/// Bytes of the messages before the first owed one that are kept too. They may be on their way, and
+/// are requested again if a link or a peer fails.
 const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
-/// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
+/// Time in which the comparison over a new link finds the earlier messages that the neighbour
+/// lacks.
 pub(super) const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
 impl Plumtree {
@@ -49,7 +51,8 @@ impl Plumtree {
         self.timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
     }
 
-    /// Decides which neighbours are left behind, and tells the list which messages are still needed.
+    /// Decides which neighbours are left behind, and tells the list which messages are still
+    /// needed.
     pub(super) fn review_backlogs(&mut self, now: Time) {
         let pace = self.uplink.pace(now);
         self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
@@ -88,7 +91,8 @@ impl Plumtree {
         moving.map(|(tag, waiting)| (*tag, waiting.first))
     }
 
-    /// Bytes that the backlog of one origin may have. Origins that are behind at the same time share half of the list.
+    /// Bytes that the backlog of one origin may have. Origins that are behind at the same time
+    /// share half of the list.
     fn fair_share(&self, now: Time) -> usize {
         let owed = self.awaited_links(now).map(|(_, link)| link.owed.origins().len());
         MAX_BYTES / 2 / owed.fold(self.undelivered.len().max(1), usize::max)
@@ -109,8 +113,9 @@ impl Plumtree {
         for_neighbours.min(left(MAX_BYTES_OF_PEER / 2, waiting.map(|waiting| waiting.first)))
     }
 
-    /// Whether this peer has to choose the messages that it takes over a link. Its own messages do not count, and nor do
-    /// those that it owes to the same neighbour, because that neighbour's pushes add to neither.
+    /// Whether this peer has to choose the messages that it takes over a link. Its own messages do
+    /// not count, and nor do those that it owes to the same neighbour, because that neighbour's
+    /// pushes add to neither.
     pub(super) fn is_backlogged(&self, now: Time, conn: Conn) -> bool {
         let mut backlogs = lowest_of(self.kept(now, Some(conn)).chain(self.awaited_deliveries()));
         backlogs.remove(&self.author.tag());
@@ -119,8 +124,8 @@ impl Plumtree {
         shares.sum::<usize>() > MAX_BYTES_OF_PEER / 4
     }
 
-    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
-    /// there is no other member.
+    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone`
+    /// if there is no other member.
     pub(crate) fn can_keep(
         &self,
         now: Time,
@@ -138,10 +143,12 @@ impl Plumtree {
                 .is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
         let fits = |range: &OwedRange| {
             let Some(first) = self.kept_from(now, range) else { return true };
-            let (count, held) = self.list.held_between(&tag, first..u64::MAX);
+            let super::origins::Amount { count, bytes: held } =
+                self.list.held_between(&tag, first..u64::MAX);
             let moved = if is_alarm { 0 } else { range.moved as usize };
             let margin = if moved > 0 { MARGIN_BYTES } else { 0 };
-            // This margin grows with the transfer, so that a burst of small messages can fill the whole quota.
+            // This margin grows with the transfer, so that a burst of small messages can fill the
+            // whole quota.
             let margin_count = (moved / 2).min(MARGIN_BYTES / share_of(0));
             count + margin_count < MAX_MESSAGES_OF_PEER
                 && held + margin + cost_of(bytes) <= MAX_BYTES_OF_PEER
@@ -166,7 +173,8 @@ impl Plumtree {
         if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
             return true;
         }
-        // A new link gets no offers before its first signal, so the message may be withheld and not owed.
+        // A new link gets no offers before its first signal, so the message may be withheld and not
+        // owed.
         self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position)) && {
             // Neighbours may seem slow only because this peer's own uplink is.
             let pace = self.uplink.pace(now);
