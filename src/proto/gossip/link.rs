@@ -1,4 +1,5 @@
-//! The state of gossip over one link: what the other side has, and whether messages are pushed to it.
+//! The state of gossip over one link: what the other side has, and whether messages are pushed to
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::origins::OriginState;
 use super::owed::{BatchSize, MAX_OFFERED, MAX_OFFERED_EARLIER, Owed};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
-use super::uplink::{SILENCE, WINDOW};
+use super::uplink::{OfferRoom, SILENCE, WINDOW};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::message::burst::Burst;
@@ -22,8 +23,9 @@ pub(super) struct Link {
     pub sent: BitWindow,
     /// Log positions of the messages that the other side is known to have.
     pub known: BitWindow,
-    /// Log positions of the messages that the other side has declined lately. It may have dropped them
-    /// since. They are offered again later, because it also declines what it expects from elsewhere.
+    /// Log positions of the messages that the other side has declined lately. It may have dropped
+    /// them since. They are offered again later, because it also declines what it expects from
+    /// elsewhere.
     pub declined: BitWindow,
     /// Time at which the link came up.
     pub since: Time,
@@ -46,12 +48,13 @@ pub(super) struct Link {
     /// Messages of earlier incarnations that no known identity has signed. Their origins may have
     /// had another identity then.
     pub former: u32,
-    /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good faith. From protocol
-    /// version 13 on, a peer reports if it does not.
+    /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good
+    /// faith. From protocol version 13 on, a peer reports if it does not.
     pub is_checked: bool,
     /// Whether the other side takes enough messages in one offer to fill the link.
     pub takes_long_offers: bool,
-    /// The time since which the other side is owed messages, and is much slower than the other neighbours.
+    /// The time since which the other side is owed messages, and is much slower than the other
+    /// neighbours.
     pub slow_since: Option<Time>,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
     pub takes_bursts: bool,
@@ -76,16 +79,17 @@ pub(super) struct Backpressure {
 }
 
 impl Link {
-    /// Whether this peer drops messages that the other side still needs, instead of waiting for it. A healthy neighbour
-    /// may seem slow for a moment.
+    /// Whether this peer drops messages that the other side still needs, instead of waiting for it.
+    /// A healthy neighbour may seem slow for a moment.
     pub fn is_left_behind(&self, now: Time) -> bool {
         self.slow_since.is_some_and(|since| now.since(since) >= SILENCE)
     }
 
-    /// The limits of a batch, which may have `bytes`, and `extra` more of small messages.
-    pub fn batch_size(&self, bytes: usize, extra: usize) -> BatchSize {
+    /// The limits of a batch over this link, which may exceed the usual window by `room`.
+    pub fn batch_size(&self, room: OfferRoom) -> BatchSize {
         let count = if self.takes_long_offers { MAX_OFFERED } else { MAX_OFFERED_EARLIER };
-        BatchSize { count, large_bytes: WINDOW + bytes, small_bytes: WINDOW + bytes + extra }
+        let large_bytes = WINDOW + room.bytes;
+        BatchSize { count, large_bytes, small_bytes: large_bytes + room.extra_for_small }
     }
 
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin

@@ -11,7 +11,7 @@ use super::origins::rate_cost;
 use super::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
 use super::plumtree::Plumtree;
 use super::runs::count_of;
-use super::uplink::{LARGE, Traffic};
+use super::uplink::{LARGE, OfferRoom, Traffic, Transfer};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -56,7 +56,7 @@ impl Plumtree {
         let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
         let interval = newest.received().since(self.list.entry(before)?.received());
         let copies = self.links.values().filter(|link| link.sent.get(position)).count();
-        let (ended, took) = self.uplink.last_transfer();
+        let Transfer { ended, took } = self.uplink.last_transfer();
         (copies >= PROMPT_COPIES && interval < took.saturating_mul(FILLING_COPIES))
             .then(|| ((ended + took).min(newest.received() + interval), before))
     }
@@ -104,8 +104,10 @@ impl Plumtree {
         let (now, is_stream) = (turn.now, self.uplink.is_stream(conn));
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
         let Some((tag, range)) = next else { return false };
-        let (bytes, extra) = self.uplink.offer_room(conn);
-        let room = if is_stream { (STREAM_BYTES, bytes) } else { (bytes, extra) };
+        let mut room = self.uplink.offer_room(conn);
+        if is_stream {
+            room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
+        }
         let Some(batch) = self.next_batch(turn, conn, tag, room) else { return true };
         let positions = self.positions_of(&tag, &batch.runs);
         let Some(link) = self.links.get(&conn) else { return false };
@@ -174,10 +176,10 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         tag: Tag,
-        (bytes, extra): (usize, usize),
+        room: OfferRoom,
     ) -> Option<Offer> {
         let link = self.links.get_mut(&conn)?;
-        let size = link.batch_size(bytes, extra);
+        let size = link.batch_size(room);
         let (offer, first_new) = link.owed.next_batch(&self.list, &link.known, tag, size)?;
         if let Some(number) = first_new {
             turn.send(conn, Ordered::FirstNew(tag, number));

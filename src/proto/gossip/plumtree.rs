@@ -135,20 +135,21 @@ pub struct Flow {
 
 /// The gossip part of a peer: it brings each message to all members, at about one copy for each.
 ///
-/// Flooding would send a payload over every link. This type pushes it only over the *eager* links, which
-/// form a spanning tree. The other links are *lazy*: they carry a short announcement (`Have`), with which
-/// a neighbour can notice a loss and request the message (`Want`). Recent messages stay in the
-/// `MessageList`, which serves those requests and recognises duplicates.
+/// Flooding would send a payload over every link. This type pushes it only over the *eager* links,
+/// which form a spanning tree. The other links are *lazy*: they carry a short announcement
+/// (`Have`), with which a neighbour can notice a loss and request the message (`Want`). Recent
+/// messages stay in the `MessageList`, which serves those requests and recognises duplicates.
 ///
 /// # Driving it
 ///
-/// `PeerMachine` reports each link with `link_up` and `link_down`. The part `tree` chooses the parent, and
-/// passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to make one lazy. The
-/// program's messages enter through `publish`, and the neighbours' through `on_gossip`, `on_have` and
-/// `on_want`. `tick` has to run at the time of `wake_at`.
+/// `PeerMachine` reports each link with `link_up` and `link_down`. The part `tree` chooses the
+/// parent, and passes it to `set_parent`, which sends `Graft` to make a link eager and `Prune` to
+/// make one lazy. The program's messages enter through `publish`, and the neighbours' through
+/// `on_gossip`, `on_have` and `on_want`. `tick` has to run at the time of `wake_at`.
 ///
-/// A new message is forwarded without waiting for its delivery. It is also queued in `arrivals`, from where
-/// the part `order` gives it to the program once the publisher's earlier messages and writes are here.
+/// A new message is forwarded without waiting for its delivery. It is also queued in `arrivals`,
+/// from where the part `order` gives it to the program once the publisher's earlier messages and
+/// writes are here.
 ///
 /// # Example
 ///
@@ -160,21 +161,24 @@ pub struct Flow {
 /// C ----- D
 /// ```
 ///
-/// When A publishes a message, it pushes it to B and C, and B pushes it to D. About `ANNOUNCE_INTERVAL`
-/// later, C announces the message to D, which has it already. Three peers have got three copies.
+/// When A publishes a message, it pushes it to B and C, and B pushes it to D. About
+/// `ANNOUNCE_INTERVAL` later, C announces the message to D, which has it already. Three peers have
+/// got three copies.
 ///
-/// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the push may
-/// still be on its way, and then requests the message from C. If B has pushed nothing for a while, D also
-/// makes the link to C eager for some time, so that the next messages arrive without that delay.
-/// `take_hanging_parent` reports a parent that does not answer pings either, and D then chooses another.
+/// Now suppose that B hangs. D gets only C's announcement. It waits three round trips, since the
+/// push may still be on its way, and then requests the message from C. If B has pushed nothing for
+/// a while, D also makes the link to C eager for some time, so that the next messages arrive
+/// without that delay. `take_hanging_parent` reports a parent that does not answer pings either,
+/// and D then chooses another.
 ///
 /// # When pushing is not enough
 ///
-/// A message for a link that is backed up waits in that link's queue. Large payloads and long queues are offered first,
-/// and sent only on request (`way`, `offers`). That keeps a slow neighbour from delaying the others. A peer that has missed both the push
-/// and the announcement, as in a partition, gets the message from the periodic comparison of lists
-/// (`anti_entropy`). The list is bounded in age and size, so a message may be gone by then. The peer
-/// reports such messages as missed (`missed`).
+/// A message for a link that is backed up waits in that link's queue. Large payloads and long
+/// queues are offered first, and sent only on request (`way`, `offers`). That keeps a slow
+/// neighbour from delaying the others. A peer that has missed both the push and the announcement,
+/// as in a partition, gets the message from the periodic comparison of lists (`anti_entropy`). The
+/// list is bounded in age and size, so a message may be gone by then. The peer reports such
+/// messages as missed (`missed`).
 #[derive(Debug)]
 pub struct Plumtree {
     pub(super) author: Author,
@@ -214,7 +218,8 @@ pub struct Plumtree {
     pub(super) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
     logged: Logged,
-    /// Whether the line of a received message names its origin, for which the released event has no field.
+    /// Whether the line of a received message names its origin, for which the released event has no
+    /// field.
     pub(crate) logs_origins: bool,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
@@ -331,8 +336,8 @@ impl Plumtree {
         self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
-    /// Adds a link with its protocol version. It starts eager. A guest link has none: it is open for one
-    /// comparison only, and nothing is pushed over it.
+    /// Adds a link with its protocol version. It starts eager. A guest link has none: it is open
+    /// for one comparison only, and nothing is pushed over it.
     pub(crate) fn link_up(
         &mut self,
         now: Time,
@@ -574,9 +579,9 @@ impl Plumtree {
 
     /// Sends a held message, after its burst if it has one.
     ///
-    /// A receiver that does not get the burst checks the message's own signature, and blames this peer if that is wrong.
-    /// So this peer checks it first, unless it has done so. The burst may be gone, for example because the origin has
-    /// sent another one with the same numbers.
+    /// A receiver that does not get the burst checks the message's own signature, and blames this
+    /// peer if that is wrong. So this peer checks it first, unless it has done so. The burst may be
+    /// gone, for example because the origin has sent another one with the same numbers.
     pub(super) fn send(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -658,8 +663,8 @@ impl Plumtree {
             let ahead = match link.owed.ahead_of(&tag, number) {
                 0 => Ahead::Nothing,
                 count => {
-                    let (room, extra) = self.uplink.offer_room(*conn);
-                    let size = link.batch_size(room, extra);
+                    let room = self.uplink.offer_room(*conn);
+                    let size = link.batch_size(room);
                     let fit = size.count.min(size.small_bytes / (GOSSIP_BYTES + bytes)) as u64;
                     if link.takes_long_offers && count > fit { Ahead::Many } else { Ahead::Few }
                 }

@@ -1,18 +1,23 @@
-//! This peer's outgoing links: the payloads under way on each, its rate and round trip, and the neighbour that gets the
-//! next offer.
+//! This peer's outgoing links: the payloads under way on each, its rate and round trip, and the
+//! neighbour that gets the next offer.
 //!
 //! A socket accepts megabytes before its link has carried them. So payloads are followed by a
-//! `Signal::Mark`, and count as under way until its receipt arrives. Gossip and the store make an offer
-//! only while little is under way. A large payload thus goes to one neighbour after another at the full
-//! rate, and each passes it on meanwhile (docs/design/slow-links.md).
+//! `Signal::Mark`, and count as under way until its receipt arrives. Gossip and the store make an
+//! offer only while little is under way. A large payload thus goes to one neighbour after another
+//! at the full rate, and each passes it on meanwhile (docs/design/slow-links.md).
 //!
-//! That needs a neighbour which understands signals. Of other links, only their congestion is known here.
+//! That needs a neighbour which understands signals. Of other links, only their congestion is known
+//! here.
+//!
+//! Offers belong to one of two *lanes*: messages and writes ([`Traffic`]). A link *crawls* if it
+//! takes seconds for a few kilobytes. This peer is *choked* if most of its links crawl, because its
+//! own connection is then the cause.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::list::MAX_MESSAGES_OF_PEER;
-use super::window::{FrameSize, MAX_CWND, Window, rate_of};
+use super::window::{FrameSize, MAX_CWND, MeasuredRate, Window, rate_of};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
@@ -26,24 +31,27 @@ use crate::proto::message::{Envelope, Gossip};
 
 /// Approximate bytes of a gossip message without its payload and its signature.
 pub(super) const GOSSIP_BYTES: usize = 40;
-/// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
-/// bytes.
+/// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some
+/// hundred bytes.
 pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes under way on one link below which it gets another offer. They fill a local link.
 pub(super) const WINDOW: usize = 32 << 10;
-/// Bytes of offered payloads under way on all links below which another offer is made. So one large payload is enough,
-/// and its receiver passes it on before a second copy can fill the uplink.
+/// Bytes of offered payloads under way on all links below which another offer is made. So one large
+/// payload is enough, and its receiver passes it on before a second copy can fill the uplink.
 const SHARED_WINDOW: usize = LARGE;
-/// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at once.
+/// Bytes from which a transfer shows the rate of its link. A rate limiter may let fewer through at
+/// once.
 pub(super) const LONG_TRANSFER: u64 = 24 << 10;
-/// Bytes under way on one link above which nothing more is pushed over it. A link gets that many only once it has
-/// carried them in a moment (`FrameSize`), because no unordered message can pass what is in a socket.
+/// Bytes under way on one link above which nothing more is pushed over it. A link gets that many
+/// only once it has carried them in a moment (`FrameSize`), because no unordered message can pass
+/// what is in a socket.
 const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
 const ROUND_TRIPS: u32 = 4;
-/// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each receipt costs a packet.
+/// Pushed bytes after which a mark follows, if `MAX_DELAY` has passed since the last mark. Each
+/// receipt costs a packet.
 const MARK_BYTES: u64 = 16 << 10;
 /// Pushed bytes after which a mark follows before `MAX_DELAY` has passed.
 const EARLY_MARK_BYTES: u64 = 64 << 10;
@@ -51,8 +59,8 @@ const EARLY_MARK_BYTES: u64 = 64 << 10;
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link comes before those that accept every offer.
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
-/// Number of offers that are served in their order between two of such a link. On a slow uplink one transfer takes as
-/// long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
+/// Number of offers that are served in their order between two of such a link. On a slow uplink one
+/// transfer takes as long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
 const SERVED_IN_ORDER: u32 = 3;
 /// Time without an offer after which a link comes first during a stop, for one link at a time.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
@@ -64,8 +72,8 @@ const ASSUMED_RATE: u64 = 1_250_000;
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// A neighbour is slow if the median rate is more than this many times its own.
 pub(crate) const SLOW_FACTOR: u32 = 4;
-/// Time without a receipt or an answer after which a neighbour is slow, in addition to `SLOW_FACTOR`
-/// times the duration of its transfer.
+/// Time without a receipt or an answer after which a neighbour is slow, in addition to
+/// `SLOW_FACTOR` times the duration of its transfer.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 /// How a new payload goes over a link.
@@ -73,7 +81,8 @@ pub(super) const SILENCE: Duration = Duration::from_secs(1);
 pub(crate) enum Mode {
     /// The other side has sent no signal, so it takes no offers. All payloads are pushed.
     Unpaced,
-    /// Small payloads are pushed. Large ones are offered, or streamed if the neighbour has requested that.
+    /// Small payloads are pushed. Large ones are offered, or streamed if the neighbour has
+    /// requested that.
     Open,
     /// A pushed payload would wait, or the neighbour wants no pushes. All payloads are offered.
     BackedUp,
@@ -98,6 +107,51 @@ struct Mark {
     at: Time,
     /// The lane of the offer in which the neighbour has accepted them, if it has.
     offered_in: Option<Traffic>,
+}
+
+/// An offer that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+struct OpenOffer {
+    bytes: u64,
+    /// The time at which it was first made. A repetition does not change that.
+    since: Time,
+}
+
+/// The bytes that a link takes of the window that all links share.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    bytes: u64,
+    /// The time at which some of them stop counting.
+    until: Time,
+}
+
+/// The place of a link in the order of offers. The least comes first: by variant, and then by the
+/// earlier time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// It has had no offer for long, since this time.
+    PassedOver(Time),
+    /// Its neighbour has accepted every offer since this time.
+    Accepting(Time),
+    /// Any other link, with the time of its last offer.
+    Other(Time),
+}
+
+/// The bytes by which an offer over a link may be longer than `WINDOW`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OfferRoom {
+    /// For messages of any size.
+    pub bytes: usize,
+    /// Further bytes for small messages.
+    pub extra_for_small: usize,
+}
+
+/// A finished transfer of offered payloads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Transfer {
+    pub ended: Time,
+    /// Its duration without the round trip.
+    pub took: Duration,
 }
 
 /// The sending side of one link.
@@ -128,8 +182,7 @@ struct Outflow {
     served: u64,
     /// The lane of an offer that was served in this turn.
     served_in: Option<Traffic>,
-    /// Bytes of the offer that waits for its answer, and the time at which it was first made.
-    offer: Option<(u64, Time)>,
+    offer: Option<OpenOffer>,
     last_offer: Time,
     /// Whether the link had been passed over before its last offer.
     was_passed_over: bool,
@@ -142,13 +195,15 @@ struct Outflow {
     is_far: bool,
     /// Whether the neighbour wants large payloads without offers (`crossing`).
     is_stream: bool,
-    /// The last report of the neighbour, and its time.
-    intake: (Intake, Time),
-    /// Bytes a second of the last long transfer that the neighbour has accepted, and its end.
-    served_rate: (u64, Time),
+    /// The neighbour's last report of how fast it takes payloads, and the time of that report.
+    intake: Intake,
+    intake_at: Time,
+    /// The rate of the last long transfer that the neighbour has accepted.
+    served_rate: MeasuredRate,
 }
 
 impl Outflow {
+    /// The time that every wait for this neighbour has to allow for its distance.
     fn round_trips(&self) -> Duration {
         self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
@@ -157,8 +212,8 @@ impl Outflow {
         self.window.cwnd()
     }
 
-    /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up with
-    /// the tree, although its own link carries nothing.
+    /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up
+    /// with the tree, although its own link carries nothing.
     fn offer_room(&self) -> u64 {
         if self.is_far && !self.is_stream { MAX_CWND } else { self.cwnd() }
     }
@@ -170,9 +225,12 @@ impl Outflow {
     /// The time since which a receipt or an answer is awaited.
     fn waits_since(&self) -> Option<Time> {
         let receipt = self.marks.front().map(|mark| mark.at.max(self.last_receipt));
-        receipt.into_iter().chain(self.offer.map(|(_, at)| at)).min()
+        let answer = self.offer.map(|offer| offer.since);
+        receipt.into_iter().chain(answer).min()
     }
 
+    /// Whether the oldest mark, or else the open offer, has waited for longer than the distance
+    /// explains.
     fn is_late(&self, now: Time) -> bool {
         let since = self.marks.front().map(|mark| mark.at).or(self.waits_since());
         since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
@@ -185,44 +243,52 @@ impl Outflow {
             && self.waits_since().is_some_and(|since| now.since(since) > limit)
     }
 
-    /// Whether the link takes seconds for a few kilobytes, or did so lately. It then gets only offers: it would take a
-    /// minute for its window, and most of that would be copies of what the neighbour has by then.
+    /// Whether the link takes seconds for a few kilobytes, or did so lately. It then gets only
+    /// offers: it would take a minute for its window, and most of that would be copies of what the
+    /// neighbour has by then.
     fn crawls(&self, now: Time) -> bool {
         now < self.crawls_until || self.is_overdue(now)
     }
 
-    /// An overdue answer may come from a neighbour that has only paused, which a prompt receipt then shows.
+    /// Closes the open offer. If its answer was overdue, the link counts as crawling. But the
+    /// neighbour may only have paused, so a receipt is requested: a prompt one ends the crawling.
     fn end_offer(&mut self, now: Time) {
         if self.is_overdue(now) {
-            (self.crawls_until, self.wants_receipt) = (now + RATE_LIFETIME, true);
+            self.crawls_until = now + RATE_LIFETIME;
+            self.wants_receipt = true;
         }
         self.offer = None;
     }
 
     fn mode(&self, now: Time, is_congested: bool) -> Mode {
+        let push_window = self.frame.bytes().clamp(WINDOW, PUSH_WINDOW);
         let is_full = is_congested
             || self.has_too_many()
-            || Bound::PushWindow
-                .is_exceeded(self.beyond_cwnd(), self.frame.bytes().clamp(WINDOW, PUSH_WINDOW));
-        match is_full || self.is_late(now) || self.crawls(now) || self.intake.0.is_backlogged {
-            true => Mode::BackedUp,
-            false => Mode::Open,
+            || Bound::PushWindow.is_exceeded(self.beyond_cwnd(), push_window);
+
+        if is_full || self.is_late(now) || self.crawls(now) || self.intake.is_backlogged {
+            Mode::BackedUp
+        } else {
+            Mode::Open
         }
     }
 
+    /// Whether so little is under way that the link can take another offer, or the next part of a
+    /// stream.
     fn has_room(&self) -> bool {
         !self.has_too_many() && !Bound::OfferWindow.is_reached(self.beyond_cwnd(), WINDOW)
     }
 
-    /// Whether as many messages are under way as the neighbour has room for after it has asked for offers (`room`).
+    /// Whether as many messages are under way as the neighbour has room for after it has asked for
+    /// offers (`room`).
     fn has_too_many(&self) -> bool {
         self.marked_count >= MAX_MESSAGES_OF_PEER / 4
     }
 
-    /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is the limit, and it needs
-    /// work for as long as its answer may wait for a processor.
+    /// The bytes by which a batch of small messages may be longer. On a fast link their receiver is
+    /// the limit, and it needs work for as long as its answer may wait for a processor.
     fn batch_room(&self) -> u64 {
-        let rate = self.served_rate.0.saturating_sub(ASSUMED_RATE);
+        let rate = self.served_rate.rate.saturating_sub(ASSUMED_RATE);
         ((rate as f64 * OFFER_HOLD.as_secs_f64()) as u64).min(PUSH_WINDOW as u64)
     }
 
@@ -231,55 +297,88 @@ impl Outflow {
         usize::try_from(self.under_way().saturating_sub(self.cwnd())).unwrap_or(usize::MAX)
     }
 
-    /// The time from which an offer may be made. None while the link is in use.
+    /// The time from which an offer may be made. An open offer is repeated only after its timeout.
+    /// None while the link has no room.
     fn ready_at(&self) -> Option<Time> {
-        let timeout = self.offer.map(|_| self.last_offer + OFFER_TIMEOUT + self.round_trips());
-        self.has_room().then(|| timeout.unwrap_or_default())
+        if !self.has_room() {
+            return None;
+        }
+        match self.offer {
+            Some(_) => Some(self.last_offer + OFFER_TIMEOUT + self.round_trips()),
+            None => Some(Time::default()),
+        }
     }
 
-    /// The bytes that this link takes of the window, and until when. A transfer that lasts longer than
-    /// at `rate` is limited by its receiver, and leaves the uplink to others.
-    fn load(&self, now: Time, rate: u64) -> Option<(u64, Time)> {
-        // Most offers to another region are deferred.
+    /// What this link takes of the window that all links share, which decides whether another offer
+    /// is made. `rate` is the expected rate in bytes a second. None if it has no offer or transfer
+    /// that still counts.
+    fn load(&self, now: Time, rate: u64) -> Option<Load> {
+        // An unanswered offer counts for a moment. But most offers to another region are deferred.
         let offer = match self.offer {
-            Some((bytes, at)) if !self.is_far => Some((bytes, at + OFFER_HOLD)),
+            Some(offer) if !self.is_far => {
+                Some(Load { bytes: offer.bytes, until: offer.since + OFFER_HOLD })
+            }
             _ => None,
         };
+
+        // A transfer that lasts longer than at `rate` is limited by its receiver, and leaves the
+        // uplink to others.
         let transfer = self.marks.iter().find(|mark| mark.offered_in.is_some()).map(|mark| {
+            let began = mark.at.max(self.last_receipt);
             let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
-            (self.under_way(), mark.at.max(self.last_receipt) + expected + OFFER_HOLD)
+            Load { bytes: self.under_way(), until: began + expected + OFFER_HOLD }
         });
-        let (bytes, until) = [offer, transfer]
+
+        // Add up those that still count, allowing for the distance.
+        let total = [offer, transfer]
             .into_iter()
             .flatten()
-            .map(|(bytes, until)| (bytes, until + self.round_trips()))
-            .filter(|(_, until)| now < *until)
-            .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
-        let is_fast = duration_of(WINDOW as u64, self.served_rate.0) <= LOCAL;
-        let load = if self.is_batch && self.batch_room() > 0 {
-            0
-        } else if self.is_short() && !is_fast && !self.is_batch {
-            // On a short and thin link, the cwnd shows only the burst that a rate limiter has once let through.
-            bytes.saturating_sub(self.window.needed_for(rate))
-        } else {
-            // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So do fast
-            // ones, which would otherwise stand idle while one receiver answers. And so do batches.
-            bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
-        };
-        Some((load, until))
+            .map(|load| Load { until: load.until + self.round_trips(), ..load })
+            .filter(|load| now < load.until)
+            .reduce(|one, other| Load {
+                bytes: one.bytes + other.bytes,
+                until: one.until.min(other.until),
+            })?;
+        Some(Load { bytes: self.shared_part_of(total.bytes, rate), ..total })
+    }
+
+    /// How many of the `bytes` that are offered or under way on this link count against
+    /// `SHARED_WINDOW`.
+    fn shared_part_of(&self, bytes: u64, rate: u64) -> u64 {
+        // On a fast link, a batch of small messages is limited by its receiver and not by the
+        // uplink.
+        if self.is_batch && self.batch_room() > 0 {
+            return 0;
+        }
+
+        // On a short and thin link, the cwnd shows only the burst that a rate limiter has once let
+        // through.
+        let is_fast = duration_of(WINDOW as u64, self.served_rate.rate) <= LOCAL;
+        if self.is_short() && !is_fast && !self.is_batch {
+            return bytes.saturating_sub(self.window.needed_for(rate));
+        }
+
+        // Long links share a whole `WINDOW`, because their cwnds grow by the bytes beyond them. So
+        // do fast ones, which would otherwise stand idle while one receiver answers. And so do
+        // batches.
+        bytes.saturating_sub(self.cwnd()) / (WINDOW / SHARED_WINDOW) as u64
     }
 
     fn is_short(&self) -> bool {
         self.window.round_trip() < LOCAL
     }
 
-    /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
-    /// all of them alike. This way it delays the last ones, and they find other sources.
-    fn rank(&self, now: Time, prefers_one: bool) -> (u8, Time) {
+    /// The place of this link in the order of offers. If all links took turns, a full uplink would
+    /// delay all of them alike. This way it delays the last ones, and they find other sources.
+    ///
+    /// With `prefers_one`, a link does not come first for having been passed over.
+    fn rank(&self, now: Time, prefers_one: bool) -> Rank {
+        if !prefers_one && self.is_passed_over(now) {
+            return Rank::PassedOver(self.last_offer);
+        }
         match self.accepts_since {
-            _ if !prefers_one && self.is_passed_over(now) => (0, self.last_offer),
-            Some(since) => (1, since),
-            None => (2, self.last_offer),
+            Some(since) => Rank::Accepting(since),
+            None => Rank::Other(self.last_offer),
         }
     }
 
@@ -287,19 +386,54 @@ impl Outflow {
         now.since(self.last_offer) > MAX_PASSED_OVER
     }
 
-    /// Bytes a second at which the neighbour takes payloads. It reports that only once it has fetched messages.
+    /// Bytes a second at which the neighbour takes payloads. None without a recent measurement. The
+    /// neighbour reports its rate only once it has fetched messages, so this peer's own measurement
+    /// stands in until then.
     fn rate(&self, now: Time) -> Option<u64> {
-        let (rate, at) = if self.is_stream {
+        let MeasuredRate { rate, at } = if self.is_stream {
             self.window.full_rate?
-        } else if self.intake.0.rate == 0 {
+        } else if self.intake.rate == 0 {
             self.served_rate
         } else {
-            (self.intake.0.rate, self.intake.1)
+            MeasuredRate { rate: self.intake.rate, at: self.intake_at }
         };
         (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
     }
+
+    /// Whether the neighbour's rate is far below the `median` of all neighbours, or a receipt or an
+    /// answer takes much longer than that median allows.
+    fn is_slow(&self, now: Time, median: u64) -> bool {
+        // No link to another region is as fast as a local one.
+        let expected = if self.is_far { median.min(ASSUMED_RATE) } else { median };
+        let has_low_rate =
+            self.rate(now).is_some_and(|rate| rate < expected / u64::from(SLOW_FACTOR));
+
+        let transfer = duration_of(self.under_way(), expected).saturating_mul(SLOW_FACTOR);
+        let limit = SILENCE + self.round_trips() + transfer;
+        has_low_rate || self.waits_since().is_some_and(|since| now.since(since) > limit)
+    }
+
+    /// Records a new mark behind all payloads that were sent. It waits for its receipt from now on.
+    fn add_mark(&mut self, now: Time, offered_in: Option<Traffic>) {
+        // The link was idle, so the measurement of its rate begins here.
+        if self.marks.is_empty() {
+            self.window.begin(now, self.confirmed);
+        }
+
+        self.serial += 1;
+        let count = std::mem::take(&mut self.unmarked_count);
+        self.marked_count += count;
+        self.marks.push_back(Mark {
+            serial: self.serial,
+            total: self.sent,
+            count,
+            at: now,
+            offered_in,
+        });
+    }
 }
 
+/// The time that this many bytes take at a rate in bytes a second.
 pub(crate) fn duration_of(bytes: u64, rate: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
 }
@@ -328,10 +462,12 @@ enum Sent {
     EndOfOffer(Conn),
 }
 
-/// Sends the payloads of gossip or of the store, and notes them for [`Uplink::count`]. They are counted
-/// when the turn ends, because no receipt could have arrived before.
+/// Sends the payloads of gossip or of the store, and notes them for [`Uplink::count`]. They are
+/// counted when the turn ends, because no receipt could have arrived before.
 #[derive(Debug, Default)]
-pub(crate) struct Payloads(Vec<Sent>);
+pub(crate) struct Payloads {
+    sent: Vec<Sent>,
+}
 
 impl Payloads {
     /// Sends a message that has this many bytes of payload.
@@ -342,10 +478,12 @@ impl Payloads {
         message: impl Into<Envelope>,
         bytes: usize,
     ) {
-        self.0.extend(conns.iter().map(|conn| Sent::Bytes(*conn, bytes)));
+        self.sent.extend(conns.iter().map(|conn| Sent::Bytes(*conn, bytes)));
         turn.send_many(conns, message);
     }
 
+    /// Sends a message of gossip with the writes that its delivery waits for. Without a `past` it
+    /// is unordered.
     pub fn send_gossip(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -363,7 +501,7 @@ impl Payloads {
 
     /// Ends an offer of writes, whose payloads have been sent.
     pub fn send_end(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.0.push(Sent::EndOfOffer(conn));
+        self.sent.push(Sent::EndOfOffer(conn));
         turn.send(conn, Exchange::End);
     }
 }
@@ -377,11 +515,20 @@ pub(crate) enum NextOffer {
     Wait(Option<Time>),
 }
 
+/// A link that could take an offer of this lane now, if the shared window has room.
+struct ReadyLink<'a> {
+    lane: Traffic,
+    conn: Conn,
+    link: &'a Outflow,
+}
+
+/// The sending sides of all links, which gossip and the store share.
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
     links: SortedMap<Conn, Outflow>,
     /// The links whose queues in the host are full, also those without signals.
     congested: Vec<Conn>,
+    /// The links that get no offer and no owed payload, so that their round trips can be measured.
     held_back: Vec<Conn>,
     /// Links that need a mark at the end of this turn.
     unmarked: Vec<Conn>,
@@ -393,8 +540,7 @@ pub(crate) struct Uplink {
     last_lane: Traffic,
     /// Number of offers that have been served since that of a link which was passed over.
     served_in_order: u32,
-    /// The end of the last transfer of offered payloads, and its duration without the round trip.
-    last_transfer: (Time, Duration),
+    last_transfer: Transfer,
 }
 
 impl Uplink {
@@ -403,7 +549,8 @@ impl Uplink {
         self.links.entry(conn).or_default();
     }
 
-    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would only take time.
+    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would
+    /// only take time.
     pub fn prefer_one_neighbour(&mut self, now: Time) {
         self.next_trial = Some(now + TRIAL_INTERVAL);
     }
@@ -444,7 +591,8 @@ impl Uplink {
         self.links.get(&conn).map_or(0, Outflow::under_way)
     }
 
-    /// Bytes of the next frame of writes. None if another link has taken this one's turn since its offer.
+    /// Bytes of the next frame of writes. None if another link has taken this one's turn since its
+    /// offer.
     pub fn frame_bytes(&self, now: Time, conn: Conn) -> Option<usize> {
         let bytes = self.links.get(&conn).map_or(0, |link| link.frame.bytes()).max(LARGE);
         (!self.awaits_turn(now, Traffic::Writes, conn)).then_some(bytes)
@@ -459,7 +607,8 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.under_way() > 0 || link.offer.is_some())
     }
 
-    /// Sets the links that get no offer and no owed payload, so that their round trips can be measured.
+    /// Sets the links that get no offer and no owed payload, so that their round trips can be
+    /// measured.
     pub fn hold_back(&mut self, conns: Vec<Conn>) {
         self.held_back = conns;
     }
@@ -490,24 +639,29 @@ impl Uplink {
 
     /// Sets the links that lead to other regions.
     pub fn set_far(&mut self, far: &[Conn]) {
-        self.links.iter_mut().for_each(|(conn, link)| link.is_far = far.contains(conn));
+        for (conn, link) in &mut self.links {
+            link.is_far = far.contains(conn);
+        }
     }
 
     pub fn is_far(&self, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| link.is_far)
     }
 
-    /// The bytes by which an offer over a link may be longer, and the further bytes for small messages.
-    pub fn offer_room(&self, conn: Conn) -> (usize, usize) {
-        self.links
-            .get(&conn)
-            .map_or((0, 0), |link| (link.offer_room() as usize, link.batch_room() as usize))
+    pub(super) fn offer_room(&self, conn: Conn) -> OfferRoom {
+        let Some(link) = self.links.get(&conn) else { return OfferRoom::default() };
+        OfferRoom { bytes: link.offer_room() as usize, extra_for_small: link.batch_room() as usize }
     }
 
-    /// Takes some of the room that a link reserves for unordered messages, however full its window is.
+    /// Takes some of the room that a link reserves for unordered messages, however full its window
+    /// is. Returns false if that room is used up.
     pub fn reserve_passing(&mut self, conn: Conn, bytes: usize) -> bool {
-        let link = self.links.get_mut(&conn).filter(|link| link.passed < WINDOW);
-        link.map(|link| link.passed += bytes).is_some()
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let has_room = link.passed < WINDOW;
+        if has_room {
+            link.passed += bytes;
+        }
+        has_room
     }
 
     /// The round trip of a link without its queues.
@@ -536,14 +690,16 @@ impl Uplink {
 
     /// Whether the window of a link has room for this many further bytes.
     pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
-        let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.cwnd();
-        self.is_open(conn) && self.links.get(&conn).is_some_and(fits)
+        let Some(link) = self.links.get(&conn) else { return false };
+        let unconfirmed = link.sent - link.confirmed;
+        self.is_open(conn) && unconfirmed + bytes as u64 <= link.cwnd()
     }
 
-    /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
+    /// Whether the neighbour has to choose the messages that it takes, or may be about to request
+    /// some.
     pub fn needs_offers(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| {
-            link.intake.0.is_backlogged || link.offer.is_some() || link.crawls(now)
+            link.intake.is_backlogged || link.offer.is_some() || link.crawls(now)
         })
     }
 
@@ -559,13 +715,14 @@ impl Uplink {
 
     pub fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.intake = (intake, now);
+            link.intake = intake;
+            link.intake_at = now;
         }
     }
 
-    /// Counts the payloads that a part has sent in this turn.
+    /// Counts the payloads that gossip or the store has sent in this turn.
     pub fn count(&mut self, now: Time, payloads: &mut Payloads) {
-        for sent in payloads.0.drain(..) {
+        for sent in payloads.sent.drain(..) {
             match sent {
                 Sent::Bytes(conn, bytes) => self.count_sent(now, conn, bytes),
                 Sent::EndOfOffer(conn) => self.serve_offer(now, Traffic::Writes, conn, None),
@@ -577,6 +734,9 @@ impl Uplink {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.sent += bytes as u64;
         link.unmarked_count += 1;
+
+        // Each receipt costs a packet, so a mark follows the last one closely only after many
+        // bytes.
         let least =
             if now.since(link.last_mark) < MAX_DELAY { EARLY_MARK_BYTES } else { MARK_BYTES };
         if link.sent - link.marked >= least {
@@ -584,32 +744,33 @@ impl Uplink {
         }
     }
 
-    /// Ends a turn with the marks that are due.
+    /// Ends a turn with the marks that are due. A mark follows payloads, and requests a receipt for
+    /// them.
     pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.unmarked.drain(..) {
             let Some(link) = self.links.get_mut(&conn) else { continue };
             let offered_in = link.served_in.take();
-            if std::mem::take(&mut link.wants_receipt) || link.sent > link.marked {
-                if link.marks.is_empty() {
-                    link.window.begin(turn.now, link.confirmed);
-                }
-                link.serial += 1;
-                let (serial, total) = (link.serial, link.sent);
-                let count = std::mem::take(&mut link.unmarked_count);
-                link.marked_count += count;
-                link.marks.push_back(Mark { serial, total, count, at: turn.now, offered_in });
+            let wants_receipt = std::mem::take(&mut link.wants_receipt);
+
+            // A served offer is followed by a mark even if no payload was sent, because that ends
+            // the neighbour's wait. Such a mark repeats the last serial.
+            if wants_receipt || link.sent > link.marked {
+                link.add_mark(turn.now, offered_in);
             } else if offered_in.is_none() {
                 continue;
             }
-            (link.marked, link.last_mark) = (link.sent, turn.now);
+
+            link.marked = link.sent;
+            link.last_mark = turn.now;
             turn.send(conn, mark_of(link));
         }
     }
 
-    /// Repeats the marks whose receipts are long overdue, or whose neighbours may take pushes again.
+    /// Repeats the marks whose receipts are long overdue, or whose neighbours may take pushes
+    /// again.
     pub fn repeat_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &self.links {
-            let waits = !link.marks.is_empty() || link.intake.0.is_backlogged;
+            let waits = !link.marks.is_empty() || link.intake.is_backlogged;
             if waits && turn.now.since(link.last_mark) > SILENCE {
                 turn.send(*conn, mark_of(link));
             }
@@ -630,42 +791,65 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| !link.marks.is_empty())
     }
 
-    /// Handles a receipt.
+    /// Handles a receipt: the payloads up to the mark with this serial have arrived, and no longer
+    /// count as under way. The time that they took updates the estimates of the link.
     pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
         let is_choked = self.is_choked(now);
         let Some(link) = self.links.get_mut(&conn) else { return };
-        while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
+
+        while let Some(mark) = link.marks.front().copied()
+            && mark.serial <= serial
+        {
+            // The link was busy with earlier payloads until their receipt.
+            let began = mark.at.max(link.last_receipt);
+            let bytes = mark.total - link.confirmed;
+            let rate = rate_of(bytes, now.since(began));
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
-            let (bytes, since) = (mark.total - link.confirmed, mark.at.max(link.last_receipt));
-            if mark.offered_in.is_some() {
-                self.last_transfer = (now, now.since(since + link.window.round_trip()));
+            link.frame.confirm(bytes, now.since(began), was_late);
+
+            // Only a long transfer shows the rate. A rate limiter may let a short one through at
+            // once.
+            let was_offered = mark.offered_in.is_some();
+            if was_offered {
+                self.last_transfer =
+                    Transfer { ended: now, took: now.since(began + link.window.round_trip()) };
+                if bytes >= LONG_TRANSFER {
+                    link.served_rate = MeasuredRate { rate, at: now };
+                }
             }
-            link.frame.confirm(bytes, now.since(since), was_late);
-            if !was_late || rate_of(bytes, now.since(since)) >= LARGE as u64 {
+
+            // A link crawls if it takes seconds for a few kilobytes. It then gets only offers, and
+            // may have to wait for its turn if most other links crawl too (`is_choked`).
+            if !was_late || rate >= LARGE as u64 {
                 link.crawls_until = now;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
                 link.crawls_until = now + RATE_LIFETIME;
-                // The neighbour may only have paused. A prompt receipt then spares it the wait for a turn.
-                if is_choked && bytes > 0 && mark.offered_in.is_none() {
+                // The neighbour may only have paused. A prompt receipt then spares it the wait for
+                // a turn.
+                if is_choked && bytes > 0 && !was_offered {
                     link.wants_receipt = true;
                     self.unmarked.push(conn);
                 }
             }
-            if mark.offered_in.is_some() && bytes >= LONG_TRANSFER {
-                link.served_rate = (rate_of(bytes, now.since(since)), now);
-            }
-            (link.confirmed, link.last_receipt, link.was_late) = (mark.total, now, Some(was_late));
-            (link.marked_count, link.passed) = (link.marked_count - mark.count, 0);
+
             link.marks.pop_front();
+            link.confirmed = mark.total;
+            link.marked_count -= mark.count;
+            link.last_receipt = now;
+            link.was_late = Some(was_late);
             link.window.confirm(now, link.confirmed, was_late);
+
+            // Each receipt renews the room that is reserved for unordered messages.
+            link.passed = 0;
         }
     }
 
-    pub fn last_transfer(&self) -> (Time, Duration) {
+    pub(super) fn last_transfer(&self) -> Transfer {
         self.last_transfer
     }
 
-    /// Records an offer of this many bytes. `is_batch` if they are those of small messages.
+    /// Records an offer of this many bytes, which the caller sends. It stays open until the
+    /// neighbour answers. `is_batch` if the bytes are those of small messages.
     pub fn begin_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -676,17 +860,23 @@ impl Uplink {
     ) {
         let now = turn.now;
         self.last_lane = lane;
-        if let Some(link) = self.links.get_mut(&conn) {
-            if link.offer.is_some() {
-                turn.timed_out("answer to an offer");
-            }
-            link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
-            link.is_batch = is_batch;
-            (link.was_passed_over, link.last_offer) = (link.is_passed_over(now), now);
-            self.next_trial
-                .iter_mut()
-                .filter(|at| **at <= now)
-                .for_each(|at| *at = now + TRIAL_INTERVAL);
+        let Some(link) = self.links.get_mut(&conn) else { return };
+
+        // An offer that is still open has timed out, and this one repeats it. The wait counts from
+        // the first one.
+        if link.offer.is_some() {
+            turn.timed_out("answer to an offer");
+        }
+        let since = link.offer.map_or(now, |offer| offer.since);
+        link.offer = Some(OpenOffer { bytes: bytes as u64, since });
+        link.is_batch = is_batch;
+        link.was_passed_over = link.is_passed_over(now);
+        link.last_offer = now;
+
+        // During a stop, a neighbour that was passed over gets a trial now and then. This offer has
+        // used up a due one.
+        if self.next_trial.is_some_and(|at| at <= now) {
+            self.next_trial = Some(now + TRIAL_INTERVAL);
         }
     }
 
@@ -701,36 +891,39 @@ impl Uplink {
         }
     }
 
-    /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it has one.
+    /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it
+    /// has one.
     pub fn serve_offer(&mut self, now: Time, lane: Traffic, conn: Conn, serial: Option<u64>) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.end_offer(now);
-            link.served_in = Some(lane);
-            self.served_in_order =
-                if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
-            link.accepts_since.get_or_insert(link.last_offer);
-            link.served = serial.unwrap_or(link.served);
-            self.unmarked.push(conn);
-        }
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.end_offer(now);
+
+        // These decide the order of the next offers (`rank`).
+        link.accepts_since.get_or_insert(link.last_offer);
+        self.served_in_order =
+            if link.was_passed_over { 0 } else { self.served_in_order.saturating_add(1) };
+
+        // The mark at the end of this turn shows the neighbour that its answer is served.
+        link.served_in = Some(lane);
+        link.served = serial.unwrap_or(link.served);
+        self.unmarked.push(conn);
     }
 
-    /// Compares the neighbours. If most of them seem slow, the cause is at this peer, and none is slow.
+    /// Compares the neighbours: finds their median rate, and those that are much slower.
     pub fn pace(&self, now: Time) -> Pace {
         let reported = self.links.values().filter_map(|link| link.rate(now));
         let mut rates: Vec<u64> = reported.chain(self.own_rate).collect();
         rates.sort_unstable();
         let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
-        let is_slow = |link: &Outflow| {
-            // No link to another region is as fast as a local one.
-            let rate = if link.is_far { rate.min(ASSUMED_RATE) } else { rate };
-            let transfer = duration_of(link.under_way(), rate).saturating_mul(SLOW_FACTOR);
-            let limit = SILENCE + link.round_trips() + transfer;
-            link.rate(now).is_some_and(|own| own < rate / u64::from(SLOW_FACTOR))
-                || link.waits_since().is_some_and(|since| now.since(since) > limit)
-        };
-        let slow = self.links.iter().filter(|(_, link)| is_slow(link)).map(|(conn, _)| *conn);
-        let slow = Some(slow.collect::<Vec<_>>()).filter(|slow| 2 * slow.len() <= self.links.len());
-        Pace { rate, slow: slow.unwrap_or_default() }
+
+        let slow = self.links.iter().filter(|(_, link)| link.is_slow(now, rate));
+        let mut slow: Vec<Conn> = slow.map(|(conn, _)| *conn).collect();
+
+        // If most neighbours seem slow, the cause is at this peer.
+        if 2 * slow.len() > self.links.len() {
+            slow.clear();
+        }
+
+        Pace { rate, slow }
     }
 
     /// Whether most links crawl, so that the cause is at this peer.
@@ -738,76 +931,131 @@ impl Uplink {
         2 * self.links.values().filter(|link| link.crawls(now)).count() > self.links.len()
     }
 
-    /// Whether a link has to wait for the end of a transfer. The crawling links of a choked peer take turns. Otherwise
-    /// each would carry the same payloads, and this peer's requests would wait behind them all. Each lane has its own
-    /// turns, because the first answer takes the turn, and that could always be one of the other lane.
+    /// Whether a link has to wait for the end of a transfer. The crawling links of a choked peer
+    /// take turns. Otherwise each would carry the same payloads, and this peer's requests would
+    /// wait behind them all. Each lane has its own turns, because the first answer takes the turn,
+    /// and that could always be one of the other lane.
     ///
-    /// A turn has a time limit, because its link may be dead. A stop has its own order (`prefer_one_neighbour`).
+    /// A turn has a time limit, because its link may be dead. A stop has its own order
+    /// (`prefer_one_neighbour`).
     pub fn awaits_turn(&self, now: Time, lane: Traffic, conn: Conn) -> bool {
-        let is_turn = |mark: &Mark| {
+        let is_stopping = self.next_trial.is_some();
+        let crawls = self.links.get(&conn).is_some_and(|link| link.crawls(now));
+        if !crawls || is_stopping || !self.is_choked(now) {
+            return false;
+        }
+
+        // The turn belongs to a crawling link whose offered payloads of this lane wait for their
+        // receipt.
+        let crawling = self.links.values().filter(|link| link.crawls(now));
+        crawling.flat_map(|link| &link.marks).any(|mark| {
             mark.offered_in == Some(lane) && mark.count > 0 && now < mark.at + RATE_LIFETIME
-        };
-        self.links.get(&conn).is_some_and(|link| link.crawls(now))
-            && self.next_trial.is_none()
-            && self.is_choked(now)
-            && self.links.values().any(|link| link.crawls(now) && link.marks.iter().any(is_turn))
+        })
     }
 
-    /// Chooses the link for the next offer. Each candidate comes with the time before which it gets none.
-    /// Slow neighbours take no share of the window, because they leave most of the uplink unused.
+    /// Chooses the link for the next offer, or finds the time at which there may be room for one.
+    /// The candidates are the links to which something is owed, each with its lane and the time
+    /// before which it gets no offer.
     pub fn next_offer(
         &self,
         now: Time,
         candidates: impl Iterator<Item = (Traffic, Conn, Time)>,
     ) -> NextOffer {
-        let (mut ready, mut later) = (Vec::new(), None::<Time>);
-        let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
+        // Find the candidates whose own link is ready. `later` is the first time at which the
+        // choice may change.
+        let mut ready = Vec::new();
+        let mut later = None;
         for (lane, conn, not_before) in candidates.filter(|(_, conn, _)| self.is_open(*conn)) {
             let Some(link) = self.links.get(&conn) else { continue };
-            match link.ready_at().map(|at| at.max(not_before)) {
-                Some(_) if self.awaits_turn(now, lane, conn) => wake(now + SILENCE),
-                Some(at) if at <= now => ready.push((lane, conn, link)),
-                Some(at) => wake(at),
-                None => {}
+            let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
+            if self.awaits_turn(now, lane, conn) {
+                keep_earlier(&mut later, now + SILENCE);
+            } else if ready_at <= now {
+                ready.push(ReadyLink { lane, conn, link });
+            } else {
+                keep_earlier(&mut later, ready_at);
             }
         }
         if ready.is_empty() {
             return NextOffer::Wait(later);
         }
-        let pace = self.pace(now);
-        let mut has_room = |rate| {
-            let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
-            let loads = counted.filter_map(|(_, link)| link.load(now, rate));
-            let load: u64 = loads.inspect(|(_, until)| wake(*until)).map(|(bytes, _)| bytes).sum();
-            !Bound::OfferWindow.is_reached(load as usize, SHARED_WINDOW)
+
+        self.retain_within_shared_window(now, &mut ready, &mut later);
+
+        // Messages and writes alternate. Within a lane, neighbours that accept offers come first. A
+        // link that was passed over comes before them only after some offers in that order, or
+        // during a stop when its trial is due.
+        let prefers_one = match self.next_trial {
+            Some(trial) => now < trial,
+            None => self.served_in_order < SERVED_IN_ORDER,
         };
-        // The median may be that of a limping neighbour, because only long transfers show a rate. So a link whose own
-        // receipts were not late waits for the others no longer than they would take at the assumed rate.
-        let slow = |rate| rate / u64::from(SLOW_FACTOR);
-        let [for_late, for_unused, for_prompt] = match self.next_trial {
-            Some(_) => [has_room(slow(pace.rate)); 3],
-            None => {
-                [0, slow(ASSUMED_RATE), ASSUMED_RATE].map(|least| has_room(pace.rate.max(least)))
-            }
-        };
-        ready.retain(|(_, conn, link)| match link.was_late {
-            _ if pace.is_slow(*conn) => true,
-            Some(true) => for_late,
-            None => for_unused,
-            Some(false) => for_prompt,
-        });
-        let prefers_one =
-            self.next_trial.map_or(self.served_in_order < SERVED_IN_ORDER, |at| now < at);
-        let place = |(lane, _, link): &(Traffic, Conn, &Outflow)| {
-            (*lane == self.last_lane, link.rank(now, prefers_one))
-        };
-        match ready.into_iter().min_by_key(place) {
-            Some((lane, conn, link)) => {
+        let first = ready
+            .into_iter()
+            .min_by_key(|ready| (ready.lane == self.last_lane, ready.link.rank(now, prefers_one)));
+        match first {
+            Some(ReadyLink { lane, conn, link }) => {
                 NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
             }
             None => NextOffer::Wait(later),
         }
     }
+
+    /// Removes the links from `ready` that have to wait for the offers and transfers on other
+    /// links. Those count for as long as they should take, so the result depends on the rate that
+    /// is assumed for them. `later` is lowered to the time at which one of them stops counting.
+    fn retain_within_shared_window(
+        &self,
+        now: Time,
+        ready: &mut Vec<ReadyLink<'_>>,
+        later: &mut Option<Time>,
+    ) {
+        let pace = self.pace(now);
+        let mut has_room_at = |rate| self.has_shared_room(now, &pace, rate, later);
+        let slow = |rate| rate / u64::from(SLOW_FACTOR);
+
+        let [for_late, for_unused, for_prompt] = if self.next_trial.is_some() {
+            // During a stop, one neighbour is served for as long as it keeps up. So all links wait
+            // until it is slow.
+            [has_room_at(slow(pace.rate)); 3]
+        } else {
+            // The median may be that of a limping neighbour, because only long transfers show a
+            // rate. So a link whose own receipts were not late waits for the others no longer than
+            // they would take at the assumed rate.
+            [
+                has_room_at(pace.rate),
+                has_room_at(pace.rate.max(slow(ASSUMED_RATE))),
+                has_room_at(pace.rate.max(ASSUMED_RATE)),
+            ]
+        };
+
+        // Slow neighbours need no share of the window, because they leave most of the uplink
+        // unused.
+        ready.retain(|ready| {
+            let has_room = match ready.link.was_late {
+                Some(true) => for_late,
+                None => for_unused,
+                Some(false) => for_prompt,
+            };
+            has_room || pace.is_slow(ready.conn)
+        });
+    }
+
+    /// Whether the window that all links share has room for an offer, if transfers are expected to
+    /// reach this rate. Slow neighbours take no share of it. `later` is lowered to the time at
+    /// which some load ends.
+    fn has_shared_room(&self, now: Time, pace: &Pace, rate: u64, later: &mut Option<Time>) -> bool {
+        let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
+        let mut bytes = 0;
+        for load in counted.filter_map(|(_, link)| link.load(now, rate)) {
+            bytes += load.bytes;
+            keep_earlier(later, load.until);
+        }
+        !Bound::OfferWindow.is_reached(bytes as usize, SHARED_WINDOW)
+    }
+}
+
+fn keep_earlier(earliest: &mut Option<Time>, at: Time) {
+    *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
 }
 
 fn mark_of(link: &Outflow) -> Signal {
@@ -827,10 +1075,10 @@ mod tests {
             uplink.add(conn);
             uplink.begin_offer(turn, Traffic::Writes, conn, LARGE, false);
         }
-        uplink
-            .end_part(turn, &mut Payloads(vec![Sent::Bytes(dead, LARGE), Sent::EndOfOffer(dead)]));
+        let sent = vec![Sent::Bytes(dead, LARGE), Sent::EndOfOffer(dead)];
+        uplink.end_part(turn, &mut Payloads { sent });
         turn.now = turn.now + 2 * SILENCE;
-        uplink.end_part(turn, &mut Payloads(vec![Sent::EndOfOffer(paused)]));
+        uplink.end_part(turn, &mut Payloads { sent: vec![Sent::EndOfOffer(paused)] });
         assert!(uplink.awaits_turn(turn.now, Traffic::Writes, paused));
         assert!(!uplink.awaits_turn(turn.now, Traffic::Messages, paused));
         assert!(!uplink.awaits_turn(turn.now + (RATE_LIFETIME - SILENCE), Traffic::Writes, paused));
@@ -846,7 +1094,8 @@ mod tests {
             &mut PeerTurn { now: Time::from_millis(1_000), ahead: 0, effects: &mut Vec::new() };
         for conn in [paused, slow] {
             uplink.add(conn);
-            uplink.end_part(turn, &mut Payloads(vec![Sent::Bytes(conn, MARK_BYTES as usize)]));
+            let sent = vec![Sent::Bytes(conn, MARK_BYTES as usize)];
+            uplink.end_part(turn, &mut Payloads { sent });
         }
         turn.now = turn.now + 4 * SILENCE;
         for serial in [1, 2] {
@@ -862,13 +1111,13 @@ mod tests {
         let now = Time::from_millis(1_000);
         for (rate, fills) in [(0, true), (ASSUMED_RATE, true), (10 * ASSUMED_RATE, false)] {
             let link = Outflow {
-                offer: Some((16_000, now)),
-                served_rate: (rate, now),
+                offer: Some(OpenOffer { bytes: 16_000, since: now }),
+                served_rate: MeasuredRate { rate, at: now },
                 ..Outflow::default()
             };
-            let (load, _) = link.load(now, rate).unwrap();
+            let load = link.load(now, rate).unwrap().bytes;
             assert_eq!(load >= SHARED_WINDOW as u64, fills, "{rate} bytes a second");
-            let (of_batch, _) = Outflow { is_batch: true, ..link }.load(now, rate).unwrap();
+            let of_batch = Outflow { is_batch: true, ..link }.load(now, rate).unwrap().bytes;
             assert!(of_batch < SHARED_WINDOW as u64);
         }
     }

@@ -1,9 +1,9 @@
-//! The bytes that one link may have under way because of its length, and those of its next frame of writes.
+//! The bytes that one link may have under way because of its length, and those of its next frame of
+//! writes.
 //!
-//! As in BBR (Cardwell and others, 2016), the congestion window (*cwnd*) is
-//! twice the product of the measured rate and the shortest
-//! round trip. So it doubles in each round trip until the link is full. TCP does the congestion control;
-//! this only keeps TCP busy, and its queue short.
+//! As in BBR (Cardwell and others, 2016), the congestion window (*cwnd*) is twice the product of
+//! the measured rate and the shortest round trip. So it doubles in each round trip until the link
+//! is full. TCP does the congestion control; this only keeps TCP busy, and its queue short.
 
 use std::time::Duration;
 
@@ -28,33 +28,41 @@ pub(super) fn rate_of(bytes: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
 }
 
+/// A rate in bytes a second, and the time at which it was measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MeasuredRate {
+    pub rate: u64,
+    pub at: Time,
+}
+
+/// The congestion window of one link.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     round_trip: Option<Duration>,
     /// None until the first measurement.
     cwnd: Option<u64>,
-    /// The start of the present measurement, and the bytes that were confirmed by then.
-    measuring: (Time, u64),
-    /// The last rate of the link while it was full, in bytes a second, and its time.
-    pub full_rate: Option<(u64, Time)>,
+    /// The start of the present measurement.
+    measuring_since: Time,
+    /// The bytes that were confirmed by then.
+    confirmed_before: u64,
+    /// The last rate of the link while it was full.
+    pub full_rate: Option<MeasuredRate>,
 }
 
 impl Window {
     pub fn set_round_trip(&mut self, least: Duration) {
-        // Another route has another rate.
-        if self
-            .round_trip
-            .replace(least)
-            .is_some_and(|old| is_longer(least, old) || is_longer(old, least))
-        {
+        // A clearly different round trip shows another route, which has another rate.
+        if self.round_trip.is_some_and(|old| is_longer(least, old) || is_longer(old, least)) {
             self.cwnd = None;
         }
+        self.round_trip = Some(least);
     }
 
     pub fn round_trip(&self) -> Duration {
         self.round_trip.unwrap_or_default()
     }
 
+    /// The bytes that the link carries in one round trip at this rate.
     fn in_a_round_trip(&self, rate: u64) -> u64 {
         let bytes = self.round_trip().as_micros() * u128::from(rate) / 1_000_000;
         u64::try_from(bytes).unwrap_or(u64::MAX).min(MAX_CWND)
@@ -71,31 +79,39 @@ impl Window {
 
     /// Begins a measurement, because an idle link has got bytes to carry.
     pub fn begin(&mut self, now: Time, confirmed: u64) {
-        self.measuring = (now, confirmed);
+        self.measuring_since = now;
+        self.confirmed_before = confirmed;
     }
 
-    /// Handles a receipt. The window shrinks only if that `was_late`. Otherwise a low rate shows only that
-    /// there was little to send.
+    /// Handles a receipt, after which `confirmed` bytes have arrived in total. Adapts the window to
+    /// the measured rate.
     pub fn confirm(&mut self, now: Time, confirmed: u64, was_late: bool) {
-        let (time, bytes) = (now.since(self.measuring.0), confirmed - self.measuring.1);
+        // A measurement lasts for a round trip at least.
+        let time = now.since(self.measuring_since);
+        let bytes = confirmed - self.confirmed_before;
         if self.round_trip.is_none_or(|round_trip| time < round_trip) || time.is_zero() {
             return;
         }
-        self.measuring = (now, confirmed);
         let rate = rate_of(bytes, time);
-        let (before, needed) = (self.cwnd(), self.needed_for(rate));
-        self.cwnd =
-            Some(if was_late { needed.max(before - before / 4) } else { needed.max(before) });
-        self.full_rate = was_late.then_some((rate, now));
+        self.begin(now, confirmed);
+
+        // The window shrinks only if the receipt was late, and then by a quarter at most. Otherwise
+        // a low rate shows only that there was little to send.
+        let before = self.cwnd();
+        let least = if was_late { before - before / 4 } else { before };
+        self.cwnd = Some(self.needed_for(rate).max(least));
+        self.full_rate = was_late.then_some(MeasuredRate { rate, at: now });
     }
 }
 
-/// The bytes of a link's next frame of writes, or burst of pushes. Like TCP's window they begin small, and grow with each
-/// transfer. A late receipt cuts them to what the link carries in a moment.
+/// The bytes of a link's next frame of writes, or burst of pushes. Like TCP's window they begin
+/// small, and grow with each transfer. A late receipt cuts them to what the link carries in a
+/// moment.
 #[derive(Debug, Default)]
 pub(super) struct FrameSize {
     bytes: u64,
-    /// The time that the neighbour's last ping has spent in queues. Its receipts wait as long, however short a frame is.
+    /// The time that the neighbour's last ping has spent in queues. Its receipts wait as long,
+    /// however short a frame is.
     pub return_delay: Duration,
 }
 
@@ -107,7 +123,10 @@ impl FrameSize {
     /// Handles the receipt for a transfer of `bytes`.
     pub fn confirm(&mut self, bytes: u64, took: Duration, is_late: bool) {
         self.bytes = self.bytes.max(FRAME_GROWTH * bytes);
-        // The margin allows for a queue that grows. With twice the delay, both directions would lengthen each other's queue.
+
+        // A late receipt shrinks the frame, unless the queue on the way back explains it. The
+        // margin allows for a queue that grows. With twice the delay, both directions would
+        // lengthen each other's queue.
         let explained = self.return_delay * 3 / 2;
         if is_late && took > explained {
             let allowed = (FRAME_TIME + explained).as_secs_f64();
