@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::crossing::STREAM_BYTES;
 use super::link::Link;
-use super::origins::rate_cost;
-use super::owed::{Debt, MAX_OFFERED, fits_offer, is_batch};
+use super::origins::{Amount, rate_cost};
+use super::owed::{Debt, MAX_OFFERED, NextBatch, fits_offer, is_batch};
 use super::plumtree::Plumtree;
 use super::runs::count_of;
-use super::uplink::{LARGE, OfferRoom, Traffic, Transfer};
+use super::uplink::{LARGE, OfferRoom, Traffic};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -26,39 +26,55 @@ const PROMPT_COPIES: usize = 2;
 /// of this many, the holders of a message have doubled often enough to serve the other neighbours.
 const FILLING_COPIES: u32 = 6;
 
+/// A pause before further copies of the newest message are offered.
+#[derive(Clone, Copy)]
+struct Pacing {
+    end: Time,
+    /// The log position of that message.
+    newest: u64,
+}
+
 impl Plumtree {
     /// The links that need an offer, each with the time before which it gets none.
     pub(crate) fn owing_links(&self) -> impl Iterator<Item = (Traffic, Conn, Time)> {
-        let pacing = if self.owing.is_empty() { None } else { self.end_of_pacing() };
+        let pacing = if self.owing.is_empty() { None } else { self.pacing() };
         self.owing.iter().filter_map(move |conn| {
             let link = self.links.get(conn)?;
-            let ready = link.owed.ready_at()?;
-            // A neighbour that still lacks the message before may have no other source.
-            let not_before = match pacing {
-                Some((end, before)) if !link.owes(before) && link.owes(before + 1) => {
-                    ready.max(end)
-                }
-                _ => ready,
-            };
+            let mut not_before = link.owed.ready_at()?;
+
+            // The pause holds only for a neighbour that lacks just the newest message. One that
+            // still lacks the message before may have no other source.
+            if let Some(Pacing { end, newest }) = pacing
+                && !link.owes(newest - 1)
+                && link.owes(newest)
+            {
+                not_before = not_before.max(end);
+            }
             Some((Traffic::Messages, *conn, not_before))
         })
     }
 
-    /// The time before which no further copy of the newest message is offered, if it is part of a
-    /// stream. It comes with the log position of the message before.
+    /// The pause in which no further copy of the newest message is offered. None unless that
+    /// message is large, and part of a stream that could fill the uplink.
     ///
     /// A hub that sends copies as fast as it can is still busy when the next message comes. That
     /// one then spreads later, so even more neighbours need the hub. A pause for the time of one
     /// transfer lets them find other sources. It ends with the next message, or when that is due.
-    fn end_of_pacing(&self) -> Option<(Time, u64)> {
+    fn pacing(&self) -> Option<Pacing> {
         let before = self.list.next_position().checked_sub(2)?;
         let position = before + 1;
         let newest = self.list.entry(position).filter(|newest| newest.bytes() >= LARGE)?;
         let interval = newest.received().since(self.list.entry(before)?.received());
+
         let copies = self.links.values().filter(|link| link.sent.get(position)).count();
-        let Transfer { ended, took } = self.uplink.last_transfer();
-        (copies >= PROMPT_COPIES && interval < took.saturating_mul(FILLING_COPIES))
-            .then(|| ((ended + took).min(newest.received() + interval), before))
+        let transfer = self.uplink.last_transfer();
+        let can_fill_uplink = interval < transfer.took.saturating_mul(FILLING_COPIES);
+        if copies < PROMPT_COPIES || !can_fill_uplink {
+            return None;
+        }
+
+        let next_due = newest.received() + interval;
+        Some(Pacing { end: (transfer.ended + transfer.took).min(next_due), newest: position })
     }
 
     pub(crate) fn owes_any(&self) -> bool {
@@ -67,89 +83,112 @@ impl Plumtree {
 
     /// Number of the messages that a link owes, and the bytes that are owed or unconfirmed.
     pub(crate) fn backlog_of(&self, conn: Conn) -> (usize, usize) {
-        let ranges = self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins());
-        let owed = ranges.map(|(tag, range)| self.list.held_between(tag, range.numbers()));
-        owed.fold((0, self.uplink.under_way(conn) as usize), |sum, owed| {
-            (sum.0 + owed.count, sum.1 + owed.bytes)
-        })
+        let mut backlog = Amount { count: 0, bytes: self.uplink.under_way(conn) as usize };
+        for (tag, range) in self.links.get(&conn).into_iter().flat_map(|link| link.owed.origins()) {
+            let owed = self.list.held_between(tag, range.numbers());
+            backlog.count += owed.count;
+            backlog.bytes += owed.bytes;
+        }
+        (backlog.count, backlog.bytes)
     }
 
     /// Age of the oldest own message that is owed, and has been sent to no neighbour.
     pub(crate) fn unsent_for(&self, now: Time) -> Duration {
+        let links = self.owing.iter().filter_map(|conn| self.links.get(conn));
+        links.filter_map(|link| self.age_of_unsent(now, link)).max().unwrap_or_default()
+    }
+
+    /// Age of the first own message that a link owes. None if there is none, or if some neighbour
+    /// has it.
+    fn age_of_unsent(&self, now: Time, link: &Link) -> Option<Duration> {
         let tag = self.author.tag();
-        let age = |link: &Link| {
-            let first = link.owed.origins().get(&tag)?.kept_from?;
-            let position =
-                self.list.positions_in(self.list.by_tag(&tag)?, first, u64::MAX - first).next()?;
-            let is_elsewhere = self.links.values().any(|other| other.known.get(position));
-            (!is_elsewhere).then_some(now.since(self.list.entry(position)?.received()))
-        };
-        self.owing.iter().filter_map(|conn| age(self.links.get(conn)?)).max().unwrap_or_default()
+        let first = link.owed.origins().get(&tag)?.kept_from?;
+        let position =
+            self.list.positions_in(self.list.by_tag(&tag)?, first, u64::MAX - first).next()?;
+        let age = now.since(self.list.entry(position)?.received());
+
+        let is_elsewhere = self.links.values().any(|other| other.known.get(position));
+        if is_elsewhere { None } else { Some(age) }
     }
 
     /// Sends the owed messages that need no offer, over the links that have room.
     pub(crate) fn push_owed(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.owing.iter().copied().collect::<Vec<_>>() {
-            while self.uplink.can_stream(conn)
-                && !self.uplink.needs_offers(turn.now, conn)
-                && self.push_batch(turn, conn)
-            {}
+            while self.uplink.can_stream(conn) && !self.uplink.needs_offers(turn.now, conn) {
+                let may_go_on = self.push_batch(turn, conn);
+                if !may_go_on {
+                    break;
+                }
+            }
             self.end_if_paid(turn, conn);
         }
     }
 
-    /// Sends the next batch that needs no offer. Over a stream large messages need none. Returns
-    /// whether more may follow.
+    /// Sends the next batch of owed messages over a link without an offer. If the batch turns out
+    /// to need one, it is offered instead. Returns whether a further batch may follow in this turn.
     fn push_batch(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
-        let (now, is_stream) = (turn.now, self.uplink.is_stream(conn));
+        // A neighbour that has requested a stream takes large messages without offers too
+        // (`crossing`).
+        let now = turn.now;
+        let is_stream = self.uplink.is_stream(conn);
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
         let Some((tag, range)) = next else { return false };
+
         let mut room = self.uplink.offer_room(conn);
         if is_stream {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
         }
+        // If nothing of this origin is owed any more, the next origin has its turn.
         let Some(batch) = self.next_batch(turn, conn, tag, room) else { return true };
         let positions = self.positions_of(&tag, &batch.runs);
         let Some(link) = self.links.get(&conn) else { return false };
-        // Only an offer reports a gap, and can be declined if a comparison has found a message that
-        // the receiver has dropped.
-        if batch.dropped_from < batch.held_from
-            || positions.iter().any(|position| link.sent.get(*position))
-            || range.needs_offer() && is_batch(&batch)
-        {
+
+        // Only an offer reports a gap. And only an offer can be declined, if a comparison has found
+        // a message that the receiver has had and dropped. Small messages that wait for an offer
+        // get one over a stream too.
+        let has_gap = batch.dropped_from < batch.held_from;
+        let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
+        let is_small = is_batch(&batch);
+        if has_gap || was_sent_before || (range.needs_offer() && is_small) {
             self.send_offer(turn, conn, batch);
             return false;
         }
+
         // Only a link without long offers pushes a long queue. Its receiver refuses what exceeds
-        // the publisher's rate.
-        let pause = (!link.takes_long_offers && is_batch(&batch))
-            .then(|| rate_cost(positions.len() as u32, self.count_checks(&positions)));
+        // the publisher's rate, so the next batch waits for the time that this one costs there.
+        let pause = if !link.takes_long_offers && is_small {
+            rate_cost(positions.len() as u32, self.count_checks(&positions))
+        } else {
+            Duration::ZERO
+        };
+
         let sent = self.send_messages(turn, conn, &positions, false);
         self.uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, tag);
-            link.owed.pause(&tag, now + pause.unwrap_or_default());
+            link.owed.pause(&tag, now + pause);
         }
         sent > 0
     }
 
-    /// Number of signatures that the receiver of these messages checks.
+    /// Number of signatures that the receiver of these messages checks. A burst counts once, with
+    /// its first message.
     fn count_checks(&self, positions: &[u64]) -> u32 {
-        let signed = positions
-            .iter()
-            .filter_map(|position| self.list.entry(*position))
-            .filter(|held| held.is_signed());
-        signed
-            .filter(|held| {
-                held.origin.burst_at(held.number()).is_none_or(|burst| burst.first == held.number())
-            })
-            .count() as u32
+        let messages = positions.iter().filter_map(|position| self.list.entry(*position));
+        let checked = messages.filter(|held| {
+            held.is_signed()
+                && held
+                    .origin
+                    .burst_at(held.number())
+                    .is_none_or(|burst| burst.first == held.number())
+        });
+        checked.count() as u32
     }
 
-    /// Makes the next offer over a link.
+    /// Makes the next offer over a link. Origins of which nothing is owed any more are skipped.
     pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        while let Some((tag, _)) =
-            self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(turn.now, true))
+        while let Some(link) = self.links.get_mut(&conn)
+            && let Some((tag, _)) = link.owed.next_origin(turn.now, true)
         {
             if let Some(offer) = self.next_batch(turn, conn, tag, self.uplink.offer_room(conn)) {
                 return self.send_offer(turn, conn, offer);
@@ -158,19 +197,25 @@ impl Plumtree {
         self.end_if_paid(turn, conn);
     }
 
-    /// Stops serving a link to which nothing is owed any more.
+    /// Stops serving a link to which nothing is owed any more. A comparison that has waited for
+    /// that goes on.
     fn end_if_paid(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.owed.origins().is_empty())
-        {
-            self.owing.remove(&conn);
-            if std::mem::take(&mut link.owed.resumes_sync) {
-                self.next_round(turn, conn, false);
-            }
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        if !link.owed.origins().is_empty() {
+            return;
+        }
+
+        self.owing.remove(&conn);
+        if link.owed.resumes_sync {
+            link.owed.resumes_sync = false;
+            self.next_round(turn, conn, false);
         }
     }
 
-    /// Takes the next batch of an origin, and tells the neighbour first where that origin's history
-    /// ends.
+    /// Takes the next batch of an origin's owed messages. None if nothing of it is owed any more.
+    ///
+    /// If the neighbour has subscribers that want only new messages, it is first sent the number at
+    /// which those begin.
     fn next_batch(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -180,7 +225,8 @@ impl Plumtree {
     ) -> Option<Offer> {
         let link = self.links.get_mut(&conn)?;
         let size = link.batch_size(room);
-        let (offer, first_new) = link.owed.next_batch(&self.list, &link.known, tag, size)?;
+        let NextBatch { offer, first_new } =
+            link.owed.next_batch(&self.list, &link.known, tag, size)?;
         if let Some(number) = first_new {
             turn.send(conn, Ordered::FirstNew(tag, number));
         }
@@ -202,46 +248,50 @@ impl Plumtree {
         turn.send(conn, Signal::Offer(offer));
     }
 
-    /// Tells a neighbour that rarely gets an offer which messages wait behind that of `offered`.
-    /// Their turn may come later than a delivery waits without a sign of progress.
+    /// Sends a neighbour that rarely gets an offer the messages that wait behind those of the
+    /// origin `offered`, as notices. Their turn may come later than a delivery waits without a sign
+    /// of progress.
     fn name_next_in_line(&self, turn: &mut PeerTurn<'_>, conn: Conn, offered: Tag) {
-        if let Some(link) = self.links.get(&conn).filter(|link| link.takes_long_offers)
-            && self.uplink.is_passed_over(turn.now, conn)
-        {
-            let others = link.owed.in_turn().filter(|(tag, _)| **tag != offered);
-            let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
-            let notices: Vec<Notice> =
-                cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();
-            if !notices.is_empty() {
-                turn.send(conn, Ordered::Moving(notices));
-            }
+        let Some(link) = self.links.get(&conn) else { return };
+        if !link.takes_long_offers || !self.uplink.is_passed_over(turn.now, conn) {
+            return;
+        }
+
+        let others = link.owed.in_turn().filter(|(tag, _)| **tag != offered);
+        let cargoes = others.map(|(tag, range)| Cargo::Message(*tag, range.numbers().start));
+        let notices: Vec<Notice> =
+            cargoes.take(MAX_NOTICES).map(|cargo| Notice { cargo, hops: MAX_HOPS }).collect();
+        if !notices.is_empty() {
+            turn.send(conn, Ordered::Moving(notices));
         }
     }
 
-    /// Owes messages that the other side lacks according to its request or a comparison.
+    /// Queues messages for a link, because the other side lacks them according to its request or a
+    /// comparison. They are offered when the uplink has room.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        let kept = |link: &Link| {
-            link.owed
-                .origins()
-                .values()
-                .filter_map(|range| range.kept_from)
-                .fold(0, u64::wrapping_add)
-        };
-        let before = if cfg!(debug_assertions) { kept(link) } else { 0 };
+        let kept_before = if cfg!(debug_assertions) { checksum_of_kept(link) } else { 0 };
+
         for position in positions {
             let Some(entry) = self.list.entry(*position) else { continue };
+            // A message that counts as known to the other side would not be offered.
             link.known.clear(*position);
-            link.owed.add((entry.origin.tag, entry.number()), *position, debt, now);
+            link.owed.add(entry.origin.tag, entry.number(), *position, debt, now);
             self.owing.insert(conn);
         }
-        debug_assert!(debt != Debt::Repair || kept(link) == before, "a repair adds to a backlog");
+        debug_assert!(
+            debt != Debt::Repair || checksum_of_kept(link) == kept_before,
+            "a repair adds to a backlog"
+        );
+
         if self.owes_any() {
             self.watch_backlogs(now);
         }
     }
 
-    /// Handles the answer to an offer. Returns a breach if it is malformed.
+    /// Handles the neighbour's answer to an offer: sends the messages that it wants, and stops
+    /// owing those that it declines. An answer that names neither defers the offer. Returns a
+    /// breach if it is malformed.
     pub(super) fn on_answer(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -253,28 +303,36 @@ impl Plumtree {
             return Err(Breach);
         }
         self.uplink.set_intake(turn.now, conn, *intake);
-        let (mut wanted_positions, declined_positions) =
-            (self.positions_of(tag, wanted), self.positions_of(tag, declined));
+
+        let mut wanted_positions = self.positions_of(tag, wanted);
+        let declined_positions = self.positions_of(tag, declined);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+
+        // The neighbour has the declined messages, or gets them elsewhere.
         for position in declined_positions {
             link.known.set(position);
             link.declined.set(position);
         }
         link.owed.answered(turn.now, answer);
+
         // An owed message was sent before only if a comparison has shown that it was lost.
         wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
             self.uplink.end_offer(turn.now, conn);
         } else {
-            // The mark ends the neighbour's wait in either case, and unsent messages are offered
-            // again. An earlier release would take an empty transfer for a fast one.
-            if !link.takes_long_offers
-                || !self.uplink.awaits_turn(turn.now, Traffic::Messages, conn)
-            {
+            // A crawling link of a choked uplink gets no payloads before its turn. The mark ends
+            // the neighbour's wait in either case, and unsent messages are offered again. An
+            // earlier release gets them anyway, because it would take an empty transfer for a fast
+            // one.
+            let has_to_wait = link.takes_long_offers
+                && self.uplink.awaits_turn(turn.now, Traffic::Messages, conn);
+            if !has_to_wait {
                 self.send_messages(turn, conn, &wanted_positions, true);
             }
             self.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
         }
+
+        // The backlog shrinks at once, so that a publisher at its limit has room again.
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, *tag);
         }
@@ -288,4 +346,11 @@ impl Plumtree {
             runs.iter().flat_map(|(first, many)| self.list.positions_in(index, *first, *many));
         positions.take(2 * MAX_OFFERED).collect()
     }
+}
+
+/// A sum over the numbers from which messages are kept for a link. It shows an assertion whether
+/// any has changed.
+fn checksum_of_kept(link: &Link) -> u64 {
+    let kept = link.owed.origins().values().filter_map(|range| range.kept_from);
+    kept.fold(0, u64::wrapping_add)
 }

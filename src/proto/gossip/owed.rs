@@ -1,8 +1,10 @@
-//! The queue of one link: the messages that this peer owes to the neighbour, and the next batch of them.
+//! The queue of one link: the messages that this peer owes to the neighbour, and the next batch of
+//! them.
 //!
-//! A message is owed until it is sent, or the neighbour is known to have it. Origins take turns, and the messages of
-//! each leave in the order of their numbers. The exception is a neighbour with subscribers that want only new messages:
-//! while it lacks old ones too, every second batch has the new ones.
+//! A message is owed until it is sent, or the neighbour is known to have it. Origins take turns,
+//! and the messages of each leave in the order of their numbers. The exception is a neighbour with
+//! subscribers that want only new messages: while it lacks old ones too, every second batch has the
+//! new ones.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
@@ -18,7 +20,7 @@ use crate::proto::message::{Runs, Tag};
 
 /// Maximum number of messages in one offer. A link carries one offer in each round trip.
 pub(super) const MAX_OFFERED: usize = 2_048;
-/// The same before protocol version 16.
+/// Maximum number of messages in one offer to a peer before protocol version 16.
 pub(super) const MAX_OFFERED_EARLIER: usize = 256;
 /// Initial and maximum pause after a neighbour has deferred an offer.
 const PAUSE: Backoff =
@@ -31,7 +33,8 @@ pub(super) enum Debt {
     Push,
     /// The neighbour may choose it from an offer.
     Offer,
-    /// A comparison has found it missing. It is offered too, but this peer refuses no new message for it.
+    /// A comparison has found it missing. It is offered too, but this peer refuses no new message
+    /// for it.
     Repair,
 }
 
@@ -44,6 +47,29 @@ pub(super) struct BatchSize {
     pub small_bytes: usize,
 }
 
+/// The next messages of one origin that a link carries.
+pub(super) struct NextBatch {
+    pub offer: Offer,
+    /// The number at which the origin's new messages begin, if old ones are owed and the neighbour
+    /// has not been sent this number yet.
+    pub first_new: Option<u64>,
+}
+
+/// The messages that fit into a batch.
+struct Selection {
+    numbers: Vec<u64>,
+    /// Their cost in the list, in bytes.
+    cost: usize,
+}
+
+/// Offers in a row that a neighbour has deferred.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deferrals {
+    count: u32,
+    /// The time of the first one.
+    pub since: Time,
+}
+
 /// The owed messages of one origin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OwedRange {
@@ -52,18 +78,20 @@ pub(super) struct OwedRange {
     end: u64,
     /// The lower numbers need an offer.
     offered_below: u64,
-    /// The lowest number that is no mere repair. This peer keeps the messages from there on (`room`).
+    /// The lowest number that is no mere repair. This peer keeps the messages from there on
+    /// (`room`).
     pub kept_from: Option<u64>,
-    /// Number of messages by which `kept_from` has advanced. They may still be on their way to the neighbour.
+    /// Number of messages by which `kept_from` has advanced. They may still be on their way to the
+    /// neighbour.
     pub moved: u64,
-    /// Whether one of them arrived while the link was up. The neighbour has not missed earlier ones if they are dropped.
+    /// Whether one of them arrived while the link was up. The neighbour has not missed earlier ones
+    /// if they are dropped.
     is_due: bool,
-    /// The last number that the neighbour was told to be that of the first new message.
+    /// The number that was last sent to the neighbour as that of the first new message.
     first_new: u64,
     /// Whether the last batch had new messages, although older ones were owed.
     has_passed_history: bool,
-    /// Number of offers in a row that were deferred, and the time of the first.
-    pub deferred: Option<(u32, Time)>,
+    pub deferred: Option<Deferrals>,
     /// The time before which no batch leaves.
     paused_until: Time,
 }
@@ -78,6 +106,7 @@ impl OwedRange {
     }
 }
 
+/// The messages that one link owes to its neighbour.
 #[derive(Debug)]
 pub(super) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
@@ -106,19 +135,24 @@ impl Owed {
     }
 
     /// Owes a message. If it is the only one of its origin, it waits until `not_before` for more.
-    pub fn add(&mut self, (tag, number): (Tag, u64), position: u64, debt: Debt, not_before: Time) {
+    pub fn add(&mut self, tag: Tag, number: u64, position: u64, debt: Debt, not_before: Time) {
         let new = OwedRange { next: number, paused_until: not_before, ..OwedRange::default() };
         let range = self.origins.entry(tag).or_insert(new);
-        (range.next, range.end) = (range.next.min(number), range.end.max(number + 1));
+        range.next = range.next.min(number);
+        range.end = range.end.max(number + 1);
         if debt != Debt::Push {
             range.offered_below = range.offered_below.max(number + 1);
         }
+
+        // Only a message that arrived while the link was up is kept for this neighbour. A repair is
+        // not, so that it never keeps this peer from taking new messages.
         if position >= self.first_due {
             range.is_due = true;
             if debt != Debt::Repair {
                 range.kept_from = Some(range.kept_from.map_or(number, |kept| kept.min(number)));
             }
         }
+
         self.positions.set(position);
     }
 
@@ -126,6 +160,7 @@ impl Owed {
         self.positions.get(position)
     }
 
+    /// Whether a message is owed, and arrived while the link was up.
     pub fn is_due(&self, position: u64) -> bool {
         position >= self.first_due && self.positions.get(position)
     }
@@ -134,7 +169,8 @@ impl Owed {
         &self.origins
     }
 
-    /// The span of owed numbers that a message must not pass. A neighbour's new messages may pass its history.
+    /// The span of owed numbers that a message must not pass. A neighbour's new messages may pass
+    /// its history.
     pub fn ahead_of(&self, tag: &Tag, number: u64) -> u64 {
         let Some(range) = self.origins.get(tag) else { return 0 };
         let may_pass = self.new_since.is_some() && !range.is_due;
@@ -168,6 +204,7 @@ impl Owed {
         let (&tag, &range) = self
             .in_turn()
             .find(|(_, range)| range.paused_until <= now && (may_offer || !range.needs_offer()))?;
+
         // Pushes do not take the turn of an origin that waits for its offer.
         if may_offer || self.origins.values().all(|range| !range.needs_offer()) {
             self.last_origin = tag;
@@ -175,42 +212,63 @@ impl Owed {
         Some((tag, range))
     }
 
-    /// The next batch of an origin. None if nothing of it is owed any more.
+    /// Chooses the next batch of an origin's owed messages. `known` has the log positions of those
+    /// that the neighbour has already. None if nothing of the origin is owed any more.
     ///
-    /// If old messages are owed, the number of the first new one comes with the batch once.
+    /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
+    /// dropped messages.
     pub fn next_batch(
         &mut self,
         list: &MessageList,
         known: &BitWindow,
         tag: Tag,
         size: BatchSize,
-    ) -> Option<(Offer, Option<u64>)> {
-        let (before, index) = (*self.origins.get(&tag)?, list.by_tag(&tag).unwrap_or(usize::MAX));
-        let batch_from =
-            |first| batch_of(list, self.owed_in(list, known, index, first..before.end), size);
-        let (mut numbers, mut bytes) = batch_from(before.next);
-        let lowest = numbers.first().copied();
-        let first_new = self
-            .new_since
-            .zip(lowest)
-            .and_then(|(since, lowest)| list.first_new_after(index, lowest, since));
+    ) -> Option<NextBatch> {
+        let before = *self.origins.get(&tag)?;
+        let index = list.by_tag(&tag).unwrap_or(usize::MAX);
+        let select_from =
+            |first| select(list, self.owed_in(list, known, index, first..before.end), size);
+
+        // Normally the batch has the lowest numbers.
+        let mut selection = select_from(before.next);
+        let lowest = selection.numbers.first().copied();
+
+        // Subscribers of the neighbour may want only new messages, and should not wait for the
+        // history. So while old messages are owed, every second batch has new ones.
+        let first_new = match (self.new_since, lowest) {
+            (Some(since), Some(lowest)) => list.first_new_after(index, lowest, since),
+            _ => None,
+        };
         let mut has_passed_history = false;
         if !before.has_passed_history
-            && let Some(new) = first_new.map(batch_from).filter(|(numbers, _)| !numbers.is_empty())
+            && let Some(first_new) = first_new
         {
-            ((numbers, bytes), has_passed_history) = (new, true);
+            let new = select_from(first_new);
+            if !new.numbers.is_empty() {
+                selection = new;
+                has_passed_history = true;
+            }
         }
+
         self.origins.insert(
             tag,
             OwedRange { first_new: first_new.unwrap_or(0), has_passed_history, ..before },
         );
         self.advance_to(tag, lowest);
+
+        // The offer also names the owed messages that the list has dropped, so that the neighbour
+        // can report them as missed. That holds only if some arrived while the link was up.
         let held_from = list.lowest_held(index);
         let dropped_from = if before.is_due { before.next.min(held_from) } else { held_from };
-        (bytes > 0 || dropped_from < held_from).then(|| {
-            let offer =
-                Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs: gather(numbers) };
-            (offer, first_new.filter(|number| *number != before.first_new))
+        let has_dropped = dropped_from < held_from;
+        if selection.cost == 0 && !has_dropped {
+            return None;
+        }
+
+        let runs = gather(selection.numbers);
+        Some(NextBatch {
+            offer: Offer { tag, held_from, dropped_from, bytes: selection.cost as u64, runs },
+            first_new: first_new.filter(|number| *number != before.first_new),
         })
     }
 
@@ -229,61 +287,77 @@ impl Owed {
 
     /// Moves on to the lowest number of an origin that is still owed.
     pub fn skip_known(&mut self, list: &MessageList, known: &BitWindow, tag: Tag) {
-        if let Some((index, range)) = list.by_tag(&tag).zip(self.origins.get(&tag))
-            // The next offer has to report the owed messages that were dropped.
-            && list.lowest_held(index) <= range.next
-        {
-            let lowest = self.owed_in(list, known, index, range.next..range.end).next();
-            self.advance_to(tag, lowest.and_then(|position| Some(list.entry(position)?.number())));
+        let Some(index) = list.by_tag(&tag) else { return };
+        let Some(range) = self.origins.get(&tag) else { return };
+
+        // The next offer has to report the owed messages that were dropped, so those are not
+        // skipped.
+        if list.lowest_held(index) > range.next {
+            return;
         }
+
+        let lowest = self.owed_in(list, known, index, range.numbers()).next();
+        self.advance_to(tag, lowest.and_then(|position| Some(list.entry(position)?.number())));
     }
 
+    /// Sets the lowest owed number of an origin. With None, nothing of it is owed any more.
     fn advance_to(&mut self, tag: Tag, lowest: Option<u64>) {
-        let Some((next, range)) = lowest.zip(self.origins.get_mut(&tag)) else {
+        let Some(next) = lowest else {
             self.origins.remove(&tag);
             return;
         };
+        let Some(range) = self.origins.get_mut(&tag) else { return };
+
         range.next = next;
-        if let Some(kept) = range.kept_from.filter(|kept| *kept < next) {
-            (range.kept_from, range.moved) = (Some(next), range.moved.saturating_add(next - kept));
+        if let Some(kept) = range.kept_from
+            && kept < next
+        {
+            range.kept_from = Some(next);
+            range.moved = range.moved.saturating_add(next - kept);
         }
     }
 
     /// Sets the time of an origin's next offer by the answer to the last one.
-    pub fn answered(&mut self, now: Time, Answer { tag, wanted, declined, intake, .. }: &Answer) {
-        let Some(range) = self.origins.get_mut(tag) else { return };
-        let (times, since) = range.deferred.take().unwrap_or((0, now));
-        if wanted.is_empty() && declined.is_empty() {
-            range.deferred = Some((times.saturating_add(1), since));
-            range.paused_until = now + PAUSE.after(times);
-            range.offered_below = range.offered_below.max(range.next + 1);
-            // New messages keep their turn, unless the neighbour needs the old ones to make room.
-            range.has_passed_history &= intake.is_backlogged;
+    pub fn answered(&mut self, now: Time, answer: &Answer) {
+        let Some(range) = self.origins.get_mut(&answer.tag) else { return };
+        let is_deferred = answer.wanted.is_empty() && answer.declined.is_empty();
+        if !is_deferred {
+            range.deferred = None;
+            return;
         }
+
+        // The pause grows with each deferral. After it the messages are offered again, and not
+        // pushed.
+        let earlier = range.deferred.unwrap_or(Deferrals { count: 0, since: now });
+        range.deferred = Some(Deferrals { count: earlier.count.saturating_add(1), ..earlier });
+        range.paused_until = now + PAUSE.after(earlier.count);
+        range.offered_below = range.offered_below.max(range.next + 1);
+
+        // New messages keep their turn, unless the neighbour needs the old ones to make room.
+        range.has_passed_history &= answer.intake.is_backlogged;
     }
 }
 
-/// The numbers of as many of these messages as fit into a batch, and their cost in bytes.
-fn batch_of(
-    list: &MessageList,
-    positions: impl Iterator<Item = u64>,
-    size: BatchSize,
-) -> (Vec<u64>, usize) {
-    let (mut numbers, mut bytes, mut length) = (Vec::new(), 0, 0);
+/// Selects as many of the messages at these log positions as fit into a batch. The first one fits
+/// whatever its length.
+fn select(list: &MessageList, positions: impl Iterator<Item = u64>, size: BatchSize) -> Selection {
+    let mut selection = Selection { numbers: Vec::new(), cost: 0 };
+    let mut length = 0;
     for entry in positions.filter_map(|position| list.entry(position)) {
         // Most of a small message's cost is memory, and takes no room on the link.
-        let (added, most) = match entry.bytes() {
-            small @ ..LARGE => (GOSSIP_BYTES + small, size.small_bytes),
-            _ => (entry.cost(), size.large_bytes),
-        };
-        length += added;
-        if bytes > 0 && length > most || Bound::Offered.is_reached(numbers.len(), size.count) {
+        let is_small = entry.bytes() < LARGE;
+        length += if is_small { GOSSIP_BYTES + entry.bytes() } else { entry.cost() };
+
+        let longest = if is_small { size.small_bytes } else { size.large_bytes };
+        let is_too_long = selection.cost > 0 && length > longest;
+        if is_too_long || Bound::Offered.is_reached(selection.numbers.len(), size.count) {
             break;
         }
-        bytes += entry.cost();
-        numbers.push(entry.number());
+
+        selection.cost += entry.cost();
+        selection.numbers.push(entry.number());
     }
-    (numbers, bytes)
+    selection
 }
 
 /// Whether an offer has small messages, which would have been pushed over a link with room.

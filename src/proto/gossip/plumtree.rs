@@ -694,7 +694,7 @@ impl Plumtree {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
                     // The rest of a batch follows at once, and belongs into the same offer.
                     let not_before = if is_of_batch { now + MAX_DELAY } else { now };
-                    link.owed.add((tag, number), position, debt, not_before);
+                    link.owed.add(tag, number, position, debt, not_before);
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {

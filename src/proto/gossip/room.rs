@@ -40,6 +40,8 @@ const MARGIN_BYTES: usize = 5 * MAX_PAYLOAD;
 pub(super) const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
 impl Plumtree {
+    /// Sets the origins whose messages wait for their delivery. The list keeps those messages, and
+    /// their senders are slowed.
     pub(crate) fn set_undelivered(&mut self, now: Time, undelivered: SortedMap<Tag, Undelivered>) {
         if !undelivered.is_empty() {
             self.watch_backlogs(now);
@@ -47,22 +49,28 @@ impl Plumtree {
         self.undelivered = undelivered;
     }
 
+    /// Makes sure that `review_backlogs` runs soon.
     pub(super) fn watch_backlogs(&mut self, now: Time) {
         self.timers.set_if_unset(PlumtreeTimer::Backlogs, now + ANNOUNCE_INTERVAL);
     }
 
-    /// Decides which neighbours are left behind, and tells the list which messages are still
-    /// needed.
+    /// Decides which neighbours are left behind, and passes to the list which messages are still
+    /// needed. It runs regularly while there is a backlog.
     pub(super) fn review_backlogs(&mut self, now: Time) {
         let pace = self.uplink.pace(now);
         self.stall_limit = MAX_STALL + pace.duration_of(MAX_BYTES_OF_PEER / 2);
         for (conn, link) in &mut self.links {
-            let is_slow = self.owing.contains(conn) && pace.is_slow(*conn);
-            link.slow_since = is_slow.then(|| link.slow_since.unwrap_or(now));
+            if self.owing.contains(conn) && pace.is_slow(*conn) {
+                link.slow_since.get_or_insert(now);
+            } else {
+                link.slow_since = None;
+            }
         }
+
         let waiting = self.undelivered.iter().map(|(tag, waiting)| (*tag, waiting.first));
         let needed = lowest_of(self.kept(now, None).chain(waiting));
-        if self.list.set_needed(now, needed) || !self.owing.is_empty() {
+        let spares_any = self.list.set_needed(now, needed);
+        if spares_any || !self.owing.is_empty() {
             self.watch_backlogs(now);
         }
     }
@@ -75,7 +83,8 @@ impl Plumtree {
 
     /// The number from which messages are kept for a neighbour, unless that has stalled.
     fn kept_from(&self, now: Time, range: &OwedRange) -> Option<u64> {
-        let has_stalled = range.deferred.is_some_and(|(_, at)| now.since(at) > self.stall_limit);
+        let has_stalled =
+            range.deferred.is_some_and(|deferred| now.since(deferred.since) > self.stall_limit);
         if has_stalled { None } else { range.kept_from }
     }
 
@@ -86,6 +95,7 @@ impl Plumtree {
         ranges.filter_map(move |(tag, range)| Some((*tag, self.kept_from(now, range)?)))
     }
 
+    /// Each origin whose waiting messages make progress, with the lowest number that waits.
     fn awaited_deliveries(&self) -> impl Iterator<Item = (Tag, u64)> {
         let moving = self.undelivered.iter().filter(|(_, waiting)| waiting.makes_progress);
         moving.map(|(tag, waiting)| (*tag, waiting.first))
@@ -95,22 +105,30 @@ impl Plumtree {
     /// share half of the list.
     fn fair_share(&self, now: Time) -> usize {
         let owed = self.awaited_links(now).map(|(_, link)| link.owed.origins().len());
-        MAX_BYTES / 2 / owed.fold(self.undelivered.len().max(1), usize::max)
+        let origins_behind = owed.fold(self.undelivered.len().max(1), usize::max);
+        MAX_BYTES / 2 / origins_behind
     }
 
     /// Bytes of an origin's messages from `number` on that this peer can take from its neighbours.
+    ///
+    /// The origin has two backlogs here: the messages that are owed to neighbours, and those that
+    /// wait for their delivery. Each has a limit, and the result is the lesser of what they leave.
     pub(super) fn room_for(&self, now: Time, tag: &Tag, number: u64) -> usize {
-        let owed = self
-            .awaited_links(now)
-            .filter_map(|(_, link)| self.kept_from(now, link.owed.origins().get(tag)?));
-        let waiting = self.undelivered.get(tag).filter(|waiting| waiting.makes_progress);
         let fair_share = self.fair_share(now);
-        let left = |limit: usize, first: Option<u64>| {
+        let left_of = |limit: usize, first: Option<u64>| {
             let backlog = self.list.share_between(tag, first.unwrap_or(number).min(number)..number);
             limit.min(fair_share).saturating_sub(backlog)
         };
-        let for_neighbours = left(MAX_BYTES_OF_PEER - MARGIN_BYTES, owed.min());
-        for_neighbours.min(left(MAX_BYTES_OF_PEER / 2, waiting.map(|waiting| waiting.first)))
+
+        let owed = self
+            .awaited_links(now)
+            .filter_map(|(_, link)| self.kept_from(now, link.owed.origins().get(tag)?));
+        let for_neighbours = left_of(MAX_BYTES_OF_PEER - MARGIN_BYTES, owed.min());
+
+        let waiting = self.undelivered.get(tag).filter(|waiting| waiting.makes_progress);
+        let for_deliveries = left_of(MAX_BYTES_OF_PEER / 2, waiting.map(|waiting| waiting.first));
+
+        for_neighbours.min(for_deliveries)
     }
 
     /// Whether this peer has to choose the messages that it takes over a link. Its own messages do
@@ -124,8 +142,8 @@ impl Plumtree {
         shares.sum::<usize>() > MAX_BYTES_OF_PEER / 4
     }
 
-    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone`
-    /// if there is no other member.
+    /// Whether this peer could keep an own payload of this length until it is passed on. Otherwise
+    /// the publisher is `Busy`. `is_alone` if there is no other member.
     pub(crate) fn can_keep(
         &self,
         now: Time,
@@ -133,56 +151,84 @@ impl Plumtree {
         is_ordered: bool,
         is_alone: bool,
     ) -> bool {
+        // `publish` refuses such a payload as too long. No wait would help.
+        if bytes > MAX_PAYLOAD {
+            return true;
+        }
+
+        // An *alarm* is one of a few small, unordered messages. A thin link takes long to free the
+        // margin of the quota, so an alarm may use a little of it.
         let tag = self.author.tag();
-        // A thin link takes long to free the margin, so a few alarms may use a little of it.
         let is_alarm = !is_ordered
             && bytes < LARGE
             && self
                 .list
                 .origin_of(&tag)
                 .is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
-        let fits = |range: &OwedRange| {
-            let Some(first) = self.kept_from(now, range) else { return true };
-            let super::origins::Amount { count, bytes: held } =
-                self.list.held_between(&tag, first..u64::MAX);
-            let moved = if is_alarm { 0 } else { range.moved as usize };
-            let margin = if moved > 0 { MARGIN_BYTES } else { 0 };
-            // This margin grows with the transfer, so that a burst of small messages can fill the
-            // whole quota.
-            let margin_count = (moved / 2).min(MARGIN_BYTES / share_of(0));
-            count + margin_count < MAX_MESSAGES_OF_PEER
-                && held + margin + cost_of(bytes) <= MAX_BYTES_OF_PEER
-                && (is_alarm
-                    || self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now))
-        };
-        let is_only_copy = |position| !is_alone && self.may_be_only_copy(now, position);
-        bytes > MAX_PAYLOAD
-            || self
-                .awaited_links(now)
-                .filter_map(|(_, link)| link.owed.origins().get(&tag))
-                .all(fits)
-                && !self.list.dropped_for(&tag, cost_of(bytes)).any(is_only_copy)
+
+        // The message has to fit behind the backlog of each neighbour that this peer waits for.
+        let mut backlogs =
+            self.awaited_links(now).filter_map(|(_, link)| link.owed.origins().get(&tag));
+        if !backlogs.all(|range| self.fits_behind(now, range, bytes, is_alarm)) {
+            return false;
+        }
+
+        // The list must not make room for it by dropping an own message that no other member may
+        // have.
+        let mut dropped = self.list.dropped_for(&tag, cost_of(bytes));
+        !dropped.any(|position| !is_alone && self.may_be_only_copy(now, position))
     }
 
-    /// Whether no neighbour may be able to pass on an own message yet.
+    /// Whether a new own payload of this length fits into this peer's quota, together with the own
+    /// messages that one link owes in `range`.
+    fn fits_behind(&self, now: Time, range: &OwedRange, bytes: usize, is_alarm: bool) -> bool {
+        let Some(first) = self.kept_from(now, range) else { return true };
+        let tag = self.author.tag();
+        let held = self.list.held_between(&tag, first..u64::MAX);
+
+        // Messages that have left the range may still be on their way, so a margin of them is kept
+        // too. The margin of the count grows with the transfer, so that a burst of small messages
+        // can fill the whole quota.
+        let moved = if is_alarm { 0 } else { range.moved as usize };
+        let margin_bytes = if moved > 0 { MARGIN_BYTES } else { 0 };
+        let margin_count = (moved / 2).min(MARGIN_BYTES / share_of(0));
+        let fits_count = held.count + margin_count < MAX_MESSAGES_OF_PEER;
+        let fits_bytes = held.bytes + margin_bytes + cost_of(bytes) <= MAX_BYTES_OF_PEER;
+        if !fits_count || !fits_bytes {
+            return false;
+        }
+
+        is_alarm || self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now)
+    }
+
+    /// Whether no neighbour may be able to pass on the own message at this log position yet.
     fn may_be_only_copy(&self, now: Time, position: u64) -> bool {
         let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
             return false;
         };
+
+        // A neighbour can have it only if its link is older than the message, or has had its first
+        // comparison.
         let mut links = self.links.values().filter(|link| !link.guest);
         if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
             return true;
         }
+
         // A new link gets no offers before its first signal, so the message may be withheld and not
         // owed.
-        self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position)) && {
-            // Neighbours may seem slow only because this peer's own uplink is.
-            let pace = self.uplink.pace(now);
-            // A guest may be gone before the message has arrived.
-            let mut fast =
-                self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
-            !fast.any(|(_, link)| link.known.get(position))
+        let is_lacking =
+            self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position));
+        if !is_lacking {
+            return false;
         }
+
+        // Some neighbour lacks it, so another one that is not slow has to have it. Neighbours may
+        // seem slow only because this peer's own uplink is. A guest does not count, because it may
+        // be gone before the message has arrived.
+        let pace = self.uplink.pace(now);
+        let mut fast =
+            self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
+        !fast.any(|(_, link)| link.known.get(position))
     }
 }
 
