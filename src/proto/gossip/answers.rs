@@ -1,7 +1,12 @@
-//! Handles the signals of neighbours, and answers their offers so that each message is fetched once.
+//! Handles the signals of neighbours, and answers their offers so that each message is fetched
+//! once.
 //!
-//! An offered message is requested unless it is here or on its way (`downlink`). A peer defers an offer if it has no room
-//! for the messages (`room`), or if its downlink is busy (docs/design/slow-links.md).
+//! An offered message is requested unless it is here or on its way (`downlink`). A peer defers an
+//! offer if it has no room for the messages (`room`), or if its downlink is busy
+//! (docs/design/slow-links.md).
+//!
+//! A *fetch* is the transfer of the messages that one answer has requested. A neighbour *limps* if
+//! it works, but far more slowly than the others.
 
 use super::MAX_PAYLOAD;
 use super::downlink::Fetch;
@@ -11,7 +16,7 @@ use super::missing::RECHECK;
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::{count_of, without};
-use super::uplink::{GOSSIP_BYTES, LARGE, MAX_DELAY};
+use super::uplink::{LARGE, MAX_DELAY};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -19,14 +24,15 @@ use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
 
-/// Number of links with long fetches at which offers are deferred. Many transfers over a slow downlink
-/// would lose most of their packets. One alone may be limited by its sender.
+/// Number of links with long fetches at which offers are deferred. Many transfers over a slow
+/// downlink would lose most of their packets. One alone may be limited by its sender.
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
 
 impl Plumtree {
-    /// Handles a signal. Returns a breach if it is malformed.
+    /// Handles a signal, with which a neighbour controls the flow of payloads over its link.
+    /// Returns a breach if it is malformed.
     pub(crate) fn on_signal(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -36,11 +42,14 @@ impl Plumtree {
         if !self.links.contains_key(&conn) {
             return Ok(());
         }
+        // Any signal shows that the neighbour understands signals, and so takes offers.
         self.uplink.add(conn);
+
         match signal {
             // Only earlier releases send `Fetching`.
             Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
             Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
+            // All payloads that were sent before a mark have arrived. The receipt confirms that.
             Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, conn, served);
                 turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, conn)));
@@ -51,6 +60,8 @@ impl Plumtree {
             }
             Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
+            // The neighbour has dropped messages. They are reported as missed unless another one
+            // sends them.
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
                 self.remove_announcer(turn.now, conn, tag, evicted.held_from);
@@ -65,7 +76,8 @@ impl Plumtree {
     /// Notes that a part of a message has arrived over a link.
     pub(crate) fn arriving(&mut self, now: Time, conn: Conn, carries_writes: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
-            (link.inflow.arriving, link.inflow.carries_writes) = (now, carries_writes);
+            link.inflow.arriving = now;
+            link.inflow.carries_writes = carries_writes;
         }
     }
 
@@ -79,16 +91,23 @@ impl Plumtree {
         self.links.get(&conn).map_or(Time::default(), |link| link.inflow.last_fast)
     }
 
-    /// A peer that lags asks for offers, because pushes may bring a payload over each of its links. It says so at once:
-    /// the next mark may wait behind many seconds of them.
+    /// Sets whether this peer lags. It then asks for offers, because pushes may bring a payload
+    /// over each of its links.
     pub(crate) fn set_lagging(&mut self, turn: &mut PeerTurn<'_>, is_lagging: bool) {
-        if !std::mem::replace(&mut self.is_lagging, is_lagging) && is_lagging {
+        let begins_to_lag = is_lagging && !self.is_lagging;
+        self.is_lagging = is_lagging;
+
+        // A receipt carries that request. One is sent at once, because the next mark may wait
+        // behind many seconds of pushes. Its serial 0 confirms no mark.
+        if begins_to_lag {
             for (conn, _) in self.links.iter().filter(|(_, link)| link.takes_long_offers) {
                 turn.send(*conn, Signal::Receipt(0, self.intake(turn.now, *conn)));
             }
         }
     }
 
+    /// The report for a neighbour of how fast this peer fetches, and whether it wants offers
+    /// instead of pushes.
     fn intake(&self, now: Time, conn: Conn) -> Intake {
         // Short offers would carry less over a long link than pushes, so the lag would never end.
         let lags =
@@ -97,111 +116,153 @@ impl Plumtree {
         Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 
+    /// Ends the fetches over a link when a mark shows that the neighbour has sent their messages.
+    /// `served` is the serial of the last answer that it has served. Their duration updates the
+    /// measured rate of this peer's downlink.
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
-        let firsts = self.links.values().filter(|link| link.is_fetching(now));
-        let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
-        while let Some(fetch) = self
-            .links
-            .get_mut(&conn)
-            .and_then(|link| link.inflow.end_fetch(now, served, link.edge.last_push))
+        // All links share the downlink, so it has been busy since the oldest fetch over any of them
+        // began.
+        let fetching = self.links.values().filter(|link| link.is_fetching(now));
+        let busy_since = fetching.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
+
+        while let Some(link) = self.links.get_mut(&conn)
+            && let Some(fetch) = link.inflow.end_fetch(now, served, link.edge.last_push)
         {
+            // A batch of small messages has waited to be passed on in one offer. It is whole now,
+            // so that pause ends.
             if fetch.is_bulk {
-                // The batch is whole, and can be passed on.
-                let onward = self.links.values_mut().filter(|link| link.takes_long_offers);
-                onward.for_each(|link| link.owed.pause(&fetch.tag, now));
+                for onward in self.links.values_mut().filter(|link| link.takes_long_offers) {
+                    onward.owed.pause(&fetch.tag, now);
+                }
             }
+
             // The time of a fetch from another region shows the distance, and not the downlink.
             if fetch.bytes > 0 && !self.uplink.is_far(conn) {
-                self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
+                self.downlink.add(now, busy_since.unwrap_or(now).min(fetch.since), fetch.bytes);
             }
         }
+
         if let Some(rate) = self.downlink.get() {
             self.uplink.set_own_rate(rate);
         }
     }
 
+    /// Answers a neighbour's offer of messages, so that each message is fetched once. The answer
+    /// *wants* those that this peer needs and has room for, and *declines* those that it has or
+    /// gets elsewhere. The rest is deferred, and will be offered again. Returns a breach if the
+    /// offer is malformed.
     fn on_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         offer: &Offer,
     ) -> Result<(), Breach> {
+        let now = turn.now;
         let Offer { tag, runs, .. } = offer;
         if !fits_offer(runs) {
             return Err(Breach);
         }
-        let (now, positions) = (turn.now, self.positions_of(tag, runs));
+
+        // The offer shows which messages the neighbour has, and that it has dropped those below
+        // `held_from`.
+        let held = self.positions_of(tag, runs);
         self.remove_announcer(now, conn, *tag, offer.held_from);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        positions.into_iter().for_each(|position| link.known.set(position));
+        for position in held {
+            link.known.set(position);
+        }
+
+        // Earlier fetches over this link are given up if they have fallen silent.
         if !link.is_fetching(now) {
             link.inflow.fetches.clear();
         }
         link.inflow.answers += 1;
         let serial = link.inflow.answers;
-        let lacking = if *tag == self.author.tag() {
-            Runs::new()
-        } else {
-            self.list.seen(tag).lacking(runs).collect()
-        };
+
+        // This peer needs the messages that it has never had, unless they are on their way over
+        // another link.
+        let is_own = *tag == self.author.tag();
+        let lacking =
+            if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
         let needed = without(&lacking, &self.under_way(now, tag, Some(conn)));
-        let first = needed.first().map(|(first, _)| *first);
-        if let Some(at) = self.missed.note_offer(now, &self.list, offer, first) {
+        let first_needed = needed.first().map(|(first, _)| *first);
+        if let Some(at) = self.missed.note_offer(now, &self.list, offer, first_needed) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
+
+        // The offer names only the sum of its bytes, so each message is assumed to have the average
+        // cost.
         let cost = (offer.bytes / count_of(runs).max(1)).min(cost_of(MAX_PAYLOAD) as u64) as usize;
-        let is_left_to_tree = self.leaves_to_tree(now, conn, *tag, &needed);
-        let mut wanted = Runs::new();
-        if let Some(first) = first {
-            self.list.note_offered(now, tag, first);
-            if !is_left_to_tree && !self.is_downlink_busy(now, conn) {
-                wanted = self.fetchable(now, tag, &needed, cost);
-            }
-        }
+        let wanted = self.choose_wanted(now, conn, *tag, &needed, cost);
+
         // This neighbour is the next source of the messages that are on their way from others.
         self.add_source(turn, conn, *tag, without(&lacking, &needed), RECHECK);
+
         let count = count_of(&wanted) as usize;
         debug_assert!(
             count == 0
-                || first.is_some_and(|first| (count - 1) * cost < self.room_for(now, tag, first)),
+                || first_needed
+                    .is_some_and(|first| (count - 1) * cost < self.room_for(now, tag, first)),
             "a peer requests more messages than it has room for"
         );
-        if let Some(link) = self.links.get_mut(&conn)
-            && count > 0
+        if count > 0
+            && let Some(link) = self.links.get_mut(&conn)
         {
-            let length = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
-            let (bytes, is_bulk) = (count * cost, count > 1 && count * length >= LARGE);
-            link.inflow.fetches.push_back(Fetch {
-                serial,
-                since: now,
-                tag: *tag,
-                runs: wanted.clone(),
-                bytes,
-                is_bulk,
-            });
+            link.inflow.fetches.push_back(Fetch::new(serial, now, *tag, wanted.clone(), cost));
             self.counters.wants += count as u64;
         }
+
         let declined = self.seen_beyond(conn, offer).unwrap_or_else(|| without(runs, &needed));
         let intake = self.intake(now, conn);
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
         Ok(())
     }
 
-    /// The run of seen numbers that has all offered ones and goes on beyond them, as far as an answer can name it.
-    ///
-    /// The neighbour is likely to owe the later ones too. A link that carries nothing has a small window, so its offers
-    /// alone would clear that debt more slowly than it grows. The neighbour would then have no room for new messages.
-    fn seen_beyond(&self, conn: Conn, Offer { tag, runs, .. }: &Offer) -> Option<Runs> {
-        let ((first, _), (last, many)) = (*runs.first()?, *runs.last()?);
-        let most = (MAX_OFFERED as u64).min(u64::MAX - first);
-        let gap = self.list.seen(tag).gaps(first, most).next();
-        let seen = gap.map_or(most, |(gap, _)| gap - first);
-        (self.links.get(&conn)?.takes_long_offers && last + many - first < seen)
-            .then(|| vec![(first, seen)])
+    /// Chooses which of the `needed` messages of an offer are requested now. Each has this cost in
+    /// bytes. None are if the tree is likely to bring them, or if the downlink is busy.
+    fn choose_wanted(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        tag: Tag,
+        needed: &Runs,
+        cost: usize,
+    ) -> Runs {
+        // This comes first, because an offer without needed messages ends a wait for the tree.
+        let is_left_to_tree = self.leaves_to_tree(now, conn, tag, needed);
+
+        let Some((first, _)) = needed.first() else { return Runs::new() };
+        self.list.note_offered(now, &tag, *first);
+
+        if is_left_to_tree || self.is_downlink_busy(now, conn) {
+            return Runs::new();
+        }
+        self.fetchable(now, &tag, needed, cost)
     }
 
-    /// The fetches of an origin's messages that are under way, each with its link. Those from a neighbour that limps do
-    /// not count, so the messages are also requested from the next one that has them.
+    /// The messages to decline if this peer has seen all offered ones, and the next ones too: one
+    /// run from the first offered number on, as far as an answer can name it. None otherwise.
+    ///
+    /// The neighbour is likely to owe the later ones too. A link that carries nothing has a small
+    /// window, so its offers alone would clear that debt more slowly than it grows. The neighbour
+    /// would then have no room for new messages.
+    fn seen_beyond(&self, conn: Conn, offer: &Offer) -> Option<Runs> {
+        let (first, _) = *offer.runs.first()?;
+        let (last_run, many) = *offer.runs.last()?;
+        let offered_span = last_run + many - first;
+
+        // Count the consecutive seen numbers from the first offered one on.
+        let most = (MAX_OFFERED as u64).min(u64::MAX - first);
+        let gap = self.list.seen(&offer.tag).gaps(first, most).next();
+        let seen = gap.map_or(most, |(first_unseen, _)| first_unseen - first);
+
+        let takes_long_offers = self.links.get(&conn)?.takes_long_offers;
+        (takes_long_offers && seen > offered_span).then(|| vec![(first, seen)])
+    }
+
+    /// The fetches of an origin's messages that are under way, each with its link. Those from a
+    /// neighbour that limps do not count, so the messages are also requested from the next one that
+    /// has them.
     fn fetches_of(&self, now: Time, tag: &Tag) -> impl Iterator<Item = (Conn, &Fetch)> {
         let links = self
             .links
@@ -212,43 +273,55 @@ impl Plumtree {
         fetches.filter(move |(_, fetch)| fetch.tag == *tag)
     }
 
-    /// Whether the fetches over a link are slow by any measure, and the other links show that the cause is not here.
+    /// Whether the fetches over a link are slow by any measure, and the other links show that the
+    /// cause is not here.
     fn limps(&self, now: Time, conn: Conn, link: &Link) -> bool {
         let inflow = &link.inflow;
         if inflow.is_overdue(now) && self.is_small_and_outrun(conn, link) {
             return true;
         }
+
+        // A large fetch gets the time for its distance too.
         let now = now.saturating_sub(self.uplink.round_trips(conn));
         if !inflow.is_overdue(now) {
             return false;
         }
+
+        // Either nothing arrives, and this link's pings wait in a queue that the other links do not
+        // have. Or another link has just been much faster.
         let is_request_queued = !inflow.is_arriving(now)
             && link.round_trip > Some(self.healthy_round_trip(self.uplink.distance(conn)));
         let mut others = self.links.iter().filter(|(other, _)| **other != conn);
         is_request_queued || others.any(|(_, other)| inflow.is_behind(now, &other.inflow))
     }
 
-    /// Whether the fetches over a link are small, and another link has answered a later ping promptly. A second copy
-    /// of them costs little. So that ping is proof enough, however far this link seems.
+    /// Whether the fetches over a link are small, and another link has answered a later ping
+    /// promptly. A second copy of them costs little. So that ping is proof enough, however far this
+    /// link seems.
     fn is_small_and_outrun(&self, conn: Conn, link: &Link) -> bool {
         let fetches = &link.inflow.fetches;
         let Some(oldest) = fetches.front() else { return false };
-        let is_prompt = |other: &Link| {
-            oldest.since < other.answered_ping
-                && other.answered.since(other.answered_ping) <= MAX_DELAY
-        };
-        fetches.iter().map(|fetch| fetch.bytes).sum::<usize>() < LARGE
-            && self.links.iter().any(|(other, link)| *other != conn && is_prompt(link))
+        let is_small = fetches.iter().map(|fetch| fetch.bytes).sum::<usize>() < LARGE;
+
+        let mut others = self.links.iter().filter(|(other, _)| **other != conn);
+        is_small
+            && others.any(|(_, other)| {
+                let is_later = oldest.since < other.answered_ping;
+                is_later && other.answered.since(other.answered_ping) <= MAX_DELAY
+            })
     }
 
-    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend, and may overlap.
+    /// The numbers of an origin that are on their way, over any link but `except`. The runs ascend,
+    /// and may overlap.
     pub(super) fn under_way(&self, now: Time, tag: &Tag, except: Option<Conn>) -> Runs {
+        // A request after an announcement counts only while its answer seems to arrive.
         let requested = self.missing.requested(tag).filter(|(conn, _)| {
             self.links.get(conn).is_some_and(|link| link.inflow.is_answering(now))
         });
-        let all =
-            self.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs)).chain(requested);
-        let mut runs: Runs = all
+        let fetched = self.fetches_of(now, tag).map(|(conn, fetch)| (conn, &fetch.runs));
+
+        let mut runs: Runs = fetched
+            .chain(requested)
             .filter(|(conn, _)| Some(*conn) != except)
             .flat_map(|(_, runs)| runs)
             .copied()
@@ -260,32 +333,45 @@ impl Plumtree {
     /// Whether a further fetch over this link would only slow down those that are under way.
     fn is_downlink_busy(&self, now: Time, conn: Conn) -> bool {
         let Some(offering) = self.links.get(&conn) else { return true };
+
+        // A fetch counts if it takes long, unless its sender is the limit: it is much slower than
+        // the offering neighbour.
         let long = self.links.iter().filter(|(other, link)| {
             let limit = MAX_DELAY + self.uplink.round_trips(**other);
-            link.is_fetching(now)
-                && link.inflow.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit)
+            let is_long =
+                link.inflow.fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
+            is_long
+                && link.is_fetching(now)
                 && !link.inflow.is_much_slower_than(now, &offering.inflow)
         });
         offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }
 
-    /// The lowest of the `needed` messages that fit the room and the rate of their origin. Each has this cost in bytes.
-    /// The held ones between two runs take room too.
+    /// The lowest of the `needed` messages that this peer can take now. They have to fit the room
+    /// for their origin's backlog, and must not exceed its rate. Each has this cost in bytes.
     fn fetchable(&self, now: Time, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
-        let (mut reserved, mut within_rate) = (0, self.list.within_rate(now, tag));
+        // The fetches under way will take their part of the room and of the rate.
+        let mut reserved = 0;
+        let mut within_rate = self.list.within_rate(now, tag);
         for (_, fetch) in self.fetches_of(now, tag) {
             let count = count_of(&fetch.runs);
             reserved += fetch.bytes.max(count as usize * share_of(0));
             within_rate = within_rate.saturating_sub(count);
         }
-        let (mut wanted, mut count) = (Runs::new(), 0);
+
+        // The room is computed for each run, because the held messages between two runs take room
+        // too.
+        let mut wanted = Runs::new();
+        let mut count = 0;
         for (first, many) in needed {
             let room = self.room_for(now, tag, *first).saturating_sub(reserved);
             let most = within_rate.min(room.div_ceil(cost.max(share_of(0))) as u64);
-            let fit = most.saturating_sub(count).min(*many);
-            wanted.extend((fit > 0).then_some((*first, fit)));
-            count += fit;
-            if fit < *many {
+            let fitting = most.saturating_sub(count).min(*many);
+            if fitting > 0 {
+                wanted.push((*first, fitting));
+            }
+            count += fitting;
+            if fitting < *many {
                 break;
             }
         }

@@ -1,11 +1,12 @@
 //! Large payloads enter a region once: over the link of the tree (docs/design/distance.md).
 //!
-//! A peer asks for a *stream* over each far link of the tree. The other side then sends large messages
-//! and writes without offers, as fast as the link's window allows. Offers over the other far links are
-//! deferred for as long as the tree may bring the same payloads.
+//! A peer asks for a *stream* over each far link of the tree. The other side then sends large
+//! messages and writes without offers, as fast as the link's window allows. Offers over the other
+//! far links are deferred for as long as the tree may bring the same payloads.
 
 use std::time::Duration;
 
+use super::downlink::Awaited;
 use super::plumtree::Plumtree;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -15,7 +16,8 @@ use crate::proto::message::{Runs, Tag};
 
 /// Time for which the tree may take longer than another far link.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
-/// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and the tree may cross twice.
+/// Number of round trips that are added to `PATIENCE`. TCP needs seven for a first megabyte, and
+/// the tree may cross twice.
 const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// Bytes of a stream between two marks. Their receipts keep the stream going.
 pub(crate) const STREAM_BYTES: usize = 256 << 10;
@@ -27,9 +29,10 @@ impl Plumtree {
     pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
             let is_of_tree = link.edge.eager || self.tree.parent == Some(*conn);
-            let wish = is_of_tree && self.uplink.is_far(*conn);
-            if std::mem::replace(&mut link.inflow.is_stream, wish) != wish {
-                turn.send(*conn, Signal::Stream(wish));
+            let wants_stream = is_of_tree && self.uplink.is_far(*conn);
+            if link.inflow.is_stream != wants_stream {
+                link.inflow.is_stream = wants_stream;
+                turn.send(*conn, Signal::Stream(wants_stream));
             }
         }
     }
@@ -40,13 +43,16 @@ impl Plumtree {
             return None;
         }
         let link = self.links.get(&conn)?;
-        let longest = self.uplink.longest_round_trip();
-        (!link.inflow.is_stream && !link.edge.wants_push)
-            .then(|| PATIENCE + longest * PATIENCE_ROUND_TRIPS)
+        let is_of_tree = link.inflow.is_stream || link.edge.wants_push;
+        if is_of_tree {
+            return None;
+        }
+        Some(PATIENCE + self.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
     }
 
-    /// Whether the `wanted` messages of an offer are left to the tree for now. The wait begins anew once all
-    /// messages have arrived that it began with.
+    /// Whether an offer over a far link outside the tree is deferred, because the tree may still
+    /// bring its `wanted` messages. That saves a second copy between two regions. The offer is
+    /// accepted if the tree makes no progress for the time of `patience`.
     pub(super) fn leaves_to_tree(
         &mut self,
         now: Time,
@@ -57,20 +63,27 @@ impl Plumtree {
         let patience = self.patience(conn);
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let awaited = &mut link.inflow.awaited;
-        let (Some(patience), Some((first, _)), Some(last)) =
-            (patience, wanted.first(), wanted.last().map(|(first, many)| first + many - 1))
-        else {
+
+        // The wait ends if the link needs no patience any more, or nothing is wanted.
+        if patience.is_none() || wanted.is_empty() {
             awaited.remove(&tag);
-            return false;
-        };
+        }
+        let Some(patience) = patience else { return false };
+        let Some((first, _)) = wanted.first() else { return false };
+        let Some((last_run, many)) = wanted.last() else { return false };
+
+        // With too many origins the offer is accepted, and old waits make room for later ones.
         if awaited.len() >= MAX_AWAITED {
-            awaited.retain(|_, (_, since)| now.since(*since) < 2 * patience);
+            awaited.retain(|_, wait| now.since(wait.since) < 2 * patience);
             return false;
         }
-        let (until, since) = awaited.entry(tag).or_insert((last, now));
-        if *first > *until {
-            (*until, *since) = (last, now);
+
+        // The wait begins anew once all messages have arrived that it began with.
+        let new_wait = Awaited { last: last_run + many - 1, since: now };
+        let wait = awaited.entry(tag).or_insert(new_wait);
+        if *first > wait.last {
+            *wait = new_wait;
         }
-        now.since(*since) < patience
+        now.since(wait.since) < patience
     }
 }

@@ -5,18 +5,21 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::uplink::{LONG_TRANSFER, SLOW_FACTOR, duration_of};
+use super::list::cost_of;
+use super::runs::count_of;
+use super::uplink::{GOSSIP_BYTES, LARGE, LONG_TRANSFER, SLOW_FACTOR, duration_of};
 use super::window::rate_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::message::{Runs, Tag};
 
-/// Silence of a link after which its fetches are given up, in addition to half the time for which they
-/// have made progress. TCP pauses for a while after it has lost several packets.
+/// Silence of a link after which its fetches are given up, in addition to half the time for which
+/// they have made progress. TCP pauses for a while after it has lost several packets.
 const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
-/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1 Mbit/s.
+/// Bytes a second that a neighbour is assumed to reach unless a fetch from it has taken long: 1
+/// Mbit/s.
 pub(crate) const LEAST_RATE: u64 = 125_000;
 /// Time of fetching over which the rate is averaged.
 const RATE_SPAN: Duration = Duration::from_secs(2);
@@ -38,8 +41,27 @@ pub(super) struct Fetch {
     pub runs: Runs,
     /// Their cost in the list.
     pub bytes: usize,
-    /// Whether they are several, and together as long as a large payload. They are passed on like one.
+    /// Whether they are several, and together as long as a large payload. They are passed on like
+    /// one.
     pub is_bulk: bool,
+}
+
+impl Fetch {
+    /// A fetch of messages that each have this cost in the list, in bytes.
+    pub fn new(serial: u64, since: Time, tag: Tag, runs: Runs, cost: usize) -> Self {
+        let count = count_of(&runs) as usize;
+        let length_on_link = GOSSIP_BYTES + cost.saturating_sub(cost_of(0));
+        let is_bulk = count > 1 && count * length_on_link >= LARGE;
+        Self { serial, since, tag, runs, bytes: count * cost, is_bulk }
+    }
+}
+
+/// Offered messages of one origin that this peer expects over the tree instead (`crossing`).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited {
+    /// The last number that is awaited.
+    pub last: u64,
+    pub since: Time,
 }
 
 /// The receiving side of one link.
@@ -60,8 +82,8 @@ pub(super) struct Inflow {
     pub last_fast: Time,
     /// Whether this peer has requested a stream.
     pub is_stream: bool,
-    /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
-    pub awaited: SortedMap<Tag, (u64, Time)>,
+    /// The origins whose offers over this link are left to the tree.
+    pub awaited: SortedMap<Tag, Awaited>,
 }
 
 impl Inflow {
@@ -70,14 +92,21 @@ impl Inflow {
         self.fetches.front().is_some_and(|fetch| fetch.is_bulk && fetch.tag == *tag)
     }
 
-    /// Takes the oldest fetch if the sender has served it. It has no bytes if the sender had no room for any message.
+    /// Takes the oldest fetch if the sender has served it, and measures its rate. `served` is the
+    /// serial of the last answer that the sender has served, and `last_message` is when a whole
+    /// message last arrived.
     pub fn end_fetch(&mut self, now: Time, served: u64, last_message: Time) -> Option<Fetch> {
-        self.fetches.front().filter(|fetch| fetch.serial <= served)?;
+        if self.fetches.front()?.serial > served {
+            return None;
+        }
         let fetch = self.fetches.pop_front()?;
         self.ended = now;
+
+        // If the sender had no room for any message, the fetch has no bytes, and shows no rate.
         if last_message < fetch.since {
             return Some(Fetch { bytes: 0, ..fetch });
         }
+
         let rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
         self.last_rate = Some(rate);
         if fetch.bytes as u64 >= LONG_TRANSFER && rate >= LEAST_RATE * u64::from(SLOW_FACTOR) {
@@ -101,43 +130,45 @@ impl Inflow {
 
     /// Whether this link is so much slower than another one that its sender must be the limit.
     pub fn is_much_slower_than(&self, now: Time, other: &Self) -> bool {
-        let was_slower = self
-            .last_rate
-            .zip(other.last_rate)
-            .is_some_and(|(own, other)| own < other / u64::from(SLOW_FACTOR));
+        let was_slower = match (self.last_rate, other.last_rate) {
+            (Some(own_rate), Some(other_rate)) => own_rate < other_rate / u64::from(SLOW_FACTOR),
+            _ => false,
+        };
         was_slower || self.is_behind(now, other)
     }
 
-    /// Whether the oldest fetch is much slower than a recent one over another link. An earlier one would not show whether
-    /// this peer's own link has become slow since.
+    /// Whether the oldest fetch is much slower than a recent one over another link. An earlier one
+    /// would not show whether this peer's own link has become slow since.
     pub fn is_behind(&self, now: Time, other: &Self) -> bool {
-        self.fetches.front().zip(other.last_rate).is_some_and(|(fetch, rate)| {
-            fetch.since <= other.ended + RATE_SPAN
-                && fetch_rate(fetch.bytes as u64, now.since(fetch.since))
-                    < rate / u64::from(SLOW_FACTOR)
-        })
+        let Some(fetch) = self.fetches.front() else { return false };
+        let Some(other_rate) = other.last_rate else { return false };
+
+        let is_other_recent = fetch.since <= other.ended + RATE_SPAN;
+        let best_possible_rate = fetch_rate(fetch.bytes as u64, now.since(fetch.since));
+        is_other_recent && best_possible_rate < other_rate / u64::from(SLOW_FACTOR)
     }
 
     /// Whether the oldest fetch is slow by any measure.
     pub fn is_overdue(&self, now: Time) -> bool {
-        let slow = LEAST_RATE / u64::from(SLOW_FACTOR);
-        let end =
-            |fetch: &Fetch| fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow);
-        self.fetches.front().is_some_and(|fetch| now > end(fetch))
+        let Some(fetch) = self.fetches.front() else { return false };
+        let slow_rate = LEAST_RATE / u64::from(SLOW_FACTOR);
+        now > fetch.since + FETCH_SILENCE + duration_of(fetch.bytes as u64, slow_rate)
     }
 
-    /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.
+    /// Whether large payloads of a stream have arrived lately, so that further ones may be on their
+    /// way.
     pub fn is_streaming(&self, now: Time, round_trip: Duration) -> bool {
         self.is_stream && now < self.arriving + FETCH_SILENCE + round_trip
     }
 
     /// Whether the fetches are under way. `last_message` is when a whole message last arrived.
     pub fn is_fetching(&self, now: Time, last_message: Time, round_trip: Duration) -> bool {
-        self.fetches.front().is_some_and(|Fetch { since, .. }| {
-            let progress = self.arriving.max(last_message).max(*since);
-            let silence = FETCH_SILENCE + round_trip.saturating_mul(2) + progress.since(*since) / 2;
-            now < (progress + silence).min(*since + MAX_FETCH)
-        })
+        let Some(&Fetch { since, .. }) = self.fetches.front() else { return false };
+
+        // The longer a fetch has made progress, the longer it may be silent.
+        let progress = self.arriving.max(last_message).max(since);
+        let silence = FETCH_SILENCE + round_trip.saturating_mul(2) + progress.since(since) / 2;
+        now < (progress + silence).min(since + MAX_FETCH)
     }
 }
 
@@ -151,10 +182,15 @@ pub(super) struct DownlinkRate {
 }
 
 impl DownlinkRate {
+    /// Counts a fetch that ends now. This peer has been fetching without a pause `since` then.
     pub fn add(&mut self, now: Time, since: Time, bytes: usize) {
+        // Earlier fetches lose half of their weight.
         if self.time > RATE_SPAN {
-            (self.bytes, self.time) = (self.bytes / 2, self.time / 2);
+            self.bytes /= 2;
+            self.time /= 2;
         }
+
+        // Fetches overlap, and their common time counts once.
         self.bytes += bytes as u64;
         self.time += now.since(since.max(self.counted));
         self.counted = now;
