@@ -32,8 +32,8 @@ const MAX_GRAFT_DELAY: Duration = Duration::from_secs(1);
 const FIRST_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Payload bytes after which one answer ends.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
-/// Maximum number of messages that are looked up for one announcement or request. This bounds the work for a frame,
-/// since twenty bytes can name thousands.
+/// Maximum number of messages that are looked up for one announcement or request. This bounds the
+/// work for a frame, since twenty bytes can name thousands.
 const MAX_SCANNED: usize = 4_096;
 /// Maximum number of message numbers that one frame may announce or request.
 const MAX_NUMBERS: u64 = 1 << 16;
@@ -44,7 +44,9 @@ const PARENT_SILENCE: Duration = Duration::from_millis(400);
 const GRAFTED_FOR: Duration = Duration::from_secs(10);
 
 impl Plumtree {
-    /// Handles announcements from the other side. Returns a breach if they are malformed.
+    /// Handles a neighbour's announcements of messages that it has. Those that this peer lacks are
+    /// requested from it, unless a push brings them soon. Returns a breach if the announcements are
+    /// malformed.
     pub(crate) fn on_have(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -54,11 +56,16 @@ impl Plumtree {
         if !within_bounds(&have) {
             return Err(Breach);
         }
-        // Other links bring no push, and may seem long only because they have limped since they began.
+
+        // The wait for a push allows for the distance of the announcer, and of the links of the
+        // tree. Other links bring no push, and may seem long only because they have limped since
+        // they began.
         let delay = self
             .graft_delay(|other, link| other == conn || link.edge.wants_push || link.edge.eager);
+
         let mut unscanned = MAX_SCANNED;
         for (tag, runs) in have {
+            // The announced messages that this peer holds need not be sent to the announcer.
             let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
             let index = self.list.by_tag(&tag).unwrap_or(usize::MAX);
             let held =
@@ -67,21 +74,18 @@ impl Plumtree {
                 link.known.set(position);
                 unscanned -= 1;
             }
-            if !self.add_source(
-                turn,
-                conn,
-                tag,
-                self.list.seen(&tag).lacking(&runs).collect(),
-                delay,
-            ) {
+
+            let lacking = self.list.seen(&tag).lacking(&runs).collect();
+            let has_room = self.add_source(turn, conn, tag, lacking, delay);
+            if !has_room {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Notes missing messages that are requested over a link unless they arrive within `delay`. Returns false if there is
-    /// no room.
+    /// Notes missing messages that are requested over a link unless they arrive within `delay`.
+    /// Returns false if there is no room.
     pub(super) fn add_source(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -93,10 +97,13 @@ impl Plumtree {
         if runs.is_empty() {
             return true;
         }
+
         let fits = self.missing.add(conn, tag, runs, turn.now + delay);
         if !fits {
             turn.over_limit(Limit::Announced, self.links.get(&conn).map(|link| link.peer));
         }
+
+        // One timer serves all missing messages of an origin.
         if self.missing.named(&tag).next().is_some() {
             self.timers.set_earlier(PlumtreeTimer::Request(tag), turn.now + delay);
         }
@@ -110,22 +117,23 @@ impl Plumtree {
         tag: Tag,
         numbers: std::ops::Range<u64>,
     ) {
-        let first =
-            numbers.start.max(numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64)).max(1);
-        let first = first.max(self.missed.dropped_below(&tag));
-        let gap = self
-            .list
-            .seen(&tag)
-            .lacking(&[(first, numbers.end.saturating_sub(first))])
-            .collect::<Runs>();
+        // No neighbour holds more than a publisher's quota. Numbers that a neighbour has dropped
+        // are left out too.
+        let within_quota = numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64);
+        let first = numbers.start.max(within_quota).max(1).max(self.missed.dropped_below(&tag));
+        let many = numbers.end.saturating_sub(first);
+        let gap: Runs = self.list.seen(&tag).lacking(&[(first, many)]).collect();
+
+        // Announced messages have their sources already. For the others, each neighbour counts as
+        // one.
         let unnamed = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
         for conn in self.paths(turn.now).all {
             self.add_source(turn, conn, tag, unnamed.clone(), Duration::ZERO);
         }
     }
 
-    /// Records that a neighbour has dropped the messages of an origin below `held_from`. Those that were
-    /// requested from it are requested from their next announcers at once.
+    /// Records that a neighbour has dropped the messages of an origin below `held_from`. Those that
+    /// were requested from it are requested from their next announcers at once.
     pub(super) fn remove_announcer(&mut self, now: Time, conn: Conn, tag: Tag, held_from: u64) {
         if self.missing.remove_below(conn, tag, held_from) {
             self.timers.set(PlumtreeTimer::Request(tag), now);
@@ -134,95 +142,124 @@ impl Plumtree {
 
     /// The lowest missing number of an origin that is announced or on its way.
     pub(super) fn lowest_expected(&self, now: Time, tag: &Tag) -> Option<u64> {
-        let (under_way, seen) = (self.under_way(now, tag, None), self.list.seen(tag));
+        let under_way = self.under_way(now, tag, None);
+        let seen = self.list.seen(tag);
         let runs = self.missing.named(tag).flatten().chain(&under_way);
-        runs.filter_map(|(first, many)| Some(seen.gaps(*first, *many).next()?.0)).min()
+        let first_gaps = runs.filter_map(|(first, many)| seen.gaps(*first, *many).next());
+        first_gaps.map(|(first, _)| first).min()
     }
 
-    /// The longest round trip that a distance or a queue at this peer explains. A queue on all links is this peer's own. A
-    /// long one on a single link shows a neighbour that limps.
+    /// The longest round trip that a distance or a queue at this peer explains. A queue on all
+    /// links is this peer's own. A long one on a single link shows a neighbour that limps.
     pub(super) fn healthy_round_trip(&self, distance: Duration) -> Duration {
         let quickest = self.links.values().filter_map(|link| link.round_trip).min();
         quickest.unwrap_or_default().max(distance) + MAX_DELAY
     }
 
-    /// The wait for a message that is expected over one of the links that are `chosen`.
+    /// The wait for a message that is expected over one of the links that are `chosen`. It is a few
+    /// round trips of the slowest link. But a round trip counts only as far as the distance of the
+    /// chosen links explains it, so that a neighbour that limps does not lengthen the wait.
     fn graft_delay(&self, chosen: impl Fn(Conn, &Link) -> bool) -> Duration {
         let links = self.links.iter().filter(|(conn, link)| chosen(**conn, link));
         let distance = links.map(|(conn, _)| self.uplink.distance(*conn)).max().unwrap_or_default();
+
         let slowest = self.links.values().filter_map(|link| link.round_trip).max();
         let slowest = slowest.unwrap_or(FIRST_ROUND_TRIP).min(self.healthy_round_trip(distance));
         let delay = slowest.saturating_mul(GRAFT_ROUND_TRIPS);
         delay.clamp(MIN_GRAFT_DELAY, MAX_GRAFT_DELAY)
     }
 
-    /// Requests the announced messages of these origins that have not arrived.
+    /// Requests the announced messages of these origins that have not arrived in time. If the
+    /// parent in the tree is silent, one announcer is also asked to push in its place for a while.
     pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, tags: Vec<Tag>) {
+        let now = turn.now;
+        let delay = self.graft_delay(|_, _| true);
+
+        // The requests of all origins are grouped by link, so that they share frames.
         let mut wants: SortedMap<Conn, Vec<(Tag, Runs)>> = SortedMap::new();
-        let (now, delay) = (turn.now, self.graft_delay(|_, _| true));
         for tag in tags {
-            let is_answering =
-                |conn| self.links.get(&conn).map(|link| link.inflow.is_answering(now));
-            self.missing.update(now, tag, self.list.seen(&tag), is_answering);
-            if self
-                .lowest_expected(now, &tag)
-                .is_some_and(|first| self.room_for(now, &tag, first) > 0)
-            {
-                // Small differences are noise, and leave the order of the announcements.
-                let slowness = |conn| {
-                    let round_trip = self.links.get(&conn).and_then(|link| link.round_trip);
-                    round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
-                };
-                let under_way = self.under_way(now, &tag, None);
-                for (conn, runs) in self.missing.take_requests(now, tag, under_way, delay, slowness)
-                {
-                    wants.entry(conn).or_default().push((tag, runs));
-                }
+            for (conn, runs) in self.take_due_requests(now, tag, delay) {
+                wants.entry(conn).or_default().push((tag, runs));
             }
             if let Some(at) = self.missing.next_check(now, &tag) {
                 self.timers.set(PlumtreeTimer::Request(tag), at);
             }
         }
-        let silent = self
-            .tree
-            .parent
-            .and_then(|parent| self.links.get(&parent))
-            .is_none_or(|parent| turn.now.since(parent.edge.last_push) > PARENT_SILENCE);
+
+        let parent = self.tree.parent.and_then(|parent| self.links.get(&parent));
+        let is_parent_silent =
+            parent.is_none_or(|parent| now.since(parent.edge.last_push) > PARENT_SILENCE);
         for (conn, wanted) in wants {
             self.send_wants(turn, conn, wanted);
-            // Each further stand-in would push one more copy.
-            let stands_in =
-                |link: &Link| link.edge.grafted_until > Some(turn.now + GRAFTED_FOR / 2);
-            let is_needed = silent && !self.links.values().any(stands_in);
-            if is_needed && let Some(link) = self.links.get_mut(&conn) {
-                link.edge.grafted_until = Some(turn.now + GRAFTED_FOR);
+
+            // One stand-in is enough. Each further one would push one more copy.
+            if is_parent_silent
+                && !self.has_stand_in(now)
+                && let Some(link) = self.links.get_mut(&conn)
+            {
+                link.edge.grafted_until = Some(now + GRAFTED_FOR);
             }
         }
         self.update_edges(turn);
     }
 
-    /// Sends requests in as few frames as their receiver looks up whole.
+    /// Whether some neighbour pushes in place of the parent, and has more than half of its time
+    /// left.
+    fn has_stand_in(&self, now: Time) -> bool {
+        self.links.values().any(|link| link.edge.grafted_until > Some(now + GRAFTED_FOR / 2))
+    }
+
+    /// Chooses the missing messages of an origin that are requested now, and the link for each.
+    /// `delay` is a few round trips.
+    fn take_due_requests(&mut self, now: Time, tag: Tag, delay: Duration) -> Vec<(Conn, Runs)> {
+        let is_answering = |conn| self.links.get(&conn).map(|link| link.inflow.is_answering(now));
+        self.missing.update(now, tag, self.list.seen(&tag), is_answering);
+
+        // Nothing is requested while the origin's backlog here leaves no room.
+        let lowest = self.lowest_expected(now, &tag);
+        if lowest.is_none_or(|first| self.room_for(now, &tag, first) == 0) {
+            return Vec::new();
+        }
+
+        // A prompt neighbour is asked first. Small differences are noise, and leave the order of
+        // the announcements.
+        let slowness = |conn| {
+            let round_trip = self.links.get(&conn).and_then(|link| link.round_trip);
+            round_trip.unwrap_or_default().as_millis() / MAX_DELAY.as_millis()
+        };
+        let under_way = self.under_way(now, &tag, None);
+        self.missing.take_requests(now, tag, under_way, delay, slowness)
+    }
+
+    /// Sends requests for messages over a link. The receiver looks up only `MAX_SCANNED` messages
+    /// for each frame, so longer requests are split.
     fn send_wants(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, wanted: Vec<(Tag, Runs)>) {
-        let (mut frame, mut count) = (Vec::new(), 0);
+        let mut frame = Vec::new();
+        let mut count = 0;
         for (tag, mut runs) in wanted {
             self.counters.wants += count_of(&runs);
             while !runs.is_empty() {
-                let part = lowest(&runs, (Bound::Requested.of(MAX_SCANNED) - count) as u64);
-                (runs, count) = (without(&runs, &part), count + count_of(&part) as usize);
+                // Move as many of the lowest numbers into the frame as fit.
+                let room = Bound::Requested.of(MAX_SCANNED) - count;
+                let part = lowest(&runs, room as u64);
+                runs = without(&runs, &part);
+                count += count_of(&part) as usize;
                 frame.push((tag, part));
+
                 if Bound::Requested.is_reached(count, MAX_SCANNED) {
                     turn.send(conn, Broadcast::Want(std::mem::take(&mut frame)));
                     count = 0;
                 }
             }
         }
+
         if !frame.is_empty() {
             turn.send(conn, Broadcast::Want(frame));
         }
     }
 
-    /// Handles a request from the other side for messages. Returns a breach if the request is
-    /// malformed.
+    /// Handles a neighbour's request for messages. Those that this peer holds are sent at once, or
+    /// queued for an offer. Returns a breach if the request is malformed.
     pub(crate) fn on_want(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -232,37 +269,47 @@ impl Plumtree {
         if !within_bounds(want) {
             return Err(Breach);
         }
-        let (mut positions, mut has_to_wait) = (Vec::new(), false);
-        let mine = self.author.tag();
+
         let link = self.links.get(&conn);
-        let peer = link.map(|link| link.peer);
+        let mut positions = Vec::new();
+        let mut has_to_wait = false;
         for (tag, runs) in want {
-            if *tag == mine {
-                turn.over_limit_times(Limit::Gone, peer, self.count_dropped_own(runs));
+            // The neighbour may have no other source for an own message that is gone. Operators can
+            // see that.
+            if *tag == self.author.tag() {
+                turn.over_limit_times(
+                    Limit::Gone,
+                    link.map(|link| link.peer),
+                    self.count_dropped_own(runs),
+                );
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
-            has_to_wait |= link.is_some_and(|link| link.owed.origins().contains_key(tag));
-            has_to_wait |= self.uplink.has(conn)
-                && link
-                    .is_some_and(|link| link.is_too_fast(turn.now, self.list.origin(index), true));
-            if runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index))
-                && self.uplink.has(conn)
-                && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
-            {
-                turn.send(conn, Signal::Evicted(evicted));
+            self.answer_for_dropped(turn, conn, index, runs);
+
+            // The messages must not pass owed ones of their origin, nor exceed the rate that an
+            // earlier release allows.
+            if let Some(link) = link {
+                let is_behind_owed = link.owed.origins().contains_key(tag);
+                let is_too_fast = self.uplink.has(conn)
+                    && link.is_too_fast(turn.now, self.list.origin(index), true);
+                has_to_wait |= is_behind_owed || is_too_fast;
             }
+
             for (first, many) in runs {
                 let room = MAX_SCANNED - positions.len();
                 positions.extend(self.list.positions_in(index, *first, *many).take(room));
             }
         }
+
+        // A message is never sent twice over a link.
         let Some(link) = link else { return Ok(()) };
         positions.retain(|position| !link.sent.get(*position));
-        let lengths = positions
-            .iter()
-            .filter_map(|position| Some(GOSSIP_BYTES + self.list.entry(*position)?.bytes()));
-        let is_bulk =
-            link.takes_long_offers && positions.len() > 1 && lengths.sum::<usize>() >= LARGE;
+
+        // Many small messages together are treated like a large one: they are offered when the
+        // uplink has room.
+        let is_bulk = link.takes_long_offers
+            && positions.len() > 1
+            && self.length_on_link(&positions) >= LARGE;
         if has_to_wait || is_bulk || self.uplink.mode(turn.now, conn) == Mode::BackedUp {
             self.owe_lacking(turn.now, conn, &positions, Debt::Offer);
         } else {
@@ -271,16 +318,38 @@ impl Plumtree {
         Ok(())
     }
 
+    /// Sends a notice of evictions if a request begins below the held messages of the origin with
+    /// this index. Without an answer the neighbour would go on waiting for them.
+    fn answer_for_dropped(&self, turn: &mut PeerTurn<'_>, conn: Conn, index: usize, runs: &Runs) {
+        let wants_dropped =
+            runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index));
+        if wants_dropped
+            && self.uplink.has(conn)
+            && let Some(evicted) = self.list.evicted_of(turn.now, index, None)
+        {
+            turn.send(conn, Signal::Evicted(evicted));
+        }
+    }
+
+    /// Approximate bytes that the messages at these log positions take on a link.
+    fn length_on_link(&self, positions: &[u64]) -> usize {
+        let entries = positions.iter().filter_map(|position| self.list.entry(*position));
+        entries.map(|entry| GOSSIP_BYTES + entry.bytes()).sum()
+    }
+
     /// Counts the messages in these runs that this peer published and has dropped since.
     fn count_dropped_own(&self, runs: &Runs) -> u64 {
         let index = self.list.by_tag(&self.author.tag());
-        let gone = |(first, many): &(u64, u64)| {
-            let end = first.saturating_add(*many).min(self.author.last_number().saturating_add(1));
-            let many = end.saturating_sub(*first);
-            let held = index.map_or(0, |index| self.list.positions_in(index, *first, many).count());
-            many.saturating_sub(held as u64)
-        };
-        runs.iter().map(gone).sum()
+        let next_number = self.author.last_number().saturating_add(1);
+
+        let mut dropped = 0;
+        for (first, many) in runs {
+            let published = first.saturating_add(*many).min(next_number).saturating_sub(*first);
+            let held =
+                index.map_or(0, |index| self.list.positions_in(index, *first, published).count());
+            dropped += published.saturating_sub(held as u64);
+        }
+        dropped
     }
 
     /// Sends messages that the other side lacks, within the limits of one answer. Returns the
@@ -293,18 +362,21 @@ impl Plumtree {
         positions: &[u64],
         lost: bool,
     ) -> usize {
-        let (mut sent, mut bytes) = (0, 0);
+        let mut sent = 0;
+        let mut bytes = 0;
         for position in positions {
             let has_room =
                 !Bound::Answered.is_reached(sent, MAX_OFFERED) && bytes < MAX_ANSWER_BYTES;
             if !has_room || self.uplink.is_congested(conn) {
                 break;
             }
+
             let Some(link) = self.links.get_mut(&conn) else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
             if link.sent.get(*position) && !lost {
                 continue;
             }
+
             link.mark_sent(*position);
             sent += 1;
             bytes += entry.bytes();
@@ -313,27 +385,34 @@ impl Plumtree {
         sent
     }
 
-    /// Sends the announcements queued for each link.
+    /// Sends the announcements queued for each link. One frame names the messages of each origin as
+    /// runs of numbers.
     pub(super) fn send_announcements(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
+            // The neighbour needs no announcement of a message that it has got meanwhile.
             let mut announce = std::mem::take(&mut link.announce);
             announce.retain(|announcement| !link.known.get(announcement.position));
+
             announce.sort_unstable();
             let mut have = Vec::new();
             for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {
                 let origin = of_origin.first().and_then(|first| self.list.origin(first.origin));
                 let Some(origin) = origin else { continue };
                 self.counters.announced += of_origin.len() as u64;
-                have.push((origin.tag, gather(of_origin.iter().map(|a| a.number))));
+                have.push((
+                    origin.tag,
+                    gather(of_origin.iter().map(|announcement| announcement.number)),
+                ));
             }
-            if have.is_empty() {
-                continue;
+
+            if !have.is_empty() {
+                turn.send(*conn, Broadcast::Have(have));
             }
-            turn.send(*conn, Broadcast::Have(have));
         }
     }
 }
 
+/// Whether an announcement or a request has valid runs, and names at most `MAX_NUMBERS` messages.
 fn within_bounds(named: &[(Tag, Runs)]) -> bool {
     let mut total: u64 = 0;
     for (_, runs) in named {

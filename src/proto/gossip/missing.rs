@@ -1,7 +1,8 @@
 //! The messages that neighbours have and this peer lacks, as runs of numbers.
 //!
-//! A run of ten thousand messages costs as much as a single one, and each origin has one timer. Each neighbour is asked
-//! once for each message that it has named. If none of them sends it, anti-entropy does.
+//! A run of ten thousand messages costs as much as a single one, and each origin has one timer.
+//! Each neighbour is asked once for each message that it has named. If none of them sends it,
+//! anti-entropy does.
 
 use std::time::Duration;
 
@@ -11,12 +12,13 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, Tag};
 
-/// Maximum number of runs that are remembered of one link. A neighbour that announces fake messages therefore displaces
-/// no others.
+/// Maximum number of runs that are remembered of one link. A neighbour that announces fake messages
+/// therefore displaces no others.
 const MAX_RUNS_OF_LINK: usize = 4_096;
 /// Interval at which messages on their way are checked. Their link may have been lost.
 pub(super) const RECHECK: Duration = Duration::from_millis(200);
-/// Longest time before the next neighbour is asked. The one before may lack the messages, and their delivery is waiting.
+/// Longest time before the next neighbour is asked. The one before may lack the messages, and their
+/// delivery is waiting.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Missing messages that one neighbour has.
@@ -29,6 +31,14 @@ struct Source {
     is_requested: bool,
 }
 
+impl Source {
+    /// Whether this is a source over the link `conn`, and has a number below this one.
+    fn names_below(&self, conn: Conn, number: u64) -> bool {
+        self.conn == conn && self.runs.first().is_some_and(|(first, _)| *first < number)
+    }
+}
+
+/// The missing messages of one origin.
 #[derive(Debug, Default)]
 struct Gaps {
     sources: Vec<Source>,
@@ -44,12 +54,15 @@ pub(super) struct Missing {
 }
 
 impl Missing {
-    /// Notes messages that can be requested over a link from `due` on. Returns false if there is no room.
+    /// Notes messages that can be requested over a link from `due` on. Returns false if there is no
+    /// room.
     pub fn add(&mut self, conn: Conn, tag: Tag, mut runs: Runs, due: Time) -> bool {
-        let (used, count) = (self.runs.entry(conn).or_default(), runs.len());
+        let count = runs.len();
+        let used = self.runs.entry(conn).or_default();
         runs.truncate(MAX_RUNS_OF_LINK.saturating_sub(*used));
         *used += runs.len();
         let fits = runs.len() == count;
+
         if !runs.is_empty() {
             let source = Source { conn, runs, due, is_requested: false };
             self.origins.entry(tag).or_default().sources.push(source);
@@ -57,15 +70,15 @@ impl Missing {
         fits
     }
 
-    /// Forgets the numbers of an origin below `held_from` that a neighbour has named. Returns whether there were any.
+    /// Forgets the numbers of an origin below `held_from` that a neighbour has named. Returns
+    /// whether there were any.
     pub fn remove_below(&mut self, conn: Conn, tag: Tag, held_from: u64) -> bool {
-        let is_affected = |source: &Source| {
-            source.conn == conn && source.runs.first().is_some_and(|(first, _)| *first < held_from)
-        };
-        let has_any = self.sources(&tag).any(is_affected);
+        let has_any = self.sources(&tag).any(|source| source.names_below(conn, held_from));
         if has_any {
             self.change(tag, |gaps| {
-                for source in gaps.sources.iter_mut().filter(|source| is_affected(source)) {
+                for source in
+                    gaps.sources.iter_mut().filter(|source| source.names_below(conn, held_from))
+                {
                     source.runs = without(&source.runs, &[(0, held_from)]);
                 }
             });
@@ -85,8 +98,9 @@ impl Missing {
             .map(|source| (source.conn, &source.runs))
     }
 
-    /// Forgets the messages of an origin that have arrived, and the requests that have failed. `is_arriving` gives
-    /// whether a link carries a part of a message, and None if it has ended.
+    /// Forgets the missing messages of an origin that have arrived (`seen`), the requests that have
+    /// failed, and the sources whose links have ended. `is_arriving` gives whether a link carries a
+    /// part of a message, and None if it has ended.
     pub fn update(
         &mut self,
         now: Time,
@@ -98,25 +112,37 @@ impl Missing {
             let mut spare = MAX_RUNS_OF_LINK;
             sources.retain_mut(|source| {
                 let Some(is_arriving) = is_arriving(source.conn) else { return false };
-                // Messages that have arrived may split a run into many.
+
+                // Messages that have arrived may split a run into many. So all sources share a
+                // budget of further runs.
                 spare += source.runs.len();
                 source.runs = seen.lacking(&source.runs).take(spare).collect();
                 spare -= source.runs.len();
-                if source.is_requested && source.runs.is_empty() {
-                    *failures = 0;
+
+                if !source.is_requested {
+                    return true;
                 }
-                let has_failed = source.is_requested
-                    && source.due <= now
-                    && !is_arriving
-                    && !source.runs.is_empty();
-                *failures = failures.saturating_add(has_failed.into());
+                if source.runs.is_empty() {
+                    *failures = 0;
+                    return true;
+                }
+
+                // A request fails when its time is over, unless the answer may just be arriving.
+                let has_failed = source.due <= now && !is_arriving;
+                if has_failed {
+                    *failures = failures.saturating_add(1);
+                }
                 !has_failed
             });
         });
     }
 
-    /// Takes the requests that are due, except for the messages that are `under_way`. `delay` is a few round trips. Of
-    /// several neighbours that have a message, the one with the least `slowness` is asked first.
+    /// Chooses the missing messages of an origin that are requested now, and the link for each.
+    /// They count as requested from now on, and the caller sends the requests.
+    ///
+    /// Messages that are `under_way` or requested already are left out. Of several neighbours that
+    /// have a message, the one with the least `slowness` is asked first. `delay` is a few round
+    /// trips, and sets the time for an answer.
     pub fn take_requests(
         &mut self,
         now: Time,
@@ -127,21 +153,27 @@ impl Missing {
     ) -> Vec<(Conn, Runs)> {
         under_way.extend(self.requested(&tag).flat_map(|(_, runs)| runs));
         under_way.sort_unstable();
+
         let mut requests = Vec::new();
         self.change(tag, |Gaps { sources, failures }| {
+            // Each message is requested from one neighbour. The others stay its sources, in case
+            // that request fails.
             sort_by_key(sources, |source| slowness(source.conn));
             for source in
                 sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
             {
                 let wanted = without(&source.runs, &under_way);
-                if !wanted.is_empty() {
-                    source.runs = without(&source.runs, &wanted);
-                    for run in &wanted {
-                        under_way.insert(under_way.partition_point(|other| other < run), *run);
-                    }
-                    requests.push((source.conn, wanted));
+                if wanted.is_empty() {
+                    continue;
                 }
+                source.runs = without(&source.runs, &wanted);
+                for run in &wanted {
+                    under_way.insert(under_way.partition_point(|other| other < run), *run);
+                }
+                requests.push((source.conn, wanted));
             }
+
+            // Each request becomes a source of its own, which is due when the request is given up.
             // Back off exponentially, because a neighbour may be slow under load.
             let due = now + delay.saturating_mul(2 << (*failures).min(5)).min(MAX_ANSWER_TIME);
             let requested = requests.iter().cloned();
@@ -173,10 +205,15 @@ impl Missing {
     /// Changes the sources of an origin, and keeps the runs of each link within their limit.
     fn change(&mut self, tag: Tag, change: impl FnOnce(&mut Gaps)) {
         let Some(gaps) = self.origins.get_mut(&tag) else { return };
+        // The runs of this origin leave the counts of their links, and enter them again after the
+        // change.
         for source in &gaps.sources {
             self.runs.entry(source.conn).and_modify(|used| *used -= source.runs.len());
         }
+
         change(gaps);
+
+        // A link without a count has ended.
         gaps.sources.retain_mut(|source| {
             let Some(used) = self.runs.get_mut(&source.conn) else { return false };
             source.runs.truncate(MAX_RUNS_OF_LINK.saturating_sub(*used));

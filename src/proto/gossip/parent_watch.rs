@@ -57,12 +57,17 @@ impl ParentWatch {
     pub fn pushed(&mut self, now: Time) -> Option<Time> {
         let pause = now.since(self.last_push).min(MAX_GAP);
         self.gap = (self.gap * 7 + pause) / 8;
-        (self.last_push, self.pinged) = (now, None);
-        let starts = !self.is_running && self.gap <= MAX_WATCHED_GAP;
-        self.is_running |= starts;
-        starts.then(|| now + self.silence())
+        self.last_push = now;
+        self.pinged = None;
+
+        if self.is_running || self.gap > MAX_WATCHED_GAP {
+            return None;
+        }
+        self.is_running = true;
+        Some(now + self.silence())
     }
 
+    /// The time without a message after which the parent counts as silent.
     fn silence(&self) -> Duration {
         (self.gap * SILENT_GAPS).max(MIN_SILENCE)
     }
@@ -73,13 +78,16 @@ impl ParentWatch {
         if now < silent_at {
             return WatchStep::Wait(silent_at);
         }
+
+        // A silent parent gets one ping. The next check ends the watch, with or without an answer.
         match self.pinged {
             None => {
                 self.pinged = Some(now);
                 WatchStep::Ping(now + (round_trip * ANSWER_ROUND_TRIPS).max(MIN_ANSWER_TIME))
             }
             Some(pinged) => {
-                (self.is_running, self.pinged) = (false, None);
+                self.is_running = false;
+                self.pinged = None;
                 if answered >= pinged { WatchStep::Rest } else { WatchStep::ParentHangs }
             }
         }
