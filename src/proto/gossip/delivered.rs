@@ -1,4 +1,5 @@
-//! The messages that wait for their delivery, and the order of the deliveries for the clients that read the list.
+//! The messages that wait for their delivery, and the order of the deliveries for the clients that
+//! read the list.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,13 +20,14 @@ pub(crate) struct Arrival {
     pub id: MessageId,
     pub tag: Tag,
     pub gossip: Gossip,
-    /// None if it does without the order.
+    /// The writes that its delivery waits for. None if it is unordered.
     pub past: Option<VersionVector>,
     /// None for an own message.
     pub from: Option<Remote>,
     /// Its position in the list.
     pub position: u64,
     pub at: Time,
+    /// Whether an earlier run of this peer has logged it.
     pub was_logged: bool,
 }
 
@@ -40,19 +42,29 @@ impl Arrival {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Undelivered {
     pub first: u64,
-    /// Whether its earlier messages are still being delivered. Only then the senders wait too.
+    /// Whether the origin's earlier messages are still being delivered. Only then do the senders
+    /// wait too.
     pub makes_progress: bool,
 }
 
 /// A held message, with its flag `incomplete`.
 pub type Marked<'a> = (HeldMessage<'a>, Option<Incomplete>);
 
+/// The delivery of one message.
+#[derive(Debug)]
+struct DeliveredMessage {
+    /// Its position in the list.
+    position: u64,
+    /// Its flag `incomplete`.
+    mark: Option<Incomplete>,
+}
+
 /// The deliveries of the messages that the list still holds. They are numbered from 0.
 #[derive(Debug, Default)]
 pub struct Deliveries {
+    /// The number of the first delivery in `messages`.
     first: u64,
-    /// The position of each message in the list, with its flag `incomplete`.
-    positions: VecDeque<(u64, Option<Incomplete>)>,
+    messages: VecDeque<DeliveredMessage>,
     /// The audience of each delivery that is not for all subscribers, by its number.
     audiences: SortedMap<u64, Audience>,
 }
@@ -60,10 +72,11 @@ pub struct Deliveries {
 impl Deliveries {
     /// The numbers of the deliveries that are remembered.
     pub fn numbers(&self) -> Range<u64> {
-        self.first..self.first + self.positions.len() as u64
+        self.first..self.first + self.messages.len() as u64
     }
 
-    /// Whether a delivery is for a subscriber that wants the messages which are published from `began` on.
+    /// Whether a delivery is for a subscriber that wants the messages which are published from
+    /// `began` on.
     pub fn is_for(&self, number: u64, began: Time) -> bool {
         self.audiences.get(&number).is_none_or(|audience| audience.has(began))
     }
@@ -71,8 +84,8 @@ impl Deliveries {
     /// A message with its flag `incomplete`. None if the list has dropped it.
     pub fn get<'a>(&self, list: &'a MessageList, number: u64) -> Option<Marked<'a>> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let (position, mark) = self.positions.get(index)?;
-        Some((list.entry(*position)?, *mark))
+        let delivered = self.messages.get(index)?;
+        Some((list.entry(delivered.position)?, delivered.mark))
     }
 
     /// Each held message once, in the order for a subscriber that wants all.
@@ -84,6 +97,7 @@ impl Deliveries {
         numbers.filter_map(|number| self.get(list, number))
     }
 
+    /// Records the delivery of the message at a position in the list, under the next number.
     pub(super) fn add(
         &mut self,
         list: &MessageList,
@@ -91,14 +105,16 @@ impl Deliveries {
         mark: Option<Incomplete>,
         audience: Audience,
     ) {
-        while self.positions.front().is_some_and(|(position, _)| list.entry(*position).is_none()) {
-            self.positions.pop_front();
+        // The oldest deliveries are forgotten once the list has dropped their messages.
+        while self.messages.front().is_some_and(|oldest| list.entry(oldest.position).is_none()) {
+            self.messages.pop_front();
             self.audiences.remove(&self.first);
             self.first += 1;
         }
+
         if audience != Audience::All {
             self.audiences.insert(self.numbers().end, audience);
         }
-        self.positions.push_back((position, mark));
+        self.messages.push_back(DeliveredMessage { position, mark });
     }
 }

@@ -1,6 +1,7 @@
 //! Gives messages to the program.
 //!
-//! The peer decides when a message is delivered (`peer::order`). Gossip only reports its arrival, and forwards it at once.
+//! The peer decides when a message is delivered (`peer::order`). Gossip only reports its arrival,
+//! and forwards it at once.
 
 use super::delivered::{Arrival, Deliveries};
 use super::plumtree::Plumtree;
@@ -24,7 +25,8 @@ impl Plumtree {
         self.arrivals.pop_front()
     }
 
-    /// Logs a message, and gives it to the program.
+    /// Logs a message whose turn has come, and gives it to the program. `mark` is set if earlier
+    /// messages or writes may be missing, and `audience` names the subscribers that get it.
     pub(crate) fn deliver(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -33,9 +35,14 @@ impl Plumtree {
         audience: Audience,
     ) {
         let Arrival { id, mut gossip, from, position, at, was_logged, .. } = arrival;
+
+        // The age includes the time for which the message has waited for its delivery.
         let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         gossip.age = gossip.age.saturating_add(waited);
         self.deliveries.add(&self.list, position, mark, audience);
+
+        // A message without a sender is this peer's own. One that an earlier run has logged gets no
+        // second line.
         let from = from.map(|from| from.addr);
         match from {
             Some(_) if was_logged => {}
@@ -43,20 +50,22 @@ impl Plumtree {
             Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }
+
         let message = Delivery { id, gossip, from };
         turn.reply(ToHost::Delivered(Delivered { message, at: turn.now, mark, audience }));
     }
 
     /// Whether a neighbour has a missing message for this peer, and transfers are moving.
     pub(crate) fn is_coming(&self, now: Time, tag: Tag, number: u64) -> bool {
-        let is_offered =
-            self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number));
-        let is_under_way = || {
-            self.under_way(now, &tag, None)
-                .iter()
-                .any(|(first, many)| (*first..first + many).contains(&number))
-        };
-        self.is_receiving(now) && (is_offered || is_under_way())
+        if !self.is_receiving(now) {
+            return false;
+        }
+        if self.list.origin_of(&tag).is_some_and(|origin| origin.is_offered(now, number)) {
+            return true;
+        }
+
+        let under_way = self.under_way(now, &tag, None);
+        under_way.iter().any(|(first, many)| (*first..first + many).contains(&number))
     }
 
     /// Whether a neighbour has dropped a missing message, and no other one is sending it.
@@ -64,7 +73,7 @@ impl Plumtree {
         number < self.missed.dropped_below(&tag) && !self.is_coming(now, tag, number)
     }
 
-    /// The first number from `number` on that is not of a held message without an order.
+    /// The first number from `number` on that is not that of a held, unordered message.
     pub(crate) fn skip_unordered(&self, tag: &Tag, mut number: u64) -> u64 {
         let Some(origin) = self.list.origin_of(tag) else {
             return number;
@@ -80,15 +89,19 @@ impl Plumtree {
         self.list.lowest_compared(self.list.by_tag(tag)?, time)
     }
 
-    /// The lowest number of an origin that a neighbour has to expect. If the link is older than message 1, that is 1
-    /// although a flood may have dropped it here: the neighbour may be fetching it elsewhere. Otherwise it is the lowest
-    /// one that a comparison brings.
+    /// The lowest number of an origin that a neighbour has to expect. If the link is older than
+    /// message 1, that is 1 although a flood may have dropped it here: the neighbour may be
+    /// fetching it elsewhere. Otherwise it is the lowest one that a comparison brings.
     pub(crate) fn start_for(&self, now: Time, conn: Conn, tag: &Tag) -> Option<u64> {
-        let (link, began) =
-            (self.links.get(&conn), self.list.origin_of(tag).and_then(|origin| origin.began));
-        if link.zip(began).is_some_and(|(link, began)| !link.guest && link.since <= began) {
+        let link = self.links.get(&conn);
+        if let Some(link) = link
+            && !link.guest
+            && let Some(began) = self.list.origin_of(tag).and_then(|origin| origin.began)
+            && link.since <= began
+        {
             return Some(1);
         }
+
         let history = link.map_or(self.history, |link| link.history);
         self.lowest_after(tag, now.saturating_sub(history))
     }

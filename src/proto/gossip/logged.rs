@@ -1,5 +1,5 @@
-//! The messages that an earlier run of this peer has logged. It fetches them again, but they are not new to the
-//! member, so they get no second line.
+//! The messages that an earlier run of this peer has logged. It fetches them again, but they are
+//! not new to the member, so they get no second line.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -14,9 +14,27 @@ const FETCH_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of runs of numbers that are kept.
 const MAX_RUNS: usize = 1 << 15;
 
+/// The messages of one origin with the numbers `first..end`. It is one line of the text.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LoggedRun {
+    tag: Tag,
+    first: u64,
+    end: u64,
+}
+
+impl LoggedRun {
+    /// None if the line is damaged, or lacks its line feed.
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.strip_suffix('\n')?.split(' ');
+        let mut next_number = || words.next()?.parse::<u64>().ok();
+        Some(Self { tag: next_number()?.to_be_bytes(), first: next_number()?, end: next_number()? })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Logged {
-    /// The end of each run of numbers, by origin and first number. None for a peer that has no such file.
+    /// The end of each run of numbers, by origin and first number. None for a peer that has no such
+    /// file.
     runs: Option<SortedMap<(Tag, u64), u64>>,
     /// The earliest time at which the earlier run may have ended.
     ended: Time,
@@ -26,12 +44,8 @@ pub(super) struct Logged {
 impl Logged {
     /// Reads the result of [`to_text`](Self::to_text). A damaged line only costs repeated lines.
     pub fn read(&mut self, text: &str) {
-        let run = |line: &str| {
-            let mut numbers =
-                line.strip_suffix('\n')?.split(' ').map(|word| word.parse::<u64>().ok());
-            Some(((numbers.next()??.to_be_bytes(), numbers.next()??), numbers.next()??))
-        };
-        self.runs = Some(text.split_inclusive('\n').filter_map(run).take(MAX_RUNS).collect());
+        let runs = text.split_inclusive('\n').filter_map(LoggedRun::parse).take(MAX_RUNS);
+        self.runs = Some(runs.map(|run| ((run.tag, run.first), run.end)).collect());
     }
 
     /// Notes another node's report of the earlier run.
@@ -40,32 +54,47 @@ impl Logged {
         self.ended = self.ended.max(Time::from_micros(now.micros().saturating_sub(ago)));
     }
 
+    /// Whether an earlier run has logged a message.
     pub fn has(&self, message: &HeldMessage<'_>) -> bool {
+        // Without a file, all messages from before the end of that run count as logged.
         let Some(runs) = &self.runs else { return message.published_by_age() < self.ended };
-        let (tag, number) = (message.origin.tag, message.number());
+
+        let tag = message.origin.tag;
+        let number = message.number();
         runs.range((tag, 0)..=(tag, number)).next_back().is_some_and(|(_, end)| number < *end)
     }
 
-    /// The messages that this run and the earlier ones have logged, as lines of text.
+    /// The messages that this run and the earlier ones have logged, for the next start. Each line
+    /// has an origin's tag, and the first number and the end of a run of its messages.
     pub fn to_text(&self, now: Time, list: &MessageList) -> String {
-        let mut runs: Vec<(Tag, u64, u64)> = Vec::new();
+        // The numbers from earlier runs are needed only until the list has fetched those messages
+        // again.
+        let mut runs = Vec::new();
         if now.since(self.started) < FETCH_TIME {
-            runs.extend(self.runs.iter().flatten().map(|((tag, first), end)| (*tag, *first, *end)));
+            for (&(tag, first), &end) in self.runs.iter().flatten() {
+                runs.push(LoggedRun { tag, first, end });
+            }
         }
-        for (tag, of) in list.numbers() {
-            runs.extend(
-                of.into_iter().map(|(first, many)| (tag, first, first.saturating_add(many))),
-            );
+        for (tag, numbers) in list.numbers() {
+            for (first, many) in numbers {
+                runs.push(LoggedRun { tag, first, end: first.saturating_add(many) });
+            }
         }
+
+        // Merge the runs that overlap or touch.
         sort(&mut runs);
         runs.dedup_by(|next, run| {
-            let continues = next.0 == run.0 && next.1 <= run.2;
-            run.2 = if continues { run.2.max(next.2) } else { run.2 };
+            let continues = next.tag == run.tag && next.first <= run.end;
+            if continues {
+                run.end = run.end.max(next.end);
+            }
             continues
         });
-        runs.into_iter().take(MAX_RUNS).fold(String::new(), |mut text, (tag, first, end)| {
+
+        let mut text = String::new();
+        for LoggedRun { tag, first, end } in runs.into_iter().take(MAX_RUNS) {
             let _ = writeln!(text, "{} {first} {end}", u64::from_be_bytes(tag));
-            text
-        })
+        }
+        text
     }
 }

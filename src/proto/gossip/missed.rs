@@ -29,7 +29,7 @@ use crate::proto::message::{Breach, Tag};
 /// between two reports about one origin.
 const GRACE: Duration = Duration::from_secs(3);
 /// Ages travel in whole milliseconds.
-const AGE_ERROR: Duration = Duration::from_millis(1);
+const AGE_ROUNDING: Duration = Duration::from_millis(1);
 /// Maximum number of origins without a message here whose dropped messages are remembered.
 pub(super) const MAX_UNKNOWN_ORIGINS: usize = 256;
 
@@ -299,7 +299,7 @@ impl MissedMessages {
     /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is
     /// due.
     pub fn note_unprovable(&mut self, published: Time, origin: Addr, cause: Unprovable) -> bool {
-        let is_expected = self.since.is_some_and(|since| since <= published + AGE_ERROR);
+        let is_expected = self.since.is_some_and(|since| since <= published + AGE_ROUNDING);
         if is_expected {
             *self.unprovable.entry((origin, cause)).or_default() += 1;
         }
