@@ -111,7 +111,8 @@ impl Author {
     }
 
     pub fn start_incarnation(&mut self, incarnation: Incarnation) {
-        (self.incarnation, self.tag) = (incarnation, tag(&self.me, incarnation));
+        self.incarnation = incarnation;
+        self.tag = tag(&self.me, incarnation);
     }
 
     /// Whether a message claims to be from this peer in its present incarnation.
@@ -146,6 +147,8 @@ impl Author {
             signature: None,
         };
         let id = message_id(&gossip);
+
+        // A peer that checks nothing itself still signs while another member checks.
         if let Some(signer) = &self.signing
             && (self.signed || self.is_needed)
         {
@@ -173,54 +176,70 @@ impl Author {
         Some(Burst { first, stamps, signature })
     }
 
-    /// Whether a message of this origin has a valid signature of its own.
+    /// Whether a message has a valid signature of its own by the identity `origin`. It is also true
+    /// if there is nothing to check: without a key, an identity or a signature.
     pub fn is_signed_alone(
         &self,
         gossip: &Gossip,
         id: &MessageId,
         origin: Option<Identity>,
     ) -> bool {
-        let all = self.signing.as_ref().zip(origin).zip(gossip.signature.as_deref());
-        all.is_none_or(|((signer, who), it)| {
-            signer.has_signed(&who, &statement(&self.network.name, id), it)
-        })
+        let Some(signer) = &self.signing else { return true };
+        let Some(origin) = origin else { return true };
+        let Some(signature) = gossip.signature.as_deref() else { return true };
+        signer.has_signed(&origin, &statement(&self.network.name, id), signature)
     }
 
-    /// Checks that the origin of a message has signed it, or the burst that has it. `origin` is the signer's
-    /// identity, if already known from an earlier message of the same incarnation. Returns the identity of the
-    /// origin, or none if signatures are off.
+    /// Checks that the origin of a message has signed it, or has signed `burst`, which lists the
+    /// message. `origin` is the signer's identity, if already known from an earlier message of the
+    /// same incarnation.
+    ///
+    /// Returns the identity of the origin, or None if signatures are off. The error is `Unknown` if
+    /// the message has to wait for its origin's record.
     pub fn check(
         &self,
-        (gossip, burst): (&Gossip, Option<&Burst>),
+        gossip: &Gossip,
+        burst: Option<&Burst>,
         id: &MessageId,
         origin: Option<Identity>,
-        census: &impl KnownMembers,
+        members: &impl KnownMembers,
     ) -> Result<Option<Identity>, Rejection> {
         let Some(signer) = &self.signing else { return Ok(None) };
         if !self.signed || self.is_origin_of(gossip) {
             return Ok(None);
         }
-        let Some(signature) = gossip.signature.as_deref() else { return Err(Rejection::Forged) };
-        let (peer, incarnation, network) = (&gossip.origin, gossip.life, &self.network.name);
-        let (statement, signature) = match burst {
-            Some(burst) => {
-                (burst::statement(network, burst.first, &burst.stamps), &burst.signature)
-            }
-            None => (statement(network, id), signature),
+
+        // A message needs a signature of its own even in a burst, because it may be passed on
+        // without that.
+        let Some(own_signature) = gossip.signature.as_deref() else {
+            return Err(Rejection::Forged);
         };
-        let mut can_be =
-            origin.map_or_else(|| census.identities(peer, incarnation), |known| vec![known]);
-        can_be.retain(|who| signer.has_signed(who, &statement, signature));
-        match can_be.first() {
-            Some(who) => Ok(Some(*who)),
-            None if origin.is_none() && census.may_be_new_incarnation(peer, incarnation) => {
-                Err(Rejection::Unknown)
-            }
-            // Possibly genuine: this peer may have joined too late to learn the old identity.
-            None if origin.is_none() && census.is_former_incarnation(peer, incarnation) => {
-                Err(Rejection::Former)
-            }
-            None => Err(Rejection::Forged),
+        let signature = burst.map_or(own_signature, |burst| &burst.signature);
+        let statement = match burst {
+            Some(burst) => burst::statement(&self.network.name, burst.first, &burst.stamps),
+            None => statement(&self.network.name, id),
+        };
+
+        // An origin keeps its identity. For its first message, each identity that may have owned
+        // the address is tried.
+        let mut identities = match origin {
+            Some(known) => vec![known],
+            None => members.identities(&gossip.origin, gossip.life),
+        };
+        identities.retain(|identity| signer.has_signed(identity, &statement, signature));
+        if let Some(identity) = identities.first() {
+            return Ok(Some(*identity));
+        }
+
+        // No identity fits. If the origin's one is not known, the message may still be genuine: the
+        // seeds may not have reported it yet, or this peer may have joined too late to learn an old
+        // one.
+        if origin.is_none() && members.may_be_new_incarnation(&gossip.origin, gossip.life) {
+            Err(Rejection::Unknown)
+        } else if origin.is_none() && members.is_former_incarnation(&gossip.origin, gossip.life) {
+            Err(Rejection::Former)
+        } else {
+            Err(Rejection::Forged)
         }
     }
 }
@@ -230,12 +249,13 @@ impl Author {
 const MAX_WAITING: usize = 256;
 /// Maximum payload bytes of waiting messages.
 const MAX_BYTES: usize = 4 << 20;
-/// Maximum number of refused message IDs remembered beside a full list, at about 150 bytes each. Such messages come
-/// from members that later lost their disks, and with them their keys. They also get the free places of the list, because
-/// all that a neighbour holds must fit. Otherwise anti-entropy would keep refetching the forgotten ones.
+/// Maximum number of refused message IDs remembered beside a full list, at about 150 bytes each.
+/// Such messages come from members that later lost their disks, and with them their keys. They also
+/// get the free places of the list, because all that a neighbour holds must fit. Otherwise
+/// anti-entropy would keep refetching the forgotten ones.
 const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
-/// Maximum number of placeholders beside a full list: IDs in the anti-entropy index whose messages are not in the
-/// list.
+/// Maximum number of placeholders beside a full list: IDs in the anti-entropy index whose messages
+/// are not in the list.
 pub(super) const MAX_PLACEHOLDERS: usize = MAX_WAITING + MAX_REFUSED;
 /// Leaky-bucket cost of one refused message, which allows 1,000 a second. `REFUSAL_BURST` is the
 /// bucket size. Checking a signature takes 25 to 70 µs.
@@ -245,8 +265,28 @@ const REFUSAL_BURST: Duration = Duration::from_secs(17);
 /// within a fraction of a second. If they are down, they do so once they are back.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Arrival time, message ID, the link and neighbour it came from, and the message with its past.
-type UnverifiedMessage = (Time, MessageId, Remote, Gossip, Option<VersionVector>);
+/// A message that waits for its origin's member record.
+#[derive(Debug)]
+pub(super) struct UnverifiedMessage {
+    arrived: Time,
+    pub id: MessageId,
+    pub from: Remote,
+    pub gossip: Gossip,
+    pub past: Option<VersionVector>,
+}
+
+/// A message that this peer can never check.
+#[derive(Debug)]
+struct RefusedMessage {
+    published: Time,
+    id: MessageId,
+}
+
+impl RefusedMessage {
+    fn is_too_old_to_compare(&self, now: Time) -> bool {
+        now.since(self.published) > MAX_COMPARED_AGE
+    }
+}
 
 /// Messages whose origin cannot be verified, in order of arrival.
 ///
@@ -260,9 +300,9 @@ type UnverifiedMessage = (Time, MessageId, Remote, Gossip, Option<VersionVector>
 #[derive(Debug, Default)]
 pub(super) struct UnverifiedMessages {
     waiting: VecDeque<UnverifiedMessage>,
+    /// Bytes of the payloads in `waiting`.
     bytes: usize,
-    /// Publication time and ID of each refused message.
-    refused: VecDeque<(Time, MessageId)>,
+    refused: VecDeque<RefusedMessage>,
     /// Time at which the leaky bucket for refused messages will be empty.
     paid_until: Time,
 }
@@ -282,29 +322,35 @@ impl UnverifiedMessages {
         gossip: Gossip,
         past: Option<VersionVector>,
     ) {
-        let is_same = |(_, waiting, _, other, _): &UnverifiedMessage| {
-            *waiting == id && other.signature == gossip.signature
-        };
-        if !self.waiting.iter().any(is_same) {
+        let is_waiting = self
+            .waiting
+            .iter()
+            .any(|other| other.id == id && other.gossip.signature == gossip.signature);
+        if !is_waiting {
             self.bytes += gossip.payload.len();
-            self.waiting.push_back((now, id, from, gossip, past));
+            self.waiting.push_back(UnverifiedMessage { arrived: now, id, from, gossip, past });
         }
     }
 
     /// Drops the oldest messages until the rest are within the limits. Returns the IDs of the
     /// dropped ones.
     pub fn drop_surplus(&mut self, now: Time) -> Vec<MessageId> {
-        let is_over = |(at, ..): &UnverifiedMessage| now.since(*at) > ORIGIN_TIMEOUT;
         let mut dropped = Vec::new();
-        while (Bound::Unverified.is_exceeded(self.waiting.len(), MAX_WAITING)
-            || self.bytes > MAX_BYTES
-            || self.waiting.front().is_some_and(is_over))
-            && let Some((_, id, _, gossip, _)) = self.waiting.pop_front()
+        while self.has_surplus(now)
+            && let Some(oldest) = self.waiting.pop_front()
         {
-            self.bytes -= gossip.payload.len();
-            dropped.push(id);
+            self.bytes -= oldest.gossip.payload.len();
+            dropped.push(oldest.id);
         }
         dropped
+    }
+
+    /// Whether the waiting messages are too many or too long, or the oldest one has waited for too
+    /// long.
+    fn has_surplus(&self, now: Time) -> bool {
+        Bound::Unverified.is_exceeded(self.waiting.len(), MAX_WAITING)
+            || self.bytes > MAX_BYTES
+            || self.waiting.front().is_some_and(|oldest| now.since(oldest.arrived) > ORIGIN_TIMEOUT)
     }
 
     /// Charges the budget for one message that was checked and refused.
@@ -320,34 +366,31 @@ impl UnverifiedMessages {
 
     /// Remembers a newly refused message.
     pub fn remember_refused(&mut self, published: Time, id: MessageId) {
-        self.refused.push_back((published, id));
+        self.refused.push_back(RefusedMessage { published, id });
     }
 
-    /// Forgets and returns the oldest refused message, if they are too many beside the `held` messages of the list.
+    /// Forgets and returns the oldest refused message, if they are too many beside the `held`
+    /// messages of the list.
     pub fn pop_surplus_refused(&mut self, held: usize) -> Option<MessageId> {
         let is_full = held + self.refused.len() > MAX_MESSAGES + MAX_REFUSED;
-        if is_full { self.refused.pop_front().map(|(_, id)| id) } else { None }
+        if is_full { self.refused.pop_front().map(|oldest| oldest.id) } else { None }
     }
 
     /// Forgets refused messages that are too old for comparisons, and returns them.
     pub fn expire_refused(&mut self, now: Time) -> Vec<MessageId> {
-        let is_old = |(published, _): &(Time, MessageId)| now.since(*published) > MAX_COMPARED_AGE;
-        let old =
-            self.refused.iter().filter(|refused| is_old(refused)).map(|(_, id)| *id).collect();
-        self.refused.retain(|refused| !is_old(refused));
+        let old = self.refused.iter().filter(|refused| refused.is_too_old_to_compare(now));
+        let old = old.map(|refused| refused.id).collect();
+        self.refused.retain(|refused| !refused.is_too_old_to_compare(now));
         old
     }
 
     /// Removes and returns all waiting messages. Their ages include the wait.
-    pub fn take_waiting(
-        &mut self,
-        now: Time,
-    ) -> impl Iterator<Item = (MessageId, Remote, Gossip, Option<VersionVector>)> + use<> {
+    pub fn take_waiting(&mut self, now: Time) -> impl Iterator<Item = UnverifiedMessage> + use<> {
         self.bytes = 0;
-        let waiting = std::mem::take(&mut self.waiting).into_iter();
-        waiting.map(move |(at, id, from, gossip, past)| {
-            let waited = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
-            (id, from, Gossip { age: gossip.age.saturating_add(waited), ..gossip }, past)
+        std::mem::take(&mut self.waiting).into_iter().map(move |mut message| {
+            let waited = u64::try_from(now.since(message.arrived).as_millis()).unwrap_or(u64::MAX);
+            message.gossip.age = message.gossip.age.saturating_add(waited);
+            message
         })
     }
 }
@@ -403,8 +446,8 @@ mod tests {
         let (one, other) = (author(1, 3), author(2, 3));
         let who = |number| Toy(number).identity();
         let (genuine, _) = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
-        let check = |gossip: &Gossip, census: &TestMembers| {
-            other.check((gossip, None), &message_id(gossip), None, census)
+        let check = |gossip: &Gossip, members: &TestMembers| {
+            other.check(gossip, None, &message_id(gossip), None, members)
         };
         let known =
             |numbers: &[u8]| TestMembers { can_be: numbers.to_vec(), news: false, present: 1_000 };
@@ -416,7 +459,7 @@ mod tests {
         let news = TestMembers { can_be: vec![3], news: true, present: 0 };
         assert_eq!(check(&genuine, &news), Err(Rejection::Unknown), "perhaps a new life's");
         let bound =
-            |origin| other.check((&genuine, None), &message_id(&genuine), Some(origin), &news);
+            |origin| other.check(&genuine, None, &message_id(&genuine), Some(origin), &news);
         assert_eq!((bound(who(1)), bound(who(3))), (Ok(Some(who(1))), Err(Rejection::Forged)));
         let unsigned = Gossip { signature: None, ..genuine.clone() };
         assert_eq!(check(&unsigned, &news), Err(Rejection::Forged), "nobody's");
@@ -441,7 +484,7 @@ mod tests {
         assert_eq!(gossip.signature, None);
         let nobody = TestMembers { can_be: Vec::new(), news: false, present: 0 };
         assert_eq!(
-            author(2, 0).check((&gossip, None), &message_id(&gossip), None, &nobody),
+            author(2, 0).check(&gossip, None, &message_id(&gossip), None, &nobody),
             Ok(None)
         );
     }
@@ -480,7 +523,7 @@ mod tests {
         assert_eq!(dropped, MAX_WAITING + 5);
         assert_eq!(push(start + ORIGIN_TIMEOUT * 2, 1, 1), 4, "they have waited too long");
         let left: Vec<u64> =
-            early.take_waiting(Time::default()).map(|(_, _, gossip, _)| gossip.number).collect();
+            early.take_waiting(Time::default()).map(|waiting| waiting.gossip.number).collect();
         assert_eq!((left, early.is_empty(), early.bytes), (vec![1], true, 0));
     }
 
@@ -532,7 +575,7 @@ mod tests {
             );
         }
         let waited: Vec<_> =
-            early.take_waiting(Time::default()).map(|(_, _, gossip, _)| gossip).collect();
+            early.take_waiting(Time::default()).map(|waiting| waiting.gossip).collect();
         assert_eq!(waited, [signed(1), signed(2)]);
     }
 }

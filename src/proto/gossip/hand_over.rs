@@ -1,8 +1,8 @@
 //! The messages that a peer has to pass on before it stops (`peer::hand_over`).
 //!
-//! At the stop, all held messages are *open*: a neighbour that has left before may have relied on this peer.
-//! A message is passed on once a neighbour that stays has answered that it holds it. Its arrival is not enough,
-//! because the neighbour may be unable to check it.
+//! At the stop, all held messages are *open*: a neighbour that has left before may have relied on
+//! this peer. A message is passed on once a neighbour that stays has answered that it holds it. Its
+//! arrival is not enough, because the neighbour may be unable to check it.
 
 use super::MAX_AGE;
 use super::authenticity::KnownMembers;
@@ -24,8 +24,8 @@ use crate::proto::message::{Breach, Tag};
 pub(crate) struct AskedMessages(u64);
 
 impl Plumtree {
-    /// What a link shows about the messages of its neighbour. Links deliver in order, so the answers to a ping and to all
-    /// marks confirm what was sent before.
+    /// What a link shows about the messages of its neighbour. Links deliver in order, so the
+    /// answers to a ping and to all marks confirm what was sent before.
     pub(super) fn evidence(&self, conn: Conn) -> Option<Evidence> {
         let link = self.links.get(&conn)?;
         Some(Evidence {
@@ -45,13 +45,13 @@ impl Plumtree {
     /// Remembers which messages a neighbour has, before its link ends.
     pub(crate) fn remember_holder(&mut self, conn: Conn) {
         if let Some(evidence) = self.evidence(conn) {
-            self.handed.remember(evidence);
+            self.custody.remember(evidence);
         }
     }
 
     /// Stops relying on a former neighbour that stops, is gone, or has restarted.
     pub(crate) fn forget_holder(&mut self, peer: &Addr) {
-        self.handed.former.retain(|evidence| evidence.peer != *peer);
+        self.custody.former.retain(|evidence| evidence.peer != *peer);
     }
 
     fn is_shown_by(&self, evidence: &Evidence, position: u64) -> bool {
@@ -62,11 +62,11 @@ impl Plumtree {
     pub(crate) fn begin_hand_over(&mut self, now: Time) {
         let young =
             self.list.iter().filter(|(_, entry)| !MessageList::is_near_age_limit(now, entry));
-        self.handed.open = Some(young.map(|(position, _)| position).collect());
+        self.custody.open = Some(young.map(|(position, _)| position).collect());
     }
 
     fn open(&self) -> impl Iterator<Item = u64> {
-        let open = self.handed.open.iter().flatten().copied();
+        let open = self.custody.open.iter().flatten().copied();
         open.filter(|position| self.list.entry(*position).is_some())
     }
 
@@ -88,7 +88,8 @@ impl Plumtree {
         (AskedMessages(self.list.next_position()), runs.collect())
     }
 
-    /// The messages of a neighbour's question that this peer lacks. Returns a breach if it is malformed.
+    /// The messages of a neighbour's question that this peer lacks. Returns a breach if it is
+    /// malformed.
     pub(crate) fn lacking_of(&self, messages: &MessageNumbers) -> Result<MessageNumbers, Breach> {
         check(messages)?;
         let lacking = messages.iter().map(|(tag, runs)| {
@@ -120,8 +121,8 @@ impl Plumtree {
             numbers.flat_map(|(index, first, many)| self.list.positions_in(index, first, many));
         let Some(evidence) = self.evidence(conn) else { return Ok(()) };
         let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
-        // The neighbour will never take a message that it cannot check, and has reported it as missed. Such a
-        // message is unsigned, or its publisher has lost its identity.
+        // The neighbour will never take a message that it cannot check, and has reported it as
+        // missed. Such a message is unsigned, or its publisher has lost its identity.
         let is_refused = |position: u64| {
             let Some(held) = self.list.entry(position) else { return false };
             let origin = held.origin;
@@ -162,7 +163,7 @@ impl Plumtree {
         let Some(link) = self.links.get(&conn) else { return };
         let is_due = |position: &u64| !link.sent.get(*position) && !link.owes(*position);
         let due: Vec<u64> = open.iter().copied().filter(is_due).collect();
-        self.handed.open = Some(open);
+        self.custody.open = Some(open);
         if self.uplink.has(conn) {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {
@@ -170,12 +171,12 @@ impl Plumtree {
         }
     }
 
-    /// Number of open messages that neither these neighbours nor a former one were known to have. That is all that a
-    /// peer knows if no neighbour has answered.
+    /// Number of open messages that neither these neighbours nor a former one were known to have.
+    /// That is all that a peer knows if no neighbour has answered.
     pub(crate) fn count_only_here(&self, staying: &[Conn]) -> u64 {
         let present: Vec<Evidence> =
             staying.iter().filter_map(|conn| self.evidence(*conn)).collect();
-        let holders = || present.iter().chain(&self.handed.former);
+        let holders = || present.iter().chain(&self.custody.former);
         self.open()
             .filter(|position| !holders().any(|holder| self.is_shown_by(holder, *position)))
             .count() as u64

@@ -1,9 +1,9 @@
 //! Limits how long a peer keeps messages, and how far back it fetches them (`PeerConfig::history`).
 //!
-//! Each link has the shorter history of its two peers. Comparisons over it cover only the messages of that time, so they
-//! match although one side keeps more. To the other side, older messages are like those for which the list had no room:
-//! it is told of them, and reports those that it should have got. Messages that are published while the link is up
-//! are passed on whatever their age is.
+//! Each link has the shorter history of its two peers. Comparisons over it cover only the messages
+//! of that time, so they match although one side keeps more. To the other side, older messages are
+//! like those for which the list had no room: it is told of them, and reports those that it should
+//! have got. Messages that are published while the link is up are passed on whatever their age is.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::signal::Signal;
 
-/// Time beyond the history for which a message is held, so that it can be delivered, read and requested.
+/// Time beyond the history for which a message is held, so that it can be delivered, read and
+/// requested.
 const KEPT_LONGER: Duration = Duration::from_secs(30);
 
 impl Plumtree {
@@ -57,8 +58,9 @@ impl Plumtree {
         }
     }
 
-    /// Drops the messages from before the history, unless a neighbour or a subscriber waits for them. An own message
-    /// stays until another member has it, so that a stop can pass it on or warn.
+    /// Drops the messages from before the history, unless a neighbour or a subscriber waits for
+    /// them. An own message stays until another member has it, so that a stop can pass it on or
+    /// warn.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
         if self.history >= MAX_AGE {
             return;
@@ -69,7 +71,7 @@ impl Plumtree {
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
         let present = self.links.keys().filter_map(|conn| self.evidence(*conn)).collect::<Vec<_>>();
         let is_free = |(position, message): &(u64, HeldMessage<'_>)| {
-            let mut holders = present.iter().chain(&self.handed.former);
+            let mut holders = present.iter().chain(&self.custody.former);
             let is_elsewhere = message.origin.tag != self.author.tag()
                 || holders.any(|holder| holder.shows(*position, message.received()));
             let mut lines = [&lately, &self.undelivered]

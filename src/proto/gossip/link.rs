@@ -45,9 +45,10 @@ pub(super) struct Link {
     pub inflow: Inflow,
     /// Messages received over the link that their origins did not sign.
     pub forged: u32,
-    /// Messages of earlier incarnations that no known identity has signed. Their origins may have
-    /// had another identity then.
-    pub former: u32,
+    /// Messages received over the link that may be genuine, but that this peer can never check.
+    /// They are unsigned, or of earlier incarnations that no known identity has signed. Their
+    /// origins may have had another identity then.
+    pub unprovable: u32,
     /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good
     /// faith. From protocol version 13 on, a peer reports if it does not.
     pub is_checked: bool,
@@ -59,7 +60,8 @@ pub(super) struct Link {
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
     pub takes_bursts: bool,
     /// The last burst that was received, and the last one that was sent.
-    pub bursts: [Option<Arc<Burst>>; 2],
+    pub received_burst: Option<Arc<Burst>>,
+    pub sent_burst: Option<Arc<Burst>>,
     pub round_trip: Option<Duration>,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
@@ -170,6 +172,7 @@ pub(super) struct Edge {
 /// A message to announce, unless the other side gets it first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Announcement {
+    /// The index of its origin in the list.
     pub origin: usize,
     pub number: u64,
     pub position: u64,

@@ -37,6 +37,7 @@ use super::list::{MessageList, share_of};
 use super::logged::Logged;
 use super::missed::MissedMessages;
 use super::missing::Missing;
+use super::origins::OriginState;
 use super::owed::{Debt, Owed};
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
@@ -133,6 +134,89 @@ pub struct Flow {
     pub round_trip: Option<Duration>,
 }
 
+/// A message that this peer has just accepted or published, with the facts that decide its way over
+/// each link.
+struct NewMessage {
+    /// The link over which it has arrived. None for an own message.
+    from: Option<Conn>,
+    tag: Tag,
+    announcement: Announcement,
+    published: Time,
+    /// Length of the payload.
+    bytes: usize,
+    is_unordered: bool,
+    /// Whether it is small, and has arrived as part of a large batch.
+    is_of_batch: bool,
+}
+
+impl NewMessage {
+    /// Chooses how this message crosses one link. `is_eager` if the link is part of the tree. The
+    /// choice may use up room that the link reserves for unordered or own messages.
+    fn choose_way(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        conn: Conn,
+        link: &mut Link,
+        is_eager: bool,
+        origin: Option<&OriginState>,
+    ) -> Way {
+        let is_own = self.from.is_none();
+        let is_large = self.bytes >= LARGE;
+        let mode = uplink.mode(turn.now, conn);
+        let ahead = self.owed_ahead(uplink, conn, link);
+        let is_bulk = is_large || self.stays_in_batch(link);
+
+        // A small unordered message may pass the link's queue, within a little room that is
+        // reserved for that.
+        let may_pass = self.is_unordered
+            && is_eager
+            && !is_large
+            && uplink.reserve_passing(conn, share_of(self.bytes));
+
+        // A neighbour of an earlier release allows a lower rate. If it takes no offers, its queue
+        // may also be full.
+        let takes_offers = mode != Mode::Unpaced;
+        let is_queue_full = !takes_offers && uplink.is_congested(conn);
+        let would_overrun = is_eager
+            && (link.is_too_fast(turn.now, origin, takes_offers)
+                || (is_queue_full && link.must_withhold(is_own, self.bytes)));
+
+        let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
+        debug_assert!(
+            way != Way::Push || ahead == Ahead::Nothing || self.is_unordered,
+            "a push passes an owed message"
+        );
+
+        // Operators can see how often a link of the tree was too slow for a push.
+        let is_held_up = way == Way::Announce || (way != Way::Push && mode == Mode::BackedUp);
+        if is_eager && is_held_up {
+            let limit = if is_own { Limit::Own } else { Limit::Forwarded };
+            turn.over_limit(limit, Some(link.peer));
+        }
+        way
+    }
+
+    /// How many earlier messages of the same origin a link owes. `Many` are more than one offer
+    /// holds, if they are as long as this one. That is never so for a link without long offers,
+    /// which pushes a long queue too.
+    fn owed_ahead(&self, uplink: &Uplink, conn: Conn, link: &Link) -> Ahead {
+        let count = link.owed.ahead_of(&self.tag, self.announcement.number);
+        if count == 0 {
+            return Ahead::Nothing;
+        }
+
+        let size = link.batch_size(uplink.offer_room(conn));
+        let fitting = size.count.min(size.small_bytes / (GOSSIP_BYTES + self.bytes)) as u64;
+        if link.takes_long_offers && count > fitting { Ahead::Many } else { Ahead::Few }
+    }
+
+    /// Whether this message crosses a link together with the batch in which it has arrived.
+    fn stays_in_batch(&self, link: &Link) -> bool {
+        self.is_of_batch && link.takes_long_offers
+    }
+}
+
 /// The gossip part of a peer: it brings each message to all members, at about one copy for each.
 ///
 /// Flooding would send a payload over every link. This type pushes it only over the *eager* links,
@@ -203,8 +287,9 @@ pub struct Plumtree {
     pub(super) downlink: DownlinkRate,
     /// The links to which messages are owed.
     pub(super) owing: SortedSet<Conn>,
+    /// The origins whose messages wait for their delivery.
     pub(super) undelivered: SortedMap<Tag, Undelivered>,
-    /// The same when the history was last trimmed.
+    /// The value of `undelivered` when the history was last trimmed.
     pub(super) undelivered_at_trim: SortedMap<Tag, Undelivered>,
     /// Time for which this peer waits for a neighbour that defers every offer.
     pub(super) stall_limit: Duration,
@@ -213,7 +298,8 @@ pub struct Plumtree {
     /// The time until which the last comparisons have used up their share of the processor.
     pub(super) compared_until: Time,
     pub(super) missed: MissedMessages,
-    pub(super) handed: Custody,
+    pub(super) custody: Custody,
+    /// The new messages that the part `order` has not taken yet.
     pub(super) arrivals: VecDeque<Arrival>,
     pub(super) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
@@ -251,7 +337,7 @@ impl Plumtree {
             is_lagging: false,
             compared_until: Time::default(),
             missed: MissedMessages::default(),
-            handed: Custody::default(),
+            custody: Custody::default(),
             arrivals: VecDeque::new(),
             deliveries: Deliveries::default(),
             burst: OpenBurst::default(),
@@ -288,7 +374,9 @@ impl Plumtree {
 
     /// Sets whether a neighbour checks the messages that it forwards.
     pub(crate) fn set_checked(&mut self, conn: Conn, is_checked: bool) {
-        self.links.entry(conn).and_modify(|link| link.is_checked = is_checked);
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.is_checked = is_checked;
+        }
     }
 
     pub fn counters(&self) -> &Counters {
@@ -307,6 +395,7 @@ impl Plumtree {
         self.logged.set_end(now, ended);
     }
 
+    /// Reads which messages an earlier run has logged, from the result of its `logged_text`.
     pub(crate) fn read_logged(&mut self, text: &str) {
         self.logged.read(text);
     }
@@ -336,7 +425,8 @@ impl Plumtree {
         self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
-    /// Adds a link with its protocol version. It starts eager. A guest link has none: it is open
+    /// Adds a new link to a neighbour, with its protocol version. It starts eager in both
+    /// directions, so that a small or new network floods. A guest link has no version: it is open
     /// for one comparison only, and nothing is pushed over it.
     pub(crate) fn link_up(
         &mut self,
@@ -345,9 +435,13 @@ impl Plumtree {
         peer: Addr,
         version: Option<ProtocolVersion>,
     ) {
-        if version.is_some_and(|version| version.has(Ability::TakesOffers)) {
+        let has = |ability| version.is_some_and(|version| version.has(ability));
+        if has(Ability::TakesOffers) {
             self.uplink.add(conn);
         }
+
+        // The bitmaps of the link are indexed by log position, and begin at the oldest held
+        // message.
         let start = self.list.first_position();
         self.links.insert(
             conn,
@@ -376,13 +470,13 @@ impl Plumtree {
                 owed: Owed::new(&self.list),
                 inflow: Inflow::default(),
                 forged: 0,
-                former: 0,
-                is_checked: version.is_some_and(|version| version.has(Ability::ReportsNeeds)),
-                takes_long_offers: version
-                    .is_some_and(|version| version.has(Ability::TakesLongOffers)),
+                unprovable: 0,
+                is_checked: has(Ability::ReportsNeeds),
+                takes_long_offers: has(Ability::TakesLongOffers),
                 slow_since: None,
-                takes_bursts: version.is_some_and(|version| version.has(Ability::TakesBursts)),
-                bursts: [None, None],
+                takes_bursts: has(Ability::TakesBursts),
+                received_burst: None,
+                sent_burst: None,
                 round_trip: None,
                 answered: Time::default(),
                 answered_ping: Time::default(),
@@ -402,43 +496,55 @@ impl Plumtree {
         }
     }
 
-    /// Sets the link to the parent, if there is one. `root` is set if this peer is the oldest
-    /// member. Sends `Graft` or `Prune` on the affected links.
+    /// Sets the link to the parent in the tree along which messages are pushed, if there is one.
+    /// `root` is set if this peer is the oldest member. Sends `Graft` or `Prune` on the affected
+    /// links, to start or stop their pushes.
     pub(crate) fn set_parent(&mut self, turn: &mut PeerTurn<'_>, parent: Option<Conn>, root: bool) {
-        // The former parent continues to push until the new one has received the graft. The overlap
-        // covers messages that the new parent forwarded before the graft arrived.
-        if parent.is_some()
-            && let Some(former) = self.tree.parent.filter(|former| Some(*former) != parent)
-            && let Some(link) = self.links.get_mut(&former)
-        {
-            link.edge.grafted_until = link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
-        }
         if parent != self.tree.parent {
+            // The former parent continues to push until the new one has received the graft. The
+            // overlap covers messages that the new parent forwarded before the graft arrived.
+            if parent.is_some()
+                && let Some(former) = self.tree.parent
+                && let Some(link) = self.links.get_mut(&former)
+            {
+                link.edge.grafted_until =
+                    link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
+            }
+
             // A stand-in for the former parent is no longer needed.
             for edge in self.links.values_mut().map(|link| &mut link.edge) {
                 edge.grafted_until = edge.grafted_until.min(Some(turn.now + PARENT_OVERLAP));
             }
             self.tree.watch = ParentWatch::default();
+
             // Neither side knows what the other has missed since the former parent fell silent.
             self.announce_now(turn.now);
         }
+
         debug_assert!(parent.is_none() || !root, "the root has a parent");
         self.tree.parent = parent;
         self.tree.is_root = root;
         self.update_edges(turn);
     }
 
+    /// Requests pushes over the links that should carry them (`Graft`), and ends them over all
+    /// others (`Prune`). Only changes are sent.
+    ///
+    /// This peer wants pushes from its parent, and for a limited time from a former parent or a
+    /// stand-in for a silent one. If it has no parent and is not the root, it wants them from all
+    /// neighbours.
     pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>) {
-        let orphan = self.tree.parent.is_none() && !self.tree.is_root;
+        let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
         for (conn, link) in self.links.iter_mut().filter(|(_, link)| !link.guest) {
             link.edge.grafted_until = link.edge.grafted_until.filter(|until| *until > turn.now);
-            let wish =
-                orphan || self.tree.parent == Some(*conn) || link.edge.grafted_until.is_some();
-            if wish == link.edge.wants_push {
+            let wants_push =
+                is_orphan || self.tree.parent == Some(*conn) || link.edge.grafted_until.is_some();
+            if wants_push == link.edge.wants_push {
                 continue;
             }
-            link.edge.wants_push = wish;
-            if wish {
+
+            link.edge.wants_push = wants_push;
+            if wants_push {
                 self.counters.grafts += 1;
                 turn.send(*conn, Broadcast::Graft);
             } else {
@@ -446,10 +552,13 @@ impl Plumtree {
                 turn.send(*conn, Broadcast::Prune);
             }
         }
+
+        // This runs again when the first temporary graft ends.
         let grafted = self.links.values().filter_map(|link| link.edge.grafted_until);
         if let Some(until) = grafted.min() {
             self.timers.set(PlumtreeTimer::EndGraft, until);
         }
+
         self.update_streams(turn);
     }
 
@@ -487,7 +596,9 @@ impl Plumtree {
         if let Some(least) = round_trip.least() {
             self.uplink.set_round_trip(conn, least);
         }
-        self.links.entry(conn).and_modify(|link| link.round_trip = round_trip.smoothed());
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.round_trip = round_trip.smoothed();
+        }
     }
 
     /// Whether payloads are on their way from or to this peer, so that a ping may wait behind them.
@@ -507,16 +618,20 @@ impl Plumtree {
     /// anti-entropy are left out.
     pub(crate) fn paths(&self, now: Time) -> OpenPaths {
         let links = self.links.iter().filter(|(_, link)| !link.guest);
-        let eager = |(conn, link): &(&Conn, &Link)| {
-            (link.edge.eager || self.tree.parent == Some(**conn))
-                && !self.uplink.is_congested(**conn)
-                && self.uplink.mode(now, **conn) != Mode::BackedUp
-        };
+        let eager = links.clone().filter(|(conn, link)| self.takes_pushes(now, **conn, link));
         OpenPaths {
-            eager: links.clone().filter(eager).map(|(conn, _)| *conn).collect(),
+            eager: eager.map(|(conn, _)| *conn).collect(),
             all: links.map(|(conn, _)| *conn).collect(),
             congested: self.uplink.congested().to_vec(),
         }
+    }
+
+    /// Whether a link is part of the tree, and has room for a push.
+    fn takes_pushes(&self, now: Time, conn: Conn, link: &Link) -> bool {
+        let is_of_tree = link.edge.eager || self.tree.parent == Some(conn);
+        is_of_tree
+            && !self.uplink.is_congested(conn)
+            && self.uplink.mode(now, conn) != Mode::BackedUp
     }
 
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
@@ -537,26 +652,44 @@ impl Plumtree {
         self.links.values().any(|link| !link.gathered.is_empty())
     }
 
-    /// Notes a new message for its delivery.
+    /// Queues a message for its delivery, after the list has accepted it at this log position.
+    /// `from` is None for an own message. `past` has the writes that its delivery waits for, and is
+    /// None if it is unordered.
     pub(super) fn arrived(
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Remote>,
-        (gossip, past): (&Gossip, Option<VersionVector>),
+        gossip: &Gossip,
+        past: Option<VersionVector>,
         position: u64,
     ) {
         self.list.add_past(position, past.as_ref());
+
+        // The list has the ID and the tag, unless it has evicted the message at once.
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
         let tag = entry.map_or_else(|| tag(&gossip.origin, gossip.life), |entry| entry.origin.tag);
         let was_logged = entry.is_some_and(|entry| self.logged.has(&entry));
+
+        // The list may have dropped other messages to make room for this one.
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
-        let (gossip, at) = (gossip.clone(), turn.now);
-        self.arrivals.push_back(Arrival { id, tag, gossip, past, from, position, at, was_logged });
+
+        let gossip = gossip.clone();
+        self.arrivals.push_back(Arrival {
+            id,
+            tag,
+            gossip,
+            past,
+            from,
+            position,
+            at: turn.now,
+            was_logged,
+        });
     }
 
-    /// Pushes, offers or announces a new message.
+    /// Passes a new message on to the neighbours: pushes, offers or announces it over each link. It
+    /// has arrived over the link `from`, or is this peer's own.
     pub(super) fn pass_on(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -564,24 +697,34 @@ impl Plumtree {
         gossip: Gossip,
         position: u64,
     ) {
-        let (origin, tag, published) = match self.list.entry(position) {
-            Some(entry) => (entry.origin_index(), entry.origin.tag, entry.published_by_age()),
-            None => (usize::MAX, Tag::default(), turn.now),
+        // A full list may have evicted the message at once.
+        let entry = self.list.entry(position);
+        let origin = entry.map_or(usize::MAX, |entry| entry.origin_index());
+        let tag = entry.map_or(Tag::default(), |entry| entry.origin.tag);
+
+        let bytes = gossip.payload.len();
+        let source = from.and_then(|conn| self.links.get(&conn));
+        let message = NewMessage {
+            from,
+            tag,
+            announcement: Announcement { origin, number: gossip.number, position },
+            published: entry.map_or(turn.now, |entry| entry.published_by_age()),
+            bytes,
+            is_unordered: entry
+                .is_some_and(|entry| entry.origin.unordered.contains(&gossip.number)),
+            is_of_batch: bytes < LARGE && source.is_some_and(|link| link.inflow.is_bulk(&tag)),
         };
-        let announcement = Announcement { origin, number: gossip.number, position };
-        let push =
-            self.choose_links(turn, from, tag, announcement, published, gossip.payload.len());
+        let push = self.choose_links(turn, &message);
+
+        // Tests plant this flaw, to show that their checks find it.
         if self.flaw == Flaw::ForwardTwice {
             self.send(turn, push.clone(), position, gossip.clone());
         }
         self.send(turn, push, position, gossip);
     }
 
-    /// Sends a held message, after its burst if it has one.
-    ///
-    /// A receiver that does not get the burst checks the message's own signature, and blames this
-    /// peer if that is wrong. So this peer checks it first, unless it has done so. The burst may be
-    /// gone, for example because the origin has sent another one with the same numbers.
+    /// Sends the held message at a log position over these links, after its burst if it has one. A
+    /// link is left out if its receiver could not verify the message.
     pub(super) fn send(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -589,145 +732,136 @@ impl Plumtree {
         position: u64,
         gossip: Gossip,
     ) {
-        if let Some(entry) = self.list.entry(position)
-            && !conns.is_empty()
-        {
-            // This peer uses each of its own numbers once, so those stamps need no check.
-            let burst = if self.author.is_origin_of(&gossip) {
-                entry.origin.burst_at(gossip.number)
-            } else {
-                entry.origin.burst_of(entry.id, &gossip)
-            };
-            let mut is_signed = None;
-            conns.retain(|conn| {
-                match burst.zip(self.links.get_mut(conn).filter(|link| link.takes_bursts)) {
-                    Some((burst, Link { bursts: [_, sent], .. })) => {
-                        if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst)) {
-                            *sent = Some(Arc::clone(burst));
-                            turn.send(*conn, Envelope::Burst(Arc::clone(burst)));
-                        }
-                        true
-                    }
-                    None if !entry.is_checked_only_by_burst() => true,
-                    None => *is_signed.get_or_insert_with(|| {
-                        self.author.is_signed_alone(&gossip, entry.id, entry.origin.identity)
-                    }),
-                }
-            });
-        }
+        self.send_proof(turn, &mut conns, position, &gossip);
         if conns.is_empty() {
             return;
         }
+
         self.counters.payloads_sent += conns.len() as u64;
-        let entry = self.list.entry(position);
-        let past =
-            entry.map_or(Some(VersionVector::new()), |entry| entry.origin.past_of(gossip.number));
+        let past = match self.list.entry(position) {
+            Some(entry) => entry.origin.past_of(gossip.number),
+            None => Some(VersionVector::new()),
+        };
         self.sent.send_gossip(turn, conns, gossip, past);
     }
 
-    /// Returns the links over which a new message is pushed at once. For the other links that need
-    /// the message, queues a batched push, an offer or an announcement.
-    fn choose_links(
+    /// Makes sure that each receiver of a held message can verify it. A *burst* is one signature
+    /// for several messages. If the message has one, that is sent over the links that take bursts.
+    ///
+    /// A receiver that does not get the burst checks the message's own signature, and blames this
+    /// peer if that is wrong. So this peer checks it first, unless it has done so, and removes such
+    /// links from `conns` if it is wrong. The burst may be gone, for example because the origin has
+    /// sent another one with the same numbers.
+    fn send_proof(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        from: Option<Conn>,
-        tag: Tag,
-        announcement: Announcement,
-        published: Time,
-        bytes: usize,
-    ) -> Vec<Conn> {
-        let (now, is_own) = (turn.now, from.is_none());
-        let position = announcement.position;
-        let (mut push, links) = (Vec::new(), self.links.len());
-        let (mut announced, number) = (false, announcement.number);
-        // In a full mesh the origin reaches all others itself.
-        if self.is_full_mesh && from.is_some() {
-            return push;
+        conns: &mut Vec<Conn>,
+        position: u64,
+        gossip: &Gossip,
+    ) {
+        let Some(entry) = self.list.entry(position) else { return };
+        if conns.is_empty() {
+            return;
         }
-        let origin = self.list.origin(announcement.origin);
-        let is_unordered = origin.is_some_and(|origin| origin.unordered.contains(&number));
-        let is_of_batch = bytes < LARGE
-            && from
-                .and_then(|conn| self.links.get(&conn))
-                .is_some_and(|link| link.inflow.is_bulk(&tag));
-        for (conn, link) in &mut self.links {
-            if Some(*conn) == from
-                || link.known.get(position)
-                || link.guest
-                || link.is_before_history(published)
+
+        // This peer uses each of its own numbers once, so those stamps need no check.
+        let burst = if self.author.is_origin_of(gossip) {
+            entry.origin.burst_at(gossip.number)
+        } else {
+            entry.origin.burst_of(entry.id, gossip)
+        };
+
+        // The message's own signature is checked once at most.
+        let mut is_signed = None;
+        conns.retain(|conn| {
+            if let Some(burst) = burst
+                && let Some(link) = self.links.get_mut(conn)
+                && link.takes_bursts
             {
+                // A burst holds for its link until the next one.
+                let was_sent =
+                    link.sent_burst.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst));
+                if !was_sent {
+                    link.sent_burst = Some(Arc::clone(burst));
+                    turn.send(*conn, Envelope::Burst(Arc::clone(burst)));
+                }
+                return true;
+            }
+
+            if !entry.is_checked_only_by_burst() {
+                return true;
+            }
+            *is_signed.get_or_insert_with(|| {
+                self.author.is_signed_alone(gossip, entry.id, entry.origin.identity)
+            })
+        });
+    }
+
+    /// Returns the links over which the caller has to push a new message at once. For the other
+    /// links that need the message, queues a batched push, an offer or an announcement.
+    fn choose_links(&mut self, turn: &mut PeerTurn<'_>, message: &NewMessage) -> Vec<Conn> {
+        // In a full mesh the origin reaches all others itself.
+        if self.is_full_mesh && message.from.is_some() {
+            return Vec::new();
+        }
+
+        let now = turn.now;
+        let Announcement { origin, number, position } = message.announcement;
+        let origin = self.list.origin(origin);
+        let link_count = self.links.len();
+        let mut push = Vec::new();
+        let mut is_announced = false;
+        for (conn, link) in &mut self.links {
+            let has_message = Some(*conn) == message.from || link.known.get(position);
+            if has_message || link.guest || link.is_before_history(message.published) {
                 continue;
             }
-            let is_eager = link.edge.eager || self.tree.parent == Some(*conn);
-            let mode = self.uplink.mode(now, *conn);
-            let ahead = match link.owed.ahead_of(&tag, number) {
-                0 => Ahead::Nothing,
-                count => {
-                    let room = self.uplink.offer_room(*conn);
-                    let size = link.batch_size(room);
-                    let fit = size.count.min(size.small_bytes / (GOSSIP_BYTES + bytes)) as u64;
-                    if link.takes_long_offers && count > fit { Ahead::Many } else { Ahead::Few }
-                }
-            };
-            let is_of_batch = is_of_batch && link.takes_long_offers;
-            let is_bulk = bytes >= LARGE || is_of_batch;
-            let may_pass = is_unordered
-                && is_eager
-                && bytes < LARGE
-                && self.uplink.reserve_passing(*conn, share_of(bytes));
-            let would_overrun = is_eager
-                && (link.is_too_fast(now, origin, mode != Mode::Unpaced)
-                    || mode == Mode::Unpaced
-                        && self.uplink.is_congested(*conn)
-                        && link.must_withhold(is_own, bytes));
-            let way = Situation { mode, is_eager, ahead, is_bulk, may_pass, would_overrun }.way();
-            debug_assert!(
-                way != Way::Push || ahead == Ahead::Nothing || is_unordered,
-                "a push passes an owed message"
-            );
-            if is_eager && (way == Way::Announce || way != Way::Push && mode == Mode::BackedUp) {
-                let limit = if is_own { Limit::Own } else { Limit::Forwarded };
-                turn.over_limit(limit, Some(link.peer));
-            }
-            match way {
-                Way::Queue | Way::Offer => {
+
+            let is_parent = self.tree.parent == Some(*conn);
+            let is_eager = link.edge.eager || is_parent;
+            match message.choose_way(turn, &mut self.uplink, *conn, link, is_eager, origin) {
+                way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
                     // The rest of a batch follows at once, and belongs into the same offer.
-                    let not_before = if is_of_batch { now + MAX_DELAY } else { now };
-                    link.owed.add(tag, number, position, debt, not_before);
+                    let not_before =
+                        if message.stays_in_batch(link) { now + MAX_DELAY } else { now };
+                    link.owed.add(message.tag, number, position, debt, not_before);
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {
                     if is_eager {
                         link.backpressure.withheld.set(position);
                     }
-                    link.announce.push(announcement);
-                    announced = true;
+                    link.announce.push(message.announcement);
+                    is_announced = true;
                     if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
                         self.timers.set(PlumtreeTimer::Announce, now);
                     }
                 }
-                Way::Push if !self.gather.is_zero() && self.tree.parent != Some(*conn) => {
+                // The settings may ask for pushes in batches, except towards the parent.
+                Way::Push if !self.gather.is_zero() && !is_parent => {
                     link.gathered.push(position);
                     self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
                 }
                 Way::Push => {
                     link.mark_sent(position);
                     // Allocate only when needed: most peers are leaves and push to no link.
-                    push.reserve_exact(links - push.len());
+                    push.reserve_exact(link_count - push.len());
                     push.push(*conn);
                 }
             }
         }
+
         if self.owes_any() {
             self.watch_backlogs(now);
         }
-        if announced {
+        if is_announced {
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
         }
         push
     }
 
+    /// Pushes the messages that have waited for a batch.
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {
         let gathered =
             self.links.iter_mut().map(|(conn, link)| (*conn, std::mem::take(&mut link.gathered)));
@@ -735,21 +869,30 @@ impl Plumtree {
             for position in positions {
                 // Skip messages that were dropped meanwhile, and those that the other side has
                 // received by now.
-                let link = self.links.get_mut(&conn).filter(|link| !link.known.get(position));
-                let Some((link, entry)) = link.zip(self.list.entry(position)) else { continue };
+                let Some(entry) = self.list.entry(position) else { continue };
+                let Some(link) = self.links.get_mut(&conn) else { continue };
+                if link.known.get(position) {
+                    continue;
+                }
+
                 link.mark_sent(position);
                 self.send(turn, vec![conn], position, entry.outgoing(turn.now));
             }
         }
     }
 
-    /// Checks whether the parent still pushes messages, or at least answers.
+    /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
+    /// parent that does not answer either is noted for `take_hanging_parent`. The watch ends then,
+    /// or if the parent is only idle.
     fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
         let Some(conn) = self.tree.parent else { return };
         let Some(link) = self.links.get(&conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
+
+        // A parent whose payloads are arriving counts as having answered.
         // The answer may wait behind a large message.
         let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
+
         let next = match self.tree.watch.check(turn.now, answered, round_trip) {
             WatchStep::Wait(next) => next,
             WatchStep::Ping(next) => {
@@ -770,6 +913,8 @@ impl Plumtree {
         self.tree.hanging.take()
     }
 
+    /// Drops all that is too old: messages, placeholders of refused ones, and what the links
+    /// remember about them. It runs every `EXPIRE_INTERVAL`.
     fn expire(&mut self, turn: &mut PeerTurn<'_>) {
         self.list.expire(turn.now);
         self.trim_history(turn);
@@ -778,6 +923,9 @@ impl Plumtree {
         }
         self.drop_unverified(turn);
         self.report_unfetched(turn);
+
+        // The bitmaps of the links need no bits before the oldest held message. Declined messages
+        // may be offered again.
         let first = self.list.first_position();
         for link in self.links.values_mut() {
             link.sent.forget_before(first);
@@ -787,6 +935,7 @@ impl Plumtree {
             link.owed.forget_before(first);
             link.comparison.forget_before(first);
         }
+
         self.missed.forget_old(turn.now, &self.list);
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
     }
@@ -800,6 +949,7 @@ impl Plumtree {
 
     /// Runs all timers that are due.
     pub(crate) fn tick(&mut self, turn: &mut PeerTurn<'_>, rng: &mut SmallRng) {
+        // The origins with missing messages are collected, so that their requests can share frames.
         let mut missing = Vec::new();
         while let Some((_, timer)) = self.timers.due(turn.now) {
             match timer {
@@ -821,6 +971,7 @@ impl Plumtree {
                 PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
         }
+
         if !missing.is_empty() {
             self.request_missing(turn, missing);
         }

@@ -1,11 +1,12 @@
-//! Publishes this peer's own messages, within its rate. With a key, those that follow each other closely form a burst.
+//! Publishes this peer's own messages, within its rate. With a key, those that follow each other
+//! closely form a burst.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::MAX_PAYLOAD;
-use super::link::Link;
+use super::bursts::BurstMessage;
 use super::list::Offer;
 use super::plumtree::Plumtree;
 use super::receiving::count_refused;
@@ -13,11 +14,10 @@ use super::uplink::LARGE;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Gossip;
-use crate::proto::message::burst::stamp;
+use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::MessageId;
 
 impl Plumtree {
@@ -26,19 +26,25 @@ impl Plumtree {
         self.author.last_number()
     }
 
-    /// Whether this peer has published as fast as other peers allow. A neighbour that takes no offers cannot make
-    /// it wait, so it keeps to the rate of earlier releases then.
+    /// Whether this peer has published as fast as other peers allow.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {
-        let is_unpaced = |(conn, link): (&Conn, &Link)| {
-            !link.guest && !link.takes_bursts && !self.uplink.has(*conn)
-        };
-        let own = self.list.by_tag(&self.author.tag()).and_then(|own| self.list.origin(own));
-        self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
-            || own.is_some_and(|own| own.is_at_earlier_rate(now))
-                && self.links.iter().any(is_unpaced)
+        if self.list.is_over_publish_rate(now, &self.author.address_and_incarnation()) {
+            return true;
+        }
+
+        // A neighbour that takes no offers cannot make this peer wait, so it keeps to the rate of
+        // earlier releases then.
+        let own = self.list.origin_of(&self.author.tag());
+        own.is_some_and(|own| own.is_at_earlier_rate(now))
+            && self
+                .links
+                .iter()
+                .any(|(conn, link)| !link.guest && !link.takes_bursts && !self.uplink.has(*conn))
     }
 
-    /// Publishes a message of this peer. Without a past it does without the order.
+    /// Publishes a message of this peer: adds it to the list, queues it for its delivery here, and
+    /// passes it on. `past` has the writes that its deliveries wait for. Without a past the message
+    /// is unordered.
     pub(crate) fn publish(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -52,34 +58,44 @@ impl Plumtree {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }
+
+        // An own message needs no check of its origin's membership or of its signature.
         let (gossip, id) = self.author.next_message(turn.now, payload);
-        match self.list.offer_checked(turn.now, &gossip, Some(id), |_, _| true, |_, _| Ok(None)) {
-            Offer::New(position) => {
-                self.author.record_published(position);
-                self.handed.add_own(position);
-                self.arrived(turn, None, (&gossip, past), position);
-                if self.author.is_checking() {
-                    let is_large = gossip.payload.len() >= LARGE;
-                    let is_full = self.burst.add(turn.now, position, gossip);
-                    if is_large || is_full {
-                        self.send_burst(turn);
-                    }
-                } else {
-                    // Members that check nothing pass no burst on, so the others check each signature.
-                    if gossip.signature.is_some() {
-                        self.list.count_check(turn.now, &gossip, None);
-                    }
-                    self.pass_on(turn, None, gossip, position);
-                }
-                Ok(id)
-            }
+        let offer =
+            self.list.offer_checked(turn.now, &gossip, Some(id), |_, _| true, |_, _| Ok(None));
+        let position = match offer {
+            Offer::New(position) => position,
             // A new message of this peer has a new number and no age, so it can only be refused
             // because the list of origins is full.
             Offer::Refused(refusal) => {
                 count_refused(turn, refusal, None);
-                Err(PublishError::Busy)
+                return Err(PublishError::Busy);
             }
-            Offer::Known(_) => Err(PublishError::Busy),
+            Offer::Known(_) => return Err(PublishError::Busy),
+        };
+
+        self.author.record_published(position);
+        self.custody.add_own(position);
+        self.arrived(turn, None, &gossip, past, position);
+        self.send_own(turn, position, gossip);
+        Ok(id)
+    }
+
+    /// Passes on a new own message. If this peer checks signatures, the message joins the open
+    /// burst, whose messages share one check at each receiver.
+    fn send_own(&mut self, turn: &mut PeerTurn<'_>, position: u64, gossip: Gossip) {
+        if self.author.is_checking() {
+            let is_large = gossip.payload.len() >= LARGE;
+            let is_full = self.burst.add(turn.now, position, gossip);
+            if is_large || is_full {
+                self.send_burst(turn);
+            }
+        } else {
+            // Members that check nothing pass no burst on, so the others check each signature.
+            if gossip.signature.is_some() {
+                self.list.count_check(turn.now, &gossip, None);
+            }
+            self.pass_on(turn, None, gossip, position);
         }
     }
 
@@ -90,22 +106,31 @@ impl Plumtree {
         }
     }
 
+    /// Signs the open burst, and passes its messages on.
     fn send_burst(&mut self, turn: &mut PeerTurn<'_>) {
         let messages = self.burst.take();
-        let Some((_, first)) = messages.first() else { return };
-        let stamp = |(position, gossip): &(u64, Gossip)| {
-            Some(stamp(self.list.entry(*position)?.id, gossip.signature.as_deref()))
-        };
-        let stamps = messages
-            .iter()
-            .map(stamp)
-            .collect::<Option<Vec<_>>>()
-            .filter(|stamps| stamps.len() > 1);
-        let burst = stamps.and_then(|stamps| self.author.sign_burst(first.number, stamps));
+        let Some(first) = messages.first() else { return };
+        let burst = self.sign_together(first.gossip.number, &messages);
+
         // The receivers count this check too.
-        self.list.count_check(turn.now, first, burst.map(Arc::new));
-        messages
-            .into_iter()
-            .for_each(|(position, gossip)| self.pass_on(turn, None, gossip, position));
+        self.list.count_check(turn.now, &first.gossip, burst.map(Arc::new));
+
+        for BurstMessage { position, gossip } in messages {
+            self.pass_on(turn, None, gossip, position);
+        }
+    }
+
+    /// Makes one signature for consecutive own messages. None for a single message, which has its
+    /// own signature, and if the list has dropped one of them.
+    fn sign_together(&self, first_number: u64, messages: &[BurstMessage]) -> Option<Burst> {
+        let stamps = messages.iter().map(|message| {
+            let id = self.list.entry(message.position)?.id;
+            Some(stamp(id, message.gossip.signature.as_deref()))
+        });
+        let stamps: Vec<_> = stamps.collect::<Option<_>>()?;
+        if stamps.len() <= 1 {
+            return None;
+        }
+        self.author.sign_burst(first_number, stamps)
     }
 }

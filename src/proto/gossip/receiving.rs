@@ -1,8 +1,9 @@
-//! Handles the messages that arrive over links. Each is checked, and then accepted, refused, or kept until its origin is known.
+//! Handles the messages that arrive over links. Each is checked, and then accepted, refused, or
+//! kept until its origin is known.
 
 use std::sync::Arc;
 
-use super::authenticity::KnownMembers;
+use super::authenticity::{KnownMembers, UnverifiedMessage};
 use super::list::{Offer, Rejection};
 use super::missed::Unprovable;
 use super::plumtree::{ANNOUNCE_INTERVAL, Plumtree, PlumtreeTimer};
@@ -14,13 +15,31 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
-use crate::proto::message::burst::{Burst, MAX_BURST, Stamp, stamp};
+use crate::proto::message::burst::{Burst, MAX_BURST, stamp};
 use crate::proto::message::id::message_id;
 use crate::proto::message::{Breach, Gossip};
 
 /// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
 /// few when an address changes owner and only one end of the link has the new record.
 const MAX_FORGED: u32 = 64;
+
+/// The signature by which an arriving message was checked.
+enum Proof {
+    /// No signature was checked.
+    Nothing,
+    /// That of the message itself.
+    OwnSignature,
+    /// That of a burst, which was checked for this message.
+    NewBurst(Arc<Burst>),
+    /// That of a burst, which was checked for an earlier message.
+    KnownBurst,
+}
+
+/// The result of offering an arriving message to the list.
+struct Verdict {
+    offer: Offer,
+    proof: Proof,
+}
 
 /// Counts a message that is refused because of a limit.
 pub(super) fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Addr>) {
@@ -32,16 +51,20 @@ pub(super) fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin:
 }
 
 impl Plumtree {
-    /// Notes the burst of the messages that follow over a link. It is checked with the first new one.
+    /// Notes the burst of the messages that follow over a link. It is checked with the first new
+    /// one.
     pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
         if burst.stamps.len() > MAX_BURST {
             return Err(Breach);
         }
-        self.links.entry(conn).and_modify(|link| link.bursts[0] = Some(burst));
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.received_burst = Some(burst);
+        }
         Ok(())
     }
 
-    /// Handles a message that arrived over a link.
+    /// Handles a message that arrived over a link. `past` has the writes that its delivery waits
+    /// for, and is None if it is unordered.
     ///
     /// # Errors
     ///
@@ -52,91 +75,133 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         (gossip, past): (Gossip, Option<VersionVector>),
-        census: &impl KnownMembers,
+        members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+        let from = Remote { conn, addr: link.peer };
+
+        // Any message shows that the link works, even a duplicate.
         link.edge.last_push = turn.now;
-        if link.inflow.is_stream && gossip.payload.len() >= LARGE {
+        let is_large = gossip.payload.len() >= LARGE;
+        if link.inflow.is_stream && is_large {
             link.inflow.arriving = turn.now;
         }
-        let from = Remote { conn, addr: link.peer };
-        if self.watches_parent
-            && gossip.payload.len() < LARGE
-            && self.tree.parent == Some(conn)
-            && let Some(at) = self.tree.watch.pushed(turn.now)
-        {
+
+        // While small messages come often from the parent, a short silence shows that it hangs.
+        let is_watched = self.watches_parent && !is_large && self.tree.parent == Some(conn);
+        if is_watched && let Some(at) = self.tree.watch.pushed(turn.now) {
             self.timers.set(PlumtreeTimer::WatchParent, at);
         }
+
         if self.author.is_origin_of(&gossip) {
             // The message gives this peer's present incarnation as its origin. This peer has
             // already seen all of its own messages, so this is a duplicate or a forgery.
             self.counters.duplicates += 1;
             return Ok(());
         }
-        self.receive(turn, from, (gossip, past), census)
+        self.receive(turn, from, gossip, past, members)
     }
 
-    /// Processes a message from a neighbour. The link may be gone if the message had to wait for
-    /// its origin's member record.
+    /// Checks a message from a neighbour. A new one is queued for its delivery and passed on. One
+    /// whose origin is not known yet waits for that member's record, and then comes here again. So
+    /// the link may be gone.
+    ///
+    /// Returns a breach if the link has brought too many forged messages.
     fn receive(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        Remote { conn, addr: peer }: Remote,
-        (mut gossip, past): (Gossip, Option<VersionVector>),
-        census: &impl KnownMembers,
+        from: Remote,
+        mut gossip: Gossip,
+        past: Option<VersionVector>,
+        members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         self.list.add_delay(turn.now, &mut gossip);
-        let (author, early) = (&self.author, &self.unverified);
-        let link = self.links.get(&conn);
-        let (former, burst) =
-            (link.map_or(0, |link| link.former), link.and_then(|link| link.bursts[0].as_ref()));
-        let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
-        // Set once a signature is checked, to the burst if that had it.
-        let (mut checked, mut has_known_burst) = (None, false);
-        let offer = self.list.offer_checked(turn.now, &gossip, None, is_member, |id, origin| {
-            let identity = origin.and_then(|origin| origin.identity);
-            let is_former =
-                identity.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
-            if origin.is_some_and(|origin| origin.burst_of(id, &gossip).is_some()) {
-                has_known_burst = true;
-                return Ok(identity);
-            }
-            // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
-            // so one neighbour could otherwise get all the others throttled.
-            if is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
-                return Err(Rejection::Flood);
-            }
-            let has_it = |listed: &Stamp| *listed == stamp(id, gossip.signature.as_deref());
-            let burst = burst.filter(|burst| burst.stamp_of(gossip.number).is_some_and(has_it));
-            checked = author.is_checking().then(|| burst.cloned());
-            author.check((&gossip, burst.map(|burst| &**burst)), id, identity, census)
-        });
-        if let (Offer::New(position) | Offer::Known(position), Some(link)) =
-            (offer, self.links.get_mut(&conn))
+        let Verdict { offer, proof } = self.check_and_hold(turn.now, from.conn, &gossip, members);
+
+        // The sender has the message, so it is never sent back.
+        if let Offer::New(position) | Offer::Known(position) = offer
+            && let Some(link) = self.links.get_mut(&from.conn)
         {
             link.known.set(position);
         }
+
         match offer {
             Offer::New(position) => {
                 self.counters.received += 1;
-                if has_known_burst || matches!(checked, Some(Some(_))) {
-                    self.list.mark_checked_only_by_burst(position);
-                }
-                if let Some(burst) = checked {
-                    self.list.count_check(turn.now, &gossip, burst);
-                }
-                self.arrived(turn, Some(Remote { conn, addr: peer }), (&gossip, past), position);
-                self.pass_on(turn, Some(conn), gossip, position);
+                self.record_proof(turn.now, &gossip, position, proof);
+                self.arrived(turn, Some(from), &gossip, past, position);
+                self.pass_on(turn, Some(from.conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
-            Offer::Refused(Rejection::Unknown) => {
-                self.hold_unverified(turn, Remote { conn, addr: peer }, gossip, past)
-            }
-            Offer::Refused(refusal) => return self.on_refused(turn, conn, &gossip, refusal),
+            Offer::Refused(Rejection::Unknown) => self.hold_unverified(turn, from, gossip, past),
+            Offer::Refused(refusal) => return self.on_refused(turn, from.conn, &gossip, refusal),
         }
         Ok(())
     }
 
+    /// Offers a message from a link to the list, which holds it if it is new and genuine. The list
+    /// runs its cheap checks first, and only then the closure that checks a signature.
+    fn check_and_hold(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        gossip: &Gossip,
+        members: &impl KnownMembers,
+    ) -> Verdict {
+        let link = self.links.get(&conn);
+        let is_member = |peer: &Addr, incarnation| members.is_member(peer, incarnation);
+        let mut proof = Proof::Nothing;
+
+        let offer = self.list.offer_checked(now, gossip, None, is_member, |id, origin| {
+            // A burst is one signature for several messages. If a checked one lists this message,
+            // that is enough.
+            let identity = origin.and_then(|origin| origin.identity);
+            if origin.is_some_and(|origin| origin.burst_of(id, gossip).is_some()) {
+                proof = Proof::KnownBurst;
+                return Ok(identity);
+            }
+
+            // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
+            // so one neighbour could otherwise get all the others throttled.
+            let is_former =
+                identity.is_none() && members.is_former_incarnation(&gossip.origin, gossip.life);
+            let has_sent_many = link.is_some_and(|link| link.unprovable > MAX_FORGED);
+            if is_former && has_sent_many && self.unverified.is_over_budget(now) {
+                return Err(Rejection::Flood);
+            }
+
+            // Check the link's last burst if that lists this message, and otherwise the message's
+            // own signature.
+            let burst = link.and_then(|link| link.received_burst.as_ref()).filter(|burst| {
+                let listed = burst.stamp_of(gossip.number);
+                listed.is_some_and(|listed| *listed == stamp(id, gossip.signature.as_deref()))
+            });
+            if self.author.is_checking() {
+                proof = burst.cloned().map_or(Proof::OwnSignature, Proof::NewBurst);
+            }
+            self.author.check(gossip, burst.map(Arc::as_ref), id, identity, members)
+        });
+
+        Verdict { offer, proof }
+    }
+
+    /// Records how a new message was checked. The check of a signature counts against its origin's
+    /// rate. If only a burst was checked, the message's own signature has to be checked before it
+    /// is sent without that burst.
+    fn record_proof(&mut self, now: Time, gossip: &Gossip, position: u64, proof: Proof) {
+        match proof {
+            Proof::Nothing => {}
+            Proof::OwnSignature => self.list.count_check(now, gossip, None),
+            Proof::NewBurst(burst) => {
+                self.list.mark_checked_only_by_burst(position);
+                self.list.count_check(now, gossip, Some(burst));
+            }
+            Proof::KnownBurst => self.list.mark_checked_only_by_burst(position),
+        }
+    }
+
+    /// Counts and logs a message from a link that the list has refused. Returns a breach if the
+    /// link has brought too many forged messages.
     fn on_refused(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -144,19 +209,25 @@ impl Plumtree {
         gossip: &Gossip,
         refusal: Rejection,
     ) -> Result<(), Breach> {
-        let is_unsigned = refusal == Rejection::Forged
-            && gossip.signature.is_none()
-            && !self.links.get(&conn).is_some_and(|link| link.is_checked);
+        // A neighbour that checks no signatures may pass on an unsigned message in good faith. That
+        // is no forgery.
+        let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let is_unsigned = refusal == Rejection::Forged && gossip.signature.is_none() && !is_checked;
         let is_forged = refusal == Rejection::Forged && !is_unsigned;
-        let counter =
-            if is_forged { &mut self.counters.forged } else { &mut self.counters.refused };
-        *counter += 1;
+        if is_forged {
+            self.counters.forged += 1;
+        } else {
+            self.counters.refused += 1;
+        }
+
+        // These two kinds may be genuine, but this peer can never check them.
         if is_unsigned {
             self.record_unprovable(turn, conn, gossip, Unprovable::Unsigned);
         } else if refusal == Rejection::Former {
             self.record_unprovable(turn, conn, gossip, Unprovable::LostIdentity);
         }
         count_refused(turn, refusal, Some(gossip.origin));
+
         // Do not log these refusals, or a message flood would flood the log too.
         if !matches!(refusal, Rejection::Dropped | Rejection::Flood) {
             let keys = vec![
@@ -166,6 +237,9 @@ impl Plumtree {
             ];
             turn.note(Severity::Debug, "gossip refused", keys);
         }
+
+        // An honest neighbour checks what it forwards. A few are tolerated, as after an address has
+        // changed its owner.
         if is_forged && let Some(link) = self.links.get_mut(&conn) {
             link.forged += 1;
             if link.forged > MAX_FORGED {
@@ -175,8 +249,8 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Records a message that may be genuine, and that this peer will never be able to check. Comparisons then count
-    /// it as held, and the program learns that it has missed one.
+    /// Records a message that may be genuine, and that this peer will never be able to check.
+    /// Comparisons then count it as held, and the program learns that it has missed one.
     fn record_unprovable(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -187,17 +261,24 @@ impl Plumtree {
         let now = turn.now;
         self.unverified.charge_refusal(now);
         if let Some(link) = self.links.get_mut(&conn) {
-            link.former += 1;
+            link.unprovable += 1;
         }
+
+        // The placeholder stands for the message in comparisons. If it exists, the message is
+        // recorded already.
         let id = message_id(gossip);
-        if self.list.add_placeholder(id) {
-            let published = Time::from_millis(now.millis().saturating_sub(gossip.age));
-            if self.missed.note_unprovable(published, gossip.origin, cause) {
-                self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
-            }
-            self.unverified.remember_refused(published, id);
-            self.forget_surplus_refused();
+        if !self.list.add_placeholder(id) {
+            return;
         }
+
+        // The report waits a moment, so that it counts many messages at once.
+        let published = Time::from_millis(now.millis().saturating_sub(gossip.age));
+        if self.missed.note_unprovable(published, gossip.origin, cause) {
+            self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
+        }
+
+        self.unverified.remember_refused(published, id);
+        self.forget_surplus_refused();
     }
 
     /// Keeps the index within the count that a neighbour accepts in a digest.
@@ -230,15 +311,18 @@ impl Plumtree {
         }
     }
 
-    /// Processes the waiting messages whose origins have become members.
-    pub(crate) fn members_changed(&mut self, turn: &mut PeerTurn<'_>, census: &impl KnownMembers) {
+    /// Checks the waiting messages again, because their origins may have become members. The others
+    /// go on waiting.
+    pub(crate) fn members_changed(&mut self, turn: &mut PeerTurn<'_>, members: &impl KnownMembers) {
         if self.unverified.is_empty() {
             return;
         }
-        for (id, from, gossip, past) in self.unverified.take_waiting(turn.now) {
+        for UnverifiedMessage { id, from, gossip, past, .. } in
+            self.unverified.take_waiting(turn.now)
+        {
             self.list.remove_placeholder(&id);
             // Ignore a violation here. The next badly signed message will close the link.
-            let _ = self.receive(turn, from, (gossip, past), census);
+            let _ = self.receive(turn, from, gossip, past, members);
         }
     }
 }

@@ -30,7 +30,8 @@ pub(super) struct Situation {
     /// Whether the link is part of the tree.
     pub is_eager: bool,
     pub ahead: Ahead,
-    /// Whether the message is large, or has arrived in a large batch. A second copy would then cost more than an offer.
+    /// Whether the message is large, or has arrived in a large batch. A second copy would then cost
+    /// more than an offer.
     pub is_bulk: bool,
     /// Whether the message is unordered, and the link has room reserved for it.
     pub may_pass: bool,
