@@ -1,4 +1,5 @@
-//! Which messages other members are known to hold, and which ones a stop still has to pass on (`hand_over`).
+//! Which messages other members are known to hold, and which ones a stop still has to pass on
+//! (`hand_over`).
 
 use std::collections::VecDeque;
 
@@ -6,16 +7,17 @@ use super::runs::BitWindow;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 
-/// Maximum number of former neighbours whose messages are remembered. A peer that is cut off then still knows which
-/// messages are elsewhere.
+/// Maximum number of former neighbours whose messages are remembered. A peer that is cut off then
+/// still knows which messages are elsewhere.
 const MAX_FORMER: usize = 8;
 
 /// What a link shows about the messages of its neighbour, by log position.
 #[derive(Clone, Debug)]
 pub(super) struct Evidence {
     pub peer: Addr,
-    /// The messages that the neighbour has or was sent, and those that it was sent.
+    /// The messages that the neighbour has or was sent.
     pub known: BitWindow,
+    /// The messages that it was sent.
     pub sent: BitWindow,
     /// The messages that this peer had received before this time have arrived, if they were sent.
     pub arrived_before: Time,
@@ -26,9 +28,9 @@ pub(super) struct Evidence {
 impl Evidence {
     /// Whether the neighbour has had the message that this peer has received at this time.
     pub fn shows(&self, position: u64, received: Time) -> bool {
-        position < self.synced_before
-            || self.known.get(position)
-                && (received < self.arrived_before || !self.sent.get(position))
+        // A message that was only sent may still be on its way.
+        let may_be_under_way = self.sent.get(position) && received >= self.arrived_before;
+        position < self.synced_before || (self.known.get(position) && !may_be_under_way)
     }
 }
 

@@ -19,9 +19,12 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::custody::MessageNumbers;
 use crate::proto::message::{Breach, Tag};
 
-/// The messages of a question to a neighbour: the open ones before this log position.
+/// The messages of a question to a neighbour.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AskedMessages(u64);
+pub(crate) struct AskedMessages {
+    /// The question has named the open messages before this log position.
+    before: u64,
+}
 
 impl Plumtree {
     /// What a link shows about the messages of its neighbour. Links deliver in order, so the
@@ -54,6 +57,8 @@ impl Plumtree {
         self.custody.former.retain(|evidence| evidence.peer != *peer);
     }
 
+    /// Whether a neighbour has had the message at a log position. A message that is no longer held
+    /// counts as passed on.
     fn is_shown_by(&self, evidence: &Evidence, position: u64) -> bool {
         self.list.entry(position).is_none_or(|entry| evidence.shows(position, entry.received()))
     }
@@ -65,6 +70,7 @@ impl Plumtree {
         self.custody.open = Some(young.map(|(position, _)| position).collect());
     }
 
+    /// Log positions of the held messages that are not passed on yet.
     fn open(&self) -> impl Iterator<Item = u64> {
         let open = self.custody.open.iter().flatten().copied();
         open.filter(|position| self.list.entry(*position).is_some())
@@ -81,14 +87,16 @@ impl Plumtree {
         for entry in self.open().filter_map(|position| self.list.entry(position)) {
             numbers.entry(entry.origin.tag).or_default().push(entry.number());
         }
+
         let runs = numbers.into_iter().map(|(tag, mut numbers)| {
             sort(&mut numbers);
             (tag, gather(numbers))
         });
-        (AskedMessages(self.list.next_position()), runs.collect())
+        (AskedMessages { before: self.list.next_position() }, runs.collect())
     }
 
-    /// The messages of a neighbour's question that this peer lacks. Returns a breach if it is
+    /// The messages of a stopping neighbour's question that this peer lacks. Those that it has had
+    /// and dropped are left out, with all lower ones. Returns a breach if the question is
     /// malformed.
     pub(crate) fn lacking_of(&self, messages: &MessageNumbers) -> Result<MessageNumbers, Breach> {
         check(messages)?;
@@ -96,63 +104,82 @@ impl Plumtree {
             let index = self.list.by_tag(tag);
             let origin = index.and_then(|index| self.list.origin(index));
             let held_from = index.map_or(0, |index| self.list.lowest_held(index));
+
             let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-            let is_new = |number: &u64| origin.is_none_or(|origin| !origin.seen.contains(*number));
-            (*tag, gather(numbers.filter(|number| *number >= held_from).filter(is_new)))
+            let lacking = numbers.filter(|number| {
+                *number >= held_from && origin.is_none_or(|origin| !origin.seen.contains(*number))
+            });
+            (*tag, gather(lacking))
         });
         Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
     }
 
-    /// Handles the answer of a neighbour that stays. Returns a breach if it is malformed.
+    /// Handles the answer of a neighbour that stays, while this peer stops. The neighbour holds all
+    /// `asked` messages except `lacking`, so those count as passed on, and it is sent the rest.
+    /// Returns a breach if the answer is malformed.
     pub(crate) fn pass_on_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         asked: AskedMessages,
         lacking: &MessageNumbers,
-        census: &impl KnownMembers,
+        members: &impl KnownMembers,
     ) -> Result<(), Breach> {
         check(lacking)?;
-        let numbers = lacking.iter().flat_map(|(tag, runs)| {
-            let index = self.list.by_tag(tag).unwrap_or(usize::MAX);
-            runs.iter().map(move |(first, many)| (index, *first, *many))
-        });
-        let lacking =
-            numbers.flat_map(|(index, first, many)| self.list.positions_in(index, first, many));
         let Some(evidence) = self.evidence(conn) else { return Ok(()) };
         let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
-        // The neighbour will never take a message that it cannot check, and has reported it as
-        // missed. Such a message is unsigned, or its publisher has lost its identity.
-        let is_refused = |position: u64| {
-            let Some(held) = self.list.entry(position) else { return false };
-            let origin = held.origin;
-            let is_unprovable = is_checked && !held.is_signed()
-                || origin.identity.is_some() && origin.identity != census.owner(&origin.addr);
-            is_unprovable && evidence.sent.get(position) && self.is_shown_by(&evidence, position)
-        };
-        let lacking: SortedSet<u64> = lacking.filter(|position| !is_refused(*position)).collect();
+
+        // The stop does not wait for messages that the neighbour will never take.
+        let positions = lacking.iter().flat_map(|(tag, runs)| {
+            let index = self.list.by_tag(tag).unwrap_or(usize::MAX);
+            let list = &self.list;
+            runs.iter().flat_map(move |(first, many)| list.positions_in(index, *first, *many))
+        });
+        let lacking: SortedSet<u64> = positions
+            .filter(|position| !self.was_refused(&evidence, is_checked, *position, members))
+            .collect();
+
+        // The answer shows nothing about the messages that came after the question.
         self.keep_open(turn, conn, |_, position| {
-            position >= asked.0 || lacking.contains(&position)
+            position >= asked.before || lacking.contains(&position)
         });
         Ok(())
+    }
+
+    /// Whether a message has reached a neighbour that can never check it. That neighbour will never
+    /// take it, and has reported it as missed. `is_checked` if the neighbour checks signatures.
+    fn was_refused(
+        &self,
+        evidence: &Evidence,
+        is_checked: bool,
+        position: u64,
+        members: &impl KnownMembers,
+    ) -> bool {
+        let Some(held) = self.list.entry(position) else { return false };
+        let is_unsigned = is_checked && !held.is_signed();
+        let has_lost_identity = held.origin.identity.is_some()
+            && held.origin.identity != members.owner(&held.origin.addr);
+
+        (is_unsigned || has_lost_identity)
+            && evidence.sent.get(position)
+            && self.is_shown_by(evidence, position)
     }
 
     /// Handles a sign of life from a neighbour that stays, and whose release answers no questions.
     pub(crate) fn pass_on_unconfirmed(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(evidence) = self.evidence(conn) else { return };
-        self.keep_open(turn, conn, |gossip, position| {
+        self.keep_open(turn, conn, |plumtree, position| {
             // A neighbour that was only announced a message of another member has other sources.
-            let is_own = gossip
-                .list
-                .entry(position)
-                .is_some_and(|entry| entry.origin.tag == gossip.author.tag());
-            let is_owed = gossip.links.get(&conn).is_some_and(|link| link.owes(position));
-            (is_own || is_owed || evidence.sent.get(position))
-                && !gossip.is_shown_by(&evidence, position)
+            let entry = plumtree.list.entry(position);
+            let is_own = entry.is_some_and(|entry| entry.origin.tag == plumtree.author.tag());
+            let is_owed = plumtree.links.get(&conn).is_some_and(|link| link.owes(position));
+            let depends_on_this_peer = is_own || is_owed || evidence.sent.get(position);
+            depends_on_this_peer && !plumtree.is_shown_by(&evidence, position)
         });
     }
 
-    /// Closes the messages that a neighbour has, and sends it the others.
+    /// Keeps only those messages open that a neighbour `lacks`, and sends or offers them to it. The
+    /// others are passed on.
     fn keep_open(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -161,9 +188,15 @@ impl Plumtree {
     ) {
         let open: Vec<u64> = self.open().filter(|position| lacks(self, *position)).collect();
         let Some(link) = self.links.get(&conn) else { return };
-        let is_due = |position: &u64| !link.sent.get(*position) && !link.owes(*position);
-        let due: Vec<u64> = open.iter().copied().filter(is_due).collect();
+
+        // Messages that were sent or are owed already are on their way.
+        let due = open
+            .iter()
+            .copied()
+            .filter(|position| !link.sent.get(*position) && !link.owes(*position));
+        let due: Vec<u64> = due.collect();
         self.custody.open = Some(open);
+
         if self.uplink.has(conn) {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {
@@ -188,5 +221,6 @@ fn check(messages: &MessageNumbers) -> Result<(), Breach> {
     let counts = messages.iter().flat_map(|(_, runs)| runs).map(|(_, many)| *many);
     let fits = messages.len() <= MAX_MESSAGES
         && counts.fold(0, u64::saturating_add) <= MAX_MESSAGES as u64;
-    if fits && messages.iter().all(|(_, runs)| runs::is_sane(runs)) { Ok(()) } else { Err(Breach) }
+    let is_sane = fits && messages.iter().all(|(_, runs)| runs::is_sane(runs));
+    if is_sane { Ok(()) } else { Err(Breach) }
 }

@@ -2,19 +2,23 @@
 //!
 //! Each link has the shorter history of its two peers. Comparisons over it cover only the messages
 //! of that time, so they match although one side keeps more. To the other side, older messages are
-//! like those for which the list had no room: it is told of them, and reports those that it should
-//! have got. Messages that are published while the link is up are passed on whatever their age is.
+//! like those for which the list had no room: it gets a notice of them, and reports those that it
+//! should have got. Messages that are published while the link is up are passed on whatever their
+//! age is.
 
 use std::time::Duration;
 
 use super::MAX_AGE;
-use super::link::Link;
+use super::custody::Evidence;
+use super::delivered::Undelivered;
 use super::list::HeldMessage;
 use super::missed::MAX_UNKNOWN_ORIGINS;
 use super::plumtree::Plumtree;
 use super::room::FIRST_COMPARISON;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::Tag;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::signal::Signal;
 
@@ -32,9 +36,10 @@ impl Plumtree {
 
     /// Handles the history of the other side of a link.
     pub(crate) fn on_history(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, history: Duration) {
-        // Only the first one counts, because each costs a walk through the list.
-        let is_news = |link: &&mut Link| link.history == self.history && history < self.history;
-        if let Some(link) = self.links.get_mut(&conn).filter(is_news) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+
+        // Only the first shorter one counts, because each costs a walk through the list.
+        if link.history == self.history && history < self.history {
             link.history = history;
             self.send_evicted(turn, conn);
         }
@@ -47,7 +52,7 @@ impl Plumtree {
         longer.max_by_key(|(_, link)| link.history).map(|(conn, _)| *conn)
     }
 
-    /// Tells a new neighbour which messages it cannot get from this peer.
+    /// Sends a new neighbour notices of the messages that it cannot get from this peer.
     pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(link) = self.links.get(&conn).filter(|link| !link.guest) else { return };
         // Messages that leave the history before the first comparison are not sent.
@@ -58,31 +63,52 @@ impl Plumtree {
         }
     }
 
-    /// Drops the messages from before the history, unless a neighbour or a subscriber waits for
-    /// them. An own message stays until another member has it, so that a stop can pass it on or
-    /// warn.
+    /// Drops the messages from before a short history, unless they are still needed. It runs
+    /// regularly.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
         if self.history >= MAX_AGE {
             return;
         }
-        // Streams may still read the messages that were delivered since the last time.
-        let lately = std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
+
+        // Streams may still read the messages that were delivered since the last call.
+        let undelivered_then =
+            std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
+        let neighbours: Vec<Evidence> =
+            self.links.keys().filter_map(|conn| self.evidence(*conn)).collect();
+
         let before = turn.now.saturating_sub(self.history + KEPT_LONGER);
         let old = self.list.iter().take_while(|(_, message)| message.received() < before);
-        let present = self.links.keys().filter_map(|conn| self.evidence(*conn)).collect::<Vec<_>>();
-        let is_free = |(position, message): &(u64, HeldMessage<'_>)| {
-            let mut holders = present.iter().chain(&self.custody.former);
-            let is_elsewhere = message.origin.tag != self.author.tag()
-                || holders.any(|holder| holder.shows(*position, message.received()));
-            let mut lines = [&lately, &self.undelivered]
-                .into_iter()
-                .filter_map(|all| all.get(&message.origin.tag));
-            is_elsewhere
-                && lines.all(|line| message.number() < line.first)
-                && !self.links.values().any(|link| link.owes(*position))
-        };
-        for position in old.filter(is_free).map(|(position, _)| position).collect::<Vec<_>>() {
+        let unneeded = old.filter(|(position, message)| {
+            !self.is_still_needed(*position, message, &neighbours, &undelivered_then)
+        });
+        for position in unneeded.map(|(position, _)| position).collect::<Vec<_>>() {
             self.list.evict_at(position);
         }
+    }
+
+    /// Whether a message from before the history has to stay. `neighbours` shows what the present
+    /// neighbours hold, and `undelivered_then` has the messages that waited for their delivery at
+    /// the last trim.
+    fn is_still_needed(
+        &self,
+        position: u64,
+        message: &HeldMessage<'_>,
+        neighbours: &[Evidence],
+        undelivered_then: &SortedMap<Tag, Undelivered>,
+    ) -> bool {
+        // An own message stays until another member has it, so that a stop can pass it on or warn.
+        let tag = message.origin.tag;
+        let mut holders = neighbours.iter().chain(&self.custody.former);
+        if tag == self.author.tag()
+            && !holders.any(|holder| holder.shows(position, message.received()))
+        {
+            return true;
+        }
+
+        // Any message stays while a subscriber or a neighbour waits for it.
+        let mut waiting =
+            [undelivered_then.get(&tag), self.undelivered.get(&tag)].into_iter().flatten();
+        waiting.any(|waiting| message.number() >= waiting.first)
+            || self.links.values().any(|link| link.owes(position))
     }
 }
