@@ -3,11 +3,17 @@
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
 //!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
 //! - `publishing` and `receiving` are where messages enter. `link` has the state of each link.
-//! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed at once, `uplink`
-//!   has the window, and `offers` sends from the one when the other has room (docs/design/slow-links.md).
-//! - `answers` requests offered messages as far as `room` allows, and `downlink` follows them on their way. `missing` has
-//!   the other sources of each. `missed` reports the messages that a slow or absent peer did not get.
-//! - `hand_over` passes on a peer's own messages when it leaves.
+//! - `delivering` gives messages to the program. `delivered` has those that wait for that, and the
+//!   order of the deliveries.
+//! - `way` chooses how a message crosses a link. `owed` is the queue of those that cannot be pushed
+//!   at once. `uplink` counts the bytes under way, and `window` sets how many a link may have.
+//!   `offers` sends from the queue when the uplink has room (docs/design/slow-links.md).
+//! - `crossing` lets large payloads enter a region only once (docs/design/distance.md).
+//! - `answers` requests offered messages as far as `room` allows, and `downlink` follows them on
+//!   their way. `missing` has the other sources of each. `missed` reports the messages that a slow
+//!   or absent peer did not get.
+//! - `hand_over` passes on a peer's messages when it leaves. `custody` records which of them other
+//!   members hold.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates. `history` lets a peer keep and fetch fewer of them.
 //! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
@@ -61,8 +67,8 @@ pub use crate::proto::message::gossip::{MAX_AGE, MAX_PAYLOAD};
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
 /// transit, but a link would be closed long before it delayed a message this much.
 pub const AGE_ERROR: Duration = Duration::from_secs(300);
-/// Time after which a peer no longer waits for a neighbour that defers every offer, in addition to the time that the
-/// neighbour needs to pass a full backlog on.
+/// Time after which a peer no longer waits for a neighbour that defers every offer, in addition to
+/// the time that the neighbour needs to pass a full backlog on.
 pub(crate) const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// The links over which data can be sent at the moment. The store uses them too.
