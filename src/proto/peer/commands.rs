@@ -48,7 +48,7 @@ impl PeerMachine {
 
         self.needs.start(cx, self.gossip.checks_signatures());
         self.detector.mark_awake(now);
-        self.contact.reset(now);
+        self.silence.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
 
         self.order.start(now);

@@ -14,7 +14,7 @@ use rand::seq::{IndexedRandom, index};
 use super::connections::{Connections, Dial};
 use super::event::PeerEvent;
 use super::membership::lineage::Lineage;
-use super::membership::member_list::{MemberCensus, MemberList};
+use super::membership::member_list::{MemberList, MemberLookup};
 use super::membership::own_state::{OwnState, Settings};
 use super::overlay::neighbours::Neighbours;
 use super::own_delay::OwnDelay;
@@ -283,13 +283,13 @@ impl Context {
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.
-    pub fn call(&mut self, peer: Addr) {
+    pub fn link_to(&mut self, peer: Addr) {
         self.open_link(peer, false);
     }
 
-    /// As [`call`](Self::call), but the peer accepts the link even if it belongs to another
+    /// As [`link_to`](Self::link_to), but the peer accepts the link even if it belongs to another
     /// network.
-    pub fn call_to_join(&mut self, peer: Addr) {
+    pub fn link_to_join(&mut self, peer: Addr) {
         self.open_link(peer, true);
     }
 
@@ -467,10 +467,10 @@ impl Context {
     }
 
     /// The present turn, and the data about members that gossip needs.
-    pub fn census(&mut self) -> (PeerTurn<'_>, MemberCensus<'_>) {
+    pub fn turn_with_members(&mut self) -> (PeerTurn<'_>, MemberLookup<'_>) {
         let turn = PeerTurn { now: self.now, ahead: self.ahead, effects: &mut self.effects };
-        let census = self.members.census(!self.config.network.has_seeds());
-        (turn, census)
+        let members = self.members.lookup(!self.config.network.has_seeds());
+        (turn, members)
     }
 }
 

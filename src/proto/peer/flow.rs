@@ -211,8 +211,8 @@ impl PeerMachine {
         let cx = &mut self.cx;
         let origin = gossip.origin;
         let incarnation = gossip.life;
-        let (mut turn, census) = cx.census();
-        self.gossip.on_gossip(&mut turn, conn, (gossip, past), &census)?;
+        let (mut turn, members) = cx.turn_with_members();
+        self.gossip.on_gossip(&mut turn, conn, (gossip, past), &members)?;
 
         // The time in the message shows whether its origin's clock is wrong. Record only clocks
         // that are ahead. A clock that seems behind may just be a delayed message. Handshakes
@@ -353,8 +353,8 @@ impl PeerMachine {
         let now = self.cx.now();
         match self.cx.connections.get(conn) {
             Some(Session::Neighbour(peer)) => {
-                self.overlay.mark_heard(&mut self.cx, &peer);
-                self.contact.reset(now);
+                self.overlay.mark_received(&mut self.cx, &peer);
+                self.silence.reset(now);
                 self.gossip.arriving(now, conn, self.replica.is_source(conn));
                 self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);

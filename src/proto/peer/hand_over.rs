@@ -225,7 +225,7 @@ impl HandOver {
             && let Some(peer) = cx.draw_member(|cx, peer| self.is_worth_dialling(cx, peer))
         {
             self.tried.insert(peer);
-            cx.call(peer);
+            cx.link_to(peer);
         }
     }
 
@@ -281,8 +281,8 @@ impl HandOver {
             return Ok(());
         };
 
-        let (mut turn, census) = cx.census();
-        own.gossip.pass_on_lacking(&mut turn, link.conn, question.messages, lacking, &census)?;
+        let (mut turn, members) = cx.turn_with_members();
+        own.gossip.pass_on_lacking(&mut turn, link.conn, question.messages, lacking, &members)?;
         self.count_answer(cx, own, link);
         Ok(())
     }

@@ -554,7 +554,7 @@ impl PeerMachine {
         if let Authority::Seeds(seeds) = &mut self.authority {
             seeds.connections_mut().mark_answering(&seed);
         }
-        self.contact.seed_answered(self.cx.now());
+        self.silence.seed_answered(self.cx.now());
     }
 
     /// Handles a message of a seed. Returns a breach if seeds do not send such messages to peers.
@@ -614,8 +614,8 @@ impl PeerMachine {
         // Any message is a sign of life.
         self.neighbour_heard(conn);
         let cx = &mut self.cx;
-        self.overlay.mark_heard(cx, &peer);
-        self.contact.reset(cx.now());
+        self.overlay.mark_received(cx, &peer);
+        self.silence.reset(cx.now());
 
         match message {
             // Gossip and tags.

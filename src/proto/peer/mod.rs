@@ -88,11 +88,11 @@ use self::lag::Lag;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
 use self::membership::authority::Authority;
-use self::membership::contact::Contact;
 use self::membership::identity_conflicts::IdentityConflicts;
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
 use self::membership::seedless::{Absence, Seedless};
+use self::membership::silence::SilenceWatch;
 use self::order::DeliveryOrder;
 use self::overlay::Overlay;
 use self::overlay::neighbours::Neighbour;
@@ -190,7 +190,7 @@ pub struct PeerMachine {
     cx: Context,
     lifecycle: Lifecycle,
     authority: Authority,
-    contact: Contact,
+    silence: SilenceWatch,
     identity_conflicts: IdentityConflicts,
     overlay: Overlay,
     pings: Pings,
@@ -311,7 +311,7 @@ impl PeerMachine {
         Self {
             lifecycle: Lifecycle::default(),
             authority: Authority::new(&config),
-            contact: Contact::default(),
+            silence: SilenceWatch::default(),
             identity_conflicts: IdentityConflicts::default(),
             overlay: Overlay::default(),
             pings: Pings::default(),
@@ -551,7 +551,7 @@ enum Part {
     Overlay,
     OwnMessages,
     Pings,
-    Contact,
+    Silence,
     Detector,
     SyncRounds,
     Inspector,
@@ -717,7 +717,7 @@ impl PeerMachine {
             (self.overlay.wake_at(), Part::Overlay),
             (self.own_messages.wake_at(), Part::OwnMessages),
             (self.pings.wake_at(), Part::Pings),
-            (self.contact.wake_at(), Part::Contact),
+            (self.silence.wake_at(), Part::Silence),
             (self.detector.wake_at(), Part::Detector),
             (self.sync_rounds.wake_at(), Part::SyncRounds),
             (self.inspector.wake_at(), Part::Inspector),
@@ -748,7 +748,7 @@ impl PeerMachine {
             Part::Overlay => self.overlay.wake(cx, &self.detector),
             Part::OwnMessages => self.own_messages.wake(cx, &mut self.gossip),
             Part::Pings => self.ping_round(),
-            Part::Contact => self.contact.wake(cx, &self.authority),
+            Part::Silence => self.silence.wake(cx, &self.authority),
             Part::Detector => self.detector.wake(cx),
             Part::SyncRounds => {
                 self.start_sync_round();
@@ -811,7 +811,7 @@ impl PeerMachine {
         // Each part checks for what is overdue: a neighbour's message, a receipt, a registration.
         self.detector.watch_silent_neighbours(cx);
         self.gossip.uplink.repeat_marks(&mut cx.turn());
-        self.contact.check(cx, &self.authority);
+        self.silence.check(cx, &self.authority);
         self.overlay.unlink_unregistered(cx);
         self.authority.ping_round(cx, &mut self.detector);
 
@@ -901,8 +901,8 @@ impl PeerMachine {
         clocks.pause_after_sleep(now);
         self.detector.mark_awake(now);
         self.order.mark_awake(now);
-        self.contact.reset(now);
-        self.overlay.mark_all_heard(cx);
+        self.silence.reset(now);
+        self.overlay.mark_all_received(cx);
 
         // After a long sleep, the other sides have closed the links.
         if late > STALE_LINKS {

@@ -229,7 +229,7 @@ fn ping_neighbours(cx: &mut Context, is_busy: bool) {
 
     let mine = seniority(&cx.members, &cx.me());
     let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
-        let is_silent = cx.now().since(neighbour.heard) >= max_silence;
+        let is_silent = cx.now().since(neighbour.last_received) >= max_silence;
         pings_all || is_silent || seniority(&cx.members, peer) < mine
     });
     ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
@@ -246,7 +246,7 @@ fn ping_silent_neighbours(cx: &mut Context) {
     let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
         let is_this_peer_older = mine < seniority(&cx.members, peer);
         let time_left = if is_this_peer_older { interval } else { interval * 2 };
-        cx.now().since(neighbour.heard) >= timeout.saturating_sub(time_left)
+        cx.now().since(neighbour.last_received) >= timeout.saturating_sub(time_left)
     });
     ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
 }

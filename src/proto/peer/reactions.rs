@@ -150,8 +150,8 @@ impl PeerMachine {
                 self.choose_parent();
                 self.members_changed();
                 // A peer that counts as cut off checks that again with the new list.
-                if self.contact.silent().is_some() {
-                    self.contact.check(&mut self.cx, &self.authority);
+                if self.silence.silent().is_some() {
+                    self.silence.check(&mut self.cx, &self.authority);
                 }
             }
 
@@ -349,8 +349,8 @@ impl PeerMachine {
         self.detector.check_all(&mut self.cx);
         self.fill_links();
 
-        let (mut turn, census) = self.cx.census();
-        self.gossip.members_changed(&mut turn, &census);
+        let (mut turn, members) = self.cx.turn_with_members();
+        self.gossip.members_changed(&mut turn, &members);
     }
 
     /// Adapts gossip and the store to the needs of the members.
@@ -502,7 +502,7 @@ impl PeerMachine {
         } else if cx.own.is_registered() && !self.overlay.is_avoided(cx.now(), &by) {
             // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if
             // `by` has just refused a link, since it would refuse again.
-            cx.call(by);
+            cx.link_to(by);
         }
     }
 }

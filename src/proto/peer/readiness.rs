@@ -57,7 +57,7 @@ impl PeerMachine {
             let words = format!("refused by {contact}: {}", reason.words());
             return Some(Obstacle::new(ObstacleKind::Refused, words));
         }
-        if let Some(silent) = self.contact.silent() {
+        if let Some(silent) = self.silence.silent() {
             return Some(Obstacle::new(ObstacleKind::CutOff, silent.words()));
         }
 

@@ -164,7 +164,7 @@ impl TagFetch {
 
             // Equal sums show equal tables. A responsive neighbour that marks no end has sent its
             // tags within the timeout.
-            let has_answered = link.sum.is_some() || neighbour.heard > link.since;
+            let has_answered = link.sum.is_some() || neighbour.last_received > link.since;
             let has_had_time = is_timed_out && has_answered && !marks_end;
             if link.sum == Some(own_sum) || has_had_time {
                 self.table_received(now, neighbour.conn);

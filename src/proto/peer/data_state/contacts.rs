@@ -178,7 +178,7 @@ impl Contacts {
             self.next_call = cx.now() + CALL_AGAIN;
             // Host names are looked up again anyway.
             for peer in awaited.iter().filter(|peer| !peer.is_of_name()) {
-                cx.call(*peer);
+                cx.link_to(*peer);
             }
         }
         self.next_call

@@ -19,7 +19,7 @@ pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
     // A neighbour's recent message makes a probe needless.
     let recently = cx.config.detection.suspect_timeout / 2;
     let is_link_active =
-        cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.heard) < recently);
+        cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.last_received) < recently);
     if is_link_active {
         cx.turn().send(seed, Inquiry::Answer { peer, sighting: Sighting::Reached });
         return;

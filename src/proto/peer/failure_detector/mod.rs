@@ -260,8 +260,10 @@ impl FailureDetector {
         // A member may be out of descriptors, or behind a firewall that passes only open
         // connections. A probe fails then, although its messages still arrive.
         let recently = cx.config.detection.suspect_timeout / 2;
-        let is_link_active =
-            cx.neighbours.get(peer).is_some_and(|link| cx.now().since(link.heard) < recently);
+        let is_link_active = cx
+            .neighbours
+            .get(peer)
+            .is_some_and(|link| cx.now().since(link.last_received) < recently);
 
         // A rest assumes that only this peer fails to reach the member. A notice shows otherwise.
         let is_resting = self.rests.get(peer).is_some_and(|rest| cx.now() < rest.until);

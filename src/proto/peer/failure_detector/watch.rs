@@ -28,7 +28,7 @@ impl FailureDetector {
         let detection = &cx.config.detection;
         let next_round = cx.now() + detection.ping_interval;
         for (peer, neighbour) in cx.neighbours.iter() {
-            let deadline = neighbour.heard + detection.suspect_timeout;
+            let deadline = neighbour.last_received + detection.suspect_timeout;
             if deadline <= next_round {
                 self.timers.set(Timer::Silence(*peer), deadline);
             }
@@ -43,7 +43,7 @@ impl FailureDetector {
     pub(super) fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
         // A message may have arrived since the timer was set.
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
-        let silence = cx.now().since(neighbour.heard);
+        let silence = cx.now().since(neighbour.last_received);
         if silence < cx.config.detection.suspect_timeout || cx.own.is_leaving() {
             return;
         }

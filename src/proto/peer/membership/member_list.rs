@@ -41,8 +41,8 @@ impl MemberList {
 
     /// The data about members that gossip needs. Without seeds there is no record of earlier
     /// incarnations, so `any_incarnation` is accepted.
-    pub fn census(&self, any_incarnation: bool) -> MemberCensus<'_> {
-        MemberCensus { members: &self.records, previous: &self.previous, any_incarnation }
+    pub fn lookup(&self, any_incarnation: bool) -> MemberLookup<'_> {
+        MemberLookup { members: &self.records, previous: &self.previous, any_incarnation }
     }
 }
 
@@ -98,19 +98,19 @@ impl PreviousIdentities {
 }
 
 /// The incarnations and identities of members, for the checks of gossip.
-pub struct MemberCensus<'a> {
+pub struct MemberLookup<'a> {
     members: &'a Registry,
     previous: &'a PreviousIdentities,
     any_incarnation: bool,
 }
 
-impl MemberCensus<'_> {
+impl MemberLookup<'_> {
     fn record(&self, peer: &Addr) -> Option<&Record> {
         self.members.get(peer)
     }
 }
 
-impl KnownMembers for MemberCensus<'_> {
+impl KnownMembers for MemberLookup<'_> {
     fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
         self.record(peer)
             .is_some_and(|record| self.any_incarnation || incarnation <= record.incarnation)

@@ -7,7 +7,7 @@
 //! | `lifecycle` | this peer's start, its incarnation and its leave |
 //! | `seed_client` | registers with the seeds, polls for membership changes, requests the leave |
 //! | `quorum_view`, `seed_reports`, `shared_members` | the records on which a quorum of seeds agrees |
-//! | `contact` | whether anything still arrives from seeds and neighbours |
+//! | `silence` | whether anything still arrives from seeds and neighbours |
 //! | `seedless` | membership without seeds |
 //! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
 //! | `lineage`, `strangers` | distinguishes this network without seeds from another one at a reused address |
@@ -15,7 +15,6 @@
 //! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 
 pub(super) mod authority;
-pub(super) mod contact;
 mod host_names;
 pub(super) mod identity_conflicts;
 pub(super) mod lifecycle;
@@ -29,4 +28,5 @@ pub(super) mod seed_client;
 pub(super) mod seed_reports;
 pub(super) mod seedless;
 pub(super) mod shared_members;
+pub(super) mod silence;
 pub(super) mod strangers;

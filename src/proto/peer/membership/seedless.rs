@@ -215,7 +215,7 @@ impl Seedless {
         // peer's disk.
         for peer in neighbours {
             if peer != cx.me() {
-                cx.call(peer);
+                cx.link_to(peer);
             }
         }
     }
@@ -663,7 +663,7 @@ impl Seedless {
     pub fn found(&self, cx: &mut Context, welcome: &Welcome) {
         let may_link = self.absence.is_none() && !cx.own.is_leaving() && !welcome.leaving;
         if may_link && !has_left(&cx.members, welcome) {
-            cx.call(welcome.from);
+            cx.link_to(welcome.from);
         }
     }
 
@@ -725,7 +725,7 @@ impl Seedless {
     /// has restarted, and may know no other peer.
     pub fn answered(&self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.members.get(&peer).is_some_and(|record| record.incarnation < incarnation) {
-            cx.call(peer);
+            cx.link_to(peer);
         }
     }
 
@@ -796,7 +796,7 @@ impl Seedless {
             cx.turn().note(Severity::Info, "named peer found", keys);
         }
 
-        cx.call(peer);
+        cx.link_to(peer);
     }
 
     /// Handles a failed probe of a host name. A starting replica waits for each name until a probe
@@ -855,7 +855,7 @@ impl Seedless {
         }
 
         self.spread(cx, vec![(peer, record)], None);
-        cx.call(peer);
+        cx.link_to(peer);
         OperatorReply::Admitted
     }
 
@@ -957,7 +957,7 @@ fn call_one(cx: &mut Context, lost: Vec<Addr>) {
             let member = MemberId { peer, incarnation: record.incarnation };
             cx.report(PeerEvent::PastMemberDrawn(member));
         }
-        _ => cx.call(peer),
+        _ => cx.link_to(peer),
     }
 }
 

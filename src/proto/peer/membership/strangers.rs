@@ -134,7 +134,7 @@ impl Strangers {
         // The second dial requests to be accepted although the networks differ.
         let is_member = cx.own.is_registered() && !cx.own.is_leaving();
         if is_member && self.redials.allows(cx.now(), REDIALS_A_MINUTE) {
-            cx.call_to_join(peer);
+            cx.link_to_join(peer);
         }
         OpenError::Garbage
     }

@@ -221,8 +221,10 @@ impl<W> Poll<W> {
         // A neighbour that keeps sending gets more time. Its answer may wait behind a transfer.
         let busy_until = self.began + BUSY_ANSWER_TIME;
         for (peer, until) in self.open.iter_mut().filter(|(_, until)| **until <= now) {
-            let is_sending =
-                cx.neighbours.get(peer).is_some_and(|link| now.since(link.heard) < ANSWER_TIME / 2);
+            let is_sending = cx
+                .neighbours
+                .get(peer)
+                .is_some_and(|link| now.since(link.last_received) < ANSWER_TIME / 2);
             if is_sending {
                 *until = busy_until.min(now + ANSWER_TIME);
             }

@@ -142,7 +142,8 @@ impl Overlay {
         // A second link usually means that the caller lost the first. But the caller could be
         // an impostor, so keep a recently active link unless the incarnation is higher.
         if let Some(neighbour) = cx.neighbours.get(&hello.from) {
-            let is_fresh = cx.now().since(neighbour.heard) < cx.config.detection.ping_interval * 2;
+            let is_fresh =
+                cx.now().since(neighbour.last_received) < cx.config.detection.ping_interval * 2;
             if is_fresh && hello.incarnation <= neighbour.incarnation {
                 return plain(Refused::AlreadyLinked);
             }
@@ -198,7 +199,7 @@ impl Overlay {
         let neighbour = Neighbour {
             conn,
             incarnation,
-            heard: cx.now(),
+            last_received: cx.now(),
             unregistered_since: cx.now(),
             opened_here,
             is_hanging: false,
@@ -349,7 +350,7 @@ impl Overlay {
             neighbour.incarnation = neighbour.incarnation.max(incarnation);
         }
 
-        if now.since(neighbour.heard) >= cx.config.detection.suspect_timeout {
+        if now.since(neighbour.last_received) >= cx.config.detection.suspect_timeout {
             self.unlink(cx, peer);
         }
     }
@@ -357,10 +358,10 @@ impl Overlay {
     // Signs of life.
 
     /// Notes that a message of a neighbour has arrived.
-    pub fn mark_heard(&mut self, cx: &mut Context, peer: &Addr) {
+    pub fn mark_received(&mut self, cx: &mut Context, peer: &Addr) {
         let now = cx.now();
         let Some(neighbour) = cx.neighbours.edit().get_mut(peer) else { return };
-        neighbour.heard = now;
+        neighbour.last_received = now;
 
         // The neighbour can be the gossip parent again.
         if neighbour.is_hanging {
@@ -370,10 +371,10 @@ impl Overlay {
     }
 
     /// Restarts the silence of all neighbours, because this process could not receive.
-    pub fn mark_all_heard(&mut self, cx: &mut Context) {
+    pub fn mark_all_received(&mut self, cx: &mut Context) {
         let now = cx.now();
         for neighbour in cx.neighbours.edit().values_mut() {
-            neighbour.heard = now;
+            neighbour.last_received = now;
         }
     }
 
@@ -680,9 +681,9 @@ impl Overlay {
         // two networks differ.
         let is_of_named_network = cx.peers_decide() && cx.lineage.is_invited(&full);
         if is_of_named_network && cx.members.alive(&other).is_none() {
-            cx.call_to_join(other);
+            cx.link_to_join(other);
         } else if missing_links(cx) > 0 {
-            cx.call(other);
+            cx.link_to(other);
         }
     }
 
@@ -777,7 +778,7 @@ mod tests {
             let neighbour = Neighbour {
                 conn: u64::from(*number),
                 incarnation: 1,
-                heard: time,
+                last_received: time,
                 unregistered_since: time,
                 opened_here: *opened_here,
                 is_hanging: false,

@@ -20,7 +20,7 @@ pub struct Neighbour {
     pub conn: Conn,
     pub incarnation: Incarnation,
     /// When the neighbour's last message arrived.
-    pub heard: Time,
+    pub last_received: Time,
     /// When the link came up, or when the neighbour ceased to be a member.
     pub unregistered_since: Time,
     /// Whether this peer opened the link.

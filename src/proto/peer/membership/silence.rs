@@ -47,16 +47,16 @@ impl Silent {
 
 /// The times at which messages have last arrived, and the silence that follows from them.
 #[derive(Debug, Default)]
-pub struct Contact {
+pub struct SilenceWatch {
     /// Time of the last message of a seed or a neighbour.
-    heard: Time,
+    last_received: Time,
     /// Time of the last message of a neighbour, or the last time at which none could be expected.
     linked: Time,
     silent: Option<Silent>,
     next_check: Alarm,
 }
 
-impl Contact {
+impl SilenceWatch {
     pub fn wake_at(&self) -> Option<Time> {
         self.next_check.next()
     }
@@ -72,13 +72,13 @@ impl Contact {
 
     /// Notes a message of a seed.
     pub fn seed_answered(&mut self, now: Time) {
-        self.heard = now;
+        self.last_received = now;
         self.silent.take_if(|silent| *silent == Silent::Everything);
     }
 
     /// Ends all silences: a neighbour has sent something, or nothing could be expected until now.
     pub fn reset(&mut self, now: Time) {
-        self.heard = now;
+        self.last_received = now;
         self.linked = now;
         self.silent = None;
     }
@@ -105,7 +105,7 @@ impl Contact {
         // to remove them.
         let detection = &cx.config.detection;
         let quiet = detection.ping_interval.mul_f64(QUIET_INTERVALS);
-        let all_silent_at = self.heard + detection.suspect_timeout;
+        let all_silent_at = self.last_received + detection.suspect_timeout;
         let members_silent_at =
             self.linked + detection.suspect_timeout + detection.probe_timeout * VOTE_PROBES;
         self.silent = if all_silent_at <= now {
@@ -120,7 +120,7 @@ impl Contact {
         }
 
         let are_neighbours_quiet =
-            cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
+            cx.neighbours.values().all(|neighbour| neighbour.last_received + quiet <= now);
         if !are_neighbours_quiet {
             return;
         }
@@ -128,7 +128,7 @@ impl Contact {
 
         // Check again when a time limit ends. While the seeds are quiet too, check earlier, which
         // pings them again.
-        let awaits_seeds = self.silent.is_none() && self.heard + quiet <= now;
+        let awaits_seeds = self.silent.is_none() && self.last_received + quiet <= now;
         let next_ping = awaits_seeds.then(|| now + PING_AGAIN);
         let limits = [all_silent_at, members_silent_at].into_iter().filter(|at| now < *at);
         if let Some(next) = limits.chain(next_ping).min() {
