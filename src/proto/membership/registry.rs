@@ -479,6 +479,15 @@ impl Registry {
     }
 }
 
+/// A peer's place in the join order. The older peer has the smaller value, and the address breaks a
+/// tie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Seniority {
+    /// Time of joining, as in the member's record.
+    pub joined: u64,
+    pub peer: Addr,
+}
+
 /// The members sorted by join time, then by address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranking<'a> {
@@ -493,14 +502,14 @@ impl Ranking<'_> {
     }
 
     /// Time of joining and address of the member with this rank. Ranks begin with 0.
-    pub fn get(&self, rank: usize) -> Option<(u64, Addr)> {
+    pub fn get(&self, rank: usize) -> Option<Seniority> {
         self.member_at(*self.indices.get(rank)?)
     }
 
     /// Time of joining and address of the record with this index in address order.
-    fn member_at(&self, index: u32) -> Option<(u64, Addr)> {
+    fn member_at(&self, index: u32) -> Option<Seniority> {
         let (peer, record) = self.registry.nth(usize::try_from(index).ok()?)?;
-        Some((record.at, *peer))
+        Some(Seniority { joined: record.at, peer: *peer })
     }
 
     /// The index in address order of the member with this rank.
@@ -510,7 +519,7 @@ impl Ranking<'_> {
 
     /// The rank of a member, given by its time of joining and its address. None if there is no such
     /// member.
-    pub fn rank(&self, member: &(u64, Addr)) -> Option<usize> {
+    pub fn rank(&self, member: &Seniority) -> Option<usize> {
         let rank = self
             .indices
             .partition_point(|index| self.member_at(*index).is_some_and(|other| other < *member));

@@ -107,11 +107,11 @@ pub(super) enum Dial {
 }
 
 impl Dial {
-    /// The address to reach, and the role of the process that has to answer there.
-    pub fn to(self) -> (Addr, Role) {
+    /// The address to reach.
+    pub fn address(self) -> Addr {
         match self {
-            Dial::Seed(to) => (to, Role::Seed),
-            Dial::Link(to)
+            Dial::Seed(to)
+            | Dial::Link(to)
             | Dial::Probe(to)
             | Dial::Notice { to, .. }
             | Dial::Sync(to)
@@ -122,7 +122,15 @@ impl Dial {
             | Dial::Back(to)
             | Dial::Near(to)
             | Dial::Inquiry { peer: to, .. }
-            | Dial::Name(to) => (to, Role::Peer),
+            | Dial::Name(to) => to,
+        }
+    }
+
+    /// The role of the process that has to answer.
+    pub fn role(self) -> Role {
+        match self {
+            Dial::Seed(_) => Role::Seed,
+            _ => Role::Peer,
         }
     }
 
@@ -141,11 +149,10 @@ impl Dial {
 
     /// Whether the intended process answered. Another one may listen at that address by now.
     pub fn is_answered_by(self, welcome: &Welcome) -> bool {
-        let (to, role) = self.to();
         match self {
             // The peer behind a host name answers with an address that is not known yet.
-            Dial::Name(_) => welcome.role == role,
-            _ => welcome.is_of(role, to),
+            Dial::Name(_) => welcome.role == self.role(),
+            _ => welcome.is_of(self.role(), self.address()),
         }
     }
 }

@@ -32,8 +32,10 @@ use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::slow_members::SlowMembers;
 use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::machine::{Conn, OpenError};
-use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
+use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::membership::registry::{
+    MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Seniority, Status,
+};
 use crate::proto::message::{Envelope, Greeting, Purpose, Refusal, Refused, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
@@ -377,11 +379,11 @@ impl Context {
     }
 
     /// The oldest neighbour, if it is older than this peer.
-    pub fn oldest_neighbour(&self) -> Option<(Addr, Conn)> {
+    pub fn oldest_neighbour(&self) -> Option<Remote> {
         let (peer, link) =
             self.neighbours.iter().min_by_key(|(peer, _)| seniority(&self.members, peer))?;
         let is_older = seniority(&self.members, peer) < seniority(&self.members, &self.me());
-        is_older.then_some((*peer, link.conn))
+        is_older.then_some(Remote { conn: link.conn, addr: *peer })
     }
 
     /// Number of older neighbours that hang.
@@ -474,16 +476,18 @@ impl Context {
     }
 }
 
-/// Sort key for join order: a smaller key means an older peer. A peer that is not a member counts
-/// as the youngest.
-pub(super) fn seniority(members: &Registry, peer: &Addr) -> (u64, Addr) {
-    (members.alive(peer).map_or(u64::MAX, |record| record.at), *peer)
+/// The place of `peer` in the join order: a smaller value means an older peer. A peer that is not a
+/// member counts as the youngest.
+pub(super) fn seniority(members: &Registry, peer: &Addr) -> Seniority {
+    let joined = members.alive(peer).map_or(u64::MAX, |record| record.at);
+    Seniority { joined, peer: *peer }
 }
 
 /// Counts the members that joined before `me`, up to `most`, without sorting the list.
 pub(super) fn older(members: &Registry, me: &Addr, most: usize) -> usize {
     let mine = seniority(members, me);
-    members.members().filter(|(peer, record)| (record.at, **peer) < mine).take(most).count()
+    let all = members.members().map(|(peer, record)| Seniority { joined: record.at, peer: *peer });
+    all.filter(|other| *other < mine).take(most).count()
 }
 
 /// Whether a reported incarnation is plausible. One far in the future is not.

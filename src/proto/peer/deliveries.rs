@@ -53,12 +53,10 @@ impl PeerMachine {
         while let Some(due) = self.order.next_due() {
             let cx = &mut self.cx;
             match due {
-                Due::Message(arrival, mark, audience) => {
-                    self.gossip.deliver(&mut cx.turn(), arrival, mark, audience)
+                Due::Message { arrival, incomplete, audience } => {
+                    self.gossip.deliver(&mut cx.turn(), arrival, incomplete, audience)
                 }
-                Due::Call(received, is_incomplete) => {
-                    self.calls.deliver(cx, received, is_incomplete)
-                }
+                Due::Call { call, is_incomplete } => self.calls.deliver(cx, call, is_incomplete),
                 Due::Tags(tagged) => self.tags.show(tagged),
                 Due::Grant(held, inherited) => self.claims.wait_ended(cx, &held, *inherited),
             }

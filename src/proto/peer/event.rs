@@ -1,6 +1,7 @@
 //! The events that the parts of a peer report to each other. Each states a fact. `reactions.rs`
 //! decides which parts act on it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::membership::seed_reports::{Changes, SeedReport};
@@ -127,9 +128,8 @@ pub(super) enum PeerEvent {
     // The store.
     /// The context of the replica at this address is needed.
     ReplicaChosen(Addr),
-    /// A replica has sent its context over a connection of this version, or has failed to answer
-    /// (`None`).
-    ReplicaAnswered { peer: Addr, answer: Option<(VersionVector, ProtocolVersion)> },
+    /// A replica has sent its context, or has failed to answer (`None`).
+    ReplicaAnswered { peer: Addr, answer: Option<ReplicaAnswer> },
     /// Requests to the store need not wait any longer.
     StoreWaitEnded,
     /// This replica has the data of the network.
@@ -152,9 +152,18 @@ pub(super) enum PeerEvent {
     GrantIncomplete { lacks_writes: bool },
     /// The data for which a delivery waits does not arrive by itself.
     DeliveryStalled,
-    /// A stalled delivery waits for the messages of this origin, from the first number up to, but
-    /// not including, the second.
-    GapStalled(Tag, u64, u64),
+    /// A stalled delivery waits for the messages with these `numbers` of the origin with this
+    /// `tag`.
+    GapStalled { tag: Tag, numbers: Range<u64> },
+}
+
+/// The answer of a replica whose context was requested.
+#[derive(Clone, Debug)]
+pub(super) struct ReplicaAnswer {
+    /// The context: the writes that the replica has.
+    pub writes: VersionVector,
+    /// The protocol version of the connection over which the answer has arrived.
+    pub version: ProtocolVersion,
 }
 
 /// The reply to a neighbour that has sent its records.

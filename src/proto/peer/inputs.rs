@@ -28,7 +28,7 @@ use crate::proto::message::seed_lists::{ListLookup, ListNews};
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{
     AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Members,
-    Message, Parting, Purpose, Refused, Response, Role, Welcome,
+    Message, Parting, Purpose, Refusal, Refused, Response, Role, Welcome,
 };
 
 impl PeerMachine {
@@ -105,7 +105,7 @@ impl PeerMachine {
         if !self.check_callers_network(conn, hello) {
             return;
         }
-        if let Some((reason, others)) = self.objection(hello) {
+        if let Some(Refusal { reason, others }) = self.objection(hello) {
             self.log_refusal(hello, reason);
             self.cx.turn().refuse(conn, reason, others);
             return;
@@ -194,8 +194,8 @@ impl PeerMachine {
 
     /// Returns why this peer refuses a connection, and which other peers it suggests instead. None
     /// if it accepts the connection.
-    fn objection(&mut self, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
-        let plain = |reason| (reason, Vec::new());
+    fn objection(&mut self, hello: &Hello) -> Option<Refusal> {
+        let plain = |reason| Refusal { reason, others: Vec::new() };
         match (hello.purpose, hello.role) {
             _ if hello.from == self.cx.me() => Some(plain(Refused::Myself)),
             _ if self.network().objection(hello).is_some() => Some(plain(Refused::SeedList)),
@@ -298,7 +298,9 @@ impl PeerMachine {
 
         // A starting replica and a poll both wait for addresses that may have writes.
         self.data.dial_ended(&self.cx, dial, &result);
-        if let (Dial::Question { to, .. }, Err(error)) = (dial, &result) {
+        if let Dial::Question { to, .. } = dial
+            && let Err(error) = &result
+        {
             self.question_failed(to, error);
         }
 
@@ -319,7 +321,7 @@ impl PeerMachine {
         welcome: Welcome,
         version: ProtocolVersion,
     ) -> OpenResult {
-        let (to, _) = dial.to();
+        let to = dial.address();
         if !dial.is_answered_by(&welcome) || !self.can_be(&to, welcome.identity) {
             self.cx.turn().close(conn);
             return Err(OpenError::Garbage);
@@ -389,7 +391,9 @@ impl PeerMachine {
                 }
             }
             Dial::Search(_) => {
-                if let (Authority::Peers(seedless), Ok(welcome)) = (&self.authority, &result) {
+                if let Authority::Peers(seedless) = &self.authority
+                    && let Ok(welcome) = &result
+                {
                     seedless.found(cx, welcome);
                 }
             }

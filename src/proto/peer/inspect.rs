@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::connections::{Dial, Session};
 use super::context::Context;
-use super::event::PeerEvent;
+use super::event::{PeerEvent, ReplicaAnswer};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -216,7 +216,7 @@ impl Inspector {
         }
 
         let answer = match answer {
-            Ok(Holding::Writes(context)) => Some((context, version)),
+            Ok(Holding::Writes(writes)) => Some(ReplicaAnswer { writes, version }),
             _ => None,
         };
         cx.report(PeerEvent::ReplicaAnswered { peer: to, answer });

@@ -179,8 +179,9 @@ impl PeerMachine {
             PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
             PeerEvent::ReplicaAnswered { peer, answer } => {
                 // If the connection has failed, an answer may still come over the links.
-                if let Some((writes, _)) = &answer {
-                    self.with_order(|order, cx, from| order.answered(cx, from, peer, Some(writes)));
+                if let Some(answer) = &answer {
+                    let writes = Some(&answer.writes);
+                    self.with_order(|order, cx, from| order.answered(cx, from, peer, writes));
                 }
                 self.data.answered(&self.cx, self.replica.store(), peer, answer);
             }
@@ -207,8 +208,8 @@ impl PeerMachine {
                 self.order.count_incomplete_grant(cx, lacks_writes)
             }
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
-            PeerEvent::GapStalled(tag, first, end) => {
-                self.gossip.request_gap(&mut self.cx.turn(), tag, first..end)
+            PeerEvent::GapStalled { tag, numbers } => {
+                self.gossip.request_gap(&mut self.cx.turn(), tag, numbers)
             }
         }
     }

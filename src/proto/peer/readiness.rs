@@ -89,7 +89,7 @@ impl PeerMachine {
         };
 
         let lack = match lack {
-            Lack::Writes(count, peer, others) => {
+            Lack::Writes { count, peer, others } => {
                 waiting_for(&format!("{count} writes of {peer} have not arrived"), &others)
             }
             Lack::Silent(peer) => {

@@ -90,7 +90,7 @@ impl Tree {
             Shape::Full => Position::default(),
             // All peers are linked with the oldest reachable member.
             Shape::Hub => {
-                let parent = cx.oldest_neighbour().map(|(_, conn)| conn);
+                let parent = cx.oldest_neighbour().map(|hub| hub.conn);
                 let is_root = parent.is_none() && older(&cx.members, &cx.me(), 1) == 0;
                 Position { parent, is_root, distance: None }
             }
@@ -271,15 +271,15 @@ impl ParentChoice {
         let mut best: Option<Candidate> = None;
         let mut present = None;
         for (peer, conn, path) in neighbours {
-            let (joined, _) = seniority(members, &peer);
-            let is_older = (joined, peer) < mine;
+            let theirs = seniority(members, &peer);
+            let is_older = theirs < mine;
             if !is_older {
                 continue;
             }
 
             let total = path.total();
-            let candidate =
-                Candidate { distance: total.unwrap_or(Duration::MAX), joined, peer, conn };
+            let distance = total.unwrap_or(Duration::MAX);
+            let candidate = Candidate { distance, joined: theirs.joined, peer, conn };
             if best.is_none_or(|best| candidate < best) {
                 best = Some(candidate);
             }

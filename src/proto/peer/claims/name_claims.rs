@@ -816,10 +816,10 @@ impl NameClaims {
             return;
         };
         let place = self.waiting.iter().position(|waiter| waiter.command == command);
-        let waiter = place.and_then(|place| self.waiting.remove(place));
-        let (Some(waiter), Some(Won { mut inheritance, inherited: Some(inherited), .. })) =
-            (waiter, won)
-        else {
+        let Some(waiter) = place.and_then(|place| self.waiting.remove(place)) else {
+            return debug_assert!(false, "a name is granted before it is won");
+        };
+        let Some(Won { mut inheritance, inherited: Some(inherited), .. }) = won else {
             return debug_assert!(false, "a name is granted before it is won");
         };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");

@@ -71,7 +71,7 @@ impl Contacts {
     /// Handles the result of any dial, which may show whether a contact can still have the data. A
     /// starting replica waits for the addresses in `doubts`.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
-        let (to, _) = dial.to();
+        let to = dial.address();
         let before = self.doubts.get(&to).copied();
         let is_awaited_or_name = before.is_some() || matches!(dial, Dial::Name(_));
         if !is_awaited_or_name && !named(cx).contains(&to) {

@@ -25,10 +25,10 @@ use self::contacts::{Contacts, Doubt};
 use self::reports::{Overdue, Report, ReportKind, Reports, STALL, share_missing_write};
 use super::connections::Dial;
 use super::context::{Context, older, seniority};
-use super::event::PeerEvent;
+use super::event::{PeerEvent, ReplicaAnswer};
 use crate::proto::base::address::Addr;
 use crate::proto::base::bound::Bound;
-use crate::proto::base::protocol_version::{Ability, ProtocolVersion};
+use crate::proto::base::protocol_version::Ability;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -71,8 +71,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Why a replica is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
-    /// The replica lacks this many writes of a member, and some of these further members.
-    Writes(u64, Addr, Vec<Addr>),
+    /// The replica lacks `count` writes of the member `peer`, and some writes of the `others`.
+    Writes { count: u64, peer: Addr, others: Vec<Addr> },
     /// This address may have the data, and is silent.
     Silent(Addr),
     /// No synced replica has answered. This one waits for these addresses.
@@ -226,7 +226,7 @@ impl DataState {
         if let Some((missing, peer)) = most_missing {
             let lacking = self.reports.lacking().map(|(other, _)| *other);
             let others = lacking.filter(|other| *other != peer).collect();
-            return Some(Lack::Writes(missing, peer, others));
+            return Some(Lack::Writes { count: missing, peer, others });
         }
 
         // A contact that may have the data is silent.
@@ -391,14 +391,13 @@ impl DataState {
     }
 
     /// Handles the end of a question with which this starting replica has requested a member's
-    /// writes. `answer` has those writes and the protocol version of the connection. It is None if
-    /// there was no answer.
+    /// writes. `answer` is None if the member has not answered.
     pub fn answered(
         &mut self,
         cx: &Context,
         store: &StoreState,
         peer: Addr,
-        answer: Option<(VersionVector, ProtocolVersion)>,
+        answer: Option<ReplicaAnswer>,
     ) {
         let Some(starting) = &mut self.starting else { return };
 
@@ -410,7 +409,7 @@ impl DataState {
 
         // Before version 12 a member reports no state. With seeds its answer then counts as that of
         // a synced replica. Without seeds it reports that with its list of members.
-        let Some((writes, version)) = answer else { return };
+        let Some(ReplicaAnswer { writes, version }) = answer else { return };
         let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
         let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
         self.add(cx, store, peer, kind, &writes);
@@ -1065,7 +1064,7 @@ fn is_among_oldest(cx: &Context, count: usize) -> bool {
 /// The [`MEMBERS_TO_ASK`] oldest other members that have been seen to run.
 fn oldest_members(cx: &Context) -> Vec<Addr> {
     let ranking = cx.members.ranking();
-    let members = (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|(_, peer)| peer);
+    let members = (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|member| member.peer);
     let others = members.filter(|peer| *peer != cx.me() && cx.has_seen(peer));
     others.take(MEMBERS_TO_ASK).collect()
 }

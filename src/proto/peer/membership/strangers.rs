@@ -105,7 +105,7 @@ impl Strangers {
         dial: Dial,
         failure: OpenFailure,
     ) -> OpenError {
-        let (peer, _) = dial.to();
+        let peer = dial.address();
         self.forget_regained(cx);
 
         let origin = match failure {

@@ -60,7 +60,11 @@ impl DeliveryOrder {
                 self.add(cx, sources, id, Waiting { item, past, since: cx.now() });
             }
             _ => {
-                self.due.push_back(Due::Message(arrival, None, Audience::All));
+                self.due.push_back(Due::Message {
+                    arrival,
+                    incomplete: None,
+                    audience: Audience::All,
+                });
                 // Later messages may have waited for this number.
                 self.advance(cx, sources, id);
             }
@@ -180,7 +184,7 @@ impl DeliveryOrder {
         }
 
         let flag = if self.flaw == OrderFlaw::HidesMark { None } else { flag };
-        self.due.push_back(Due::Message(arrival, flag, audience));
+        self.due.push_back(Due::Message { arrival, incomplete: flag, audience });
     }
 
     /// Whether a message is the next one of its publisher. `is_owed` is false for a message from
@@ -309,7 +313,11 @@ impl DeliveryOrder {
                 return;
             }
 
-            self.due.push_back(Due::Message(arrival.clone(), None, Audience::Since(since)));
+            self.due.push_back(Due::Message {
+                arrival: arrival.clone(),
+                incomplete: None,
+                audience: Audience::Since(since),
+            });
             end.passed = number + 1;
 
             // Its second delivery is only for the other subscribers, and is not logged again.

@@ -107,9 +107,16 @@ impl Item {
 /// A delivery whose wait is over.
 #[derive(Debug)]
 pub(super) enum Due {
-    Message(Arrival, Option<Incomplete>, Audience),
-    /// A request or a reply, and whether it is incomplete.
-    Call(ReceivedCall, bool),
+    Message {
+        arrival: Arrival,
+        incomplete: Option<Incomplete>,
+        audience: Audience,
+    },
+    /// A request or a reply.
+    Call {
+        call: ReceivedCall,
+        is_incomplete: bool,
+    },
     Tags(TaggedMember),
     Grant(HeldName, Box<Inherited>),
 }
@@ -509,7 +516,7 @@ impl DeliveryOrder {
                 if let Some(EarlierMessages { tag, numbers }) = earlier
                     && !numbers.is_empty()
                 {
-                    cx.report(PeerEvent::GapStalled(tag, numbers.start, numbers.end));
+                    cx.report(PeerEvent::GapStalled { tag, numbers });
                 }
             }
         }
@@ -635,7 +642,7 @@ impl DeliveryOrder {
                     self.count_incomplete(cx, Kind::Request, Some(LACKS_WRITES));
                 }
                 let is_flagged = lacks_writes && self.flaw != OrderFlaw::HidesMark;
-                self.due.push_back(Due::Call(call, is_flagged));
+                self.due.push_back(Due::Call { call, is_incomplete: is_flagged });
             }
             Item::Tags(tagged) => {
                 if lacks_writes {

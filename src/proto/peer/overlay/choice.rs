@@ -79,7 +79,7 @@ pub(super) fn draw_neighbour(
     let candidates = end - usize::from(skipped.is_some());
     let candidate = |index: usize| {
         let is_past_own = skipped.is_some_and(|own| own <= index);
-        ranking.get(index + usize::from(is_past_own)).map(|(_, peer)| peer)
+        ranking.get(index + usize::from(is_past_own)).map(|member| member.peer)
     };
 
     // The exponent γ of the degrees' power law gives the exponent β of the ranks.

@@ -30,7 +30,7 @@ use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{MAX_RISE_MILLIS, Record, Status};
-use crate::proto::message::{Hello, Parting, Purpose, Refused};
+use crate::proto::message::{Hello, Parting, Purpose, Refusal, Refused};
 
 /// Cooldown before a member is dialled again after a failed or broken link.
 const AVOID: Duration = Duration::from_secs(3);
@@ -113,8 +113,8 @@ impl Overlay {
     /// Decides on a caller's request for a link. Returns None to accept it, or else the reason for
     /// the refusal and other peers that the caller may try. At `max_links`, a calling member may
     /// evict a neighbour that is not a member.
-    pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
-        let plain = |reason| Some((reason, Vec::new()));
+    pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<Refusal> {
+        let plain = |reason| Some(Refusal { reason, others: Vec::new() });
         if cx.own.is_leaving() {
             return plain(Refused::Leaving);
         }
@@ -152,7 +152,7 @@ impl Overlay {
 
         let is_full = cx.neighbours.len() >= cx.config.topology.max_links;
         if is_full && !self.make_room(cx, hello) {
-            return Some((Refused::Full, draw_referrals(cx)));
+            return Some(Refusal { reason: Refused::Full, others: draw_referrals(cx) });
         }
         None
     }
@@ -576,7 +576,7 @@ impl Overlay {
         // Dial only older members, the oldest first. Younger members dial this peer.
         let ranking = cx.members.ranking();
         let members =
-            (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|(_, member)| member);
+            (0..ranking.len()).filter_map(|rank| ranking.get(rank)).map(|member| member.peer);
         let mut older: Vec<Addr> = members.take_while(|member| *member != cx.me()).collect();
 
         let is_hub = cx.config.topology.overlay == Shape::Hub;
@@ -610,8 +610,9 @@ impl Overlay {
     /// Closes the links that this peer has opened, except the one to its oldest neighbour, which is
     /// its hub.
     fn unlink_all_but_hub(&mut self, cx: &mut Context) {
-        let Some((hub, _)) = cx.oldest_neighbour() else { return };
-        let spare = cx.neighbours.iter().filter(|(peer, link)| link.opened_here && **peer != hub);
+        let Some(hub) = cx.oldest_neighbour() else { return };
+        let spare =
+            cx.neighbours.iter().filter(|(peer, link)| link.opened_here && **peer != hub.addr);
         let spare: Vec<Addr> = spare.map(|(peer, _)| *peer).collect();
         for peer in spare {
             self.unlink(cx, peer);
@@ -830,7 +831,7 @@ mod tests {
     #[test]
     fn a_peer_that_is_not_a_member_counts_as_the_youngest() {
         let oldest =
-            |me, of: &[(u16, bool)]| context(20, me, of).oldest_neighbour().map(|(peer, _)| peer);
+            |me, of: &[(u16, bool)]| context(20, me, of).oldest_neighbour().map(|link| link.addr);
         assert_eq!(oldest(5, &[(3, false), (7, true)]), Some(addr(3)));
         assert_eq!((oldest(5, &[(7, true)]), oldest(5, &[(30, true)])), (None, None));
     }

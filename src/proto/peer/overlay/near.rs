@@ -121,7 +121,7 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
             [oldest, just_before, random].into_iter().filter_map(|rank| ranking.get(rank));
         let similar = if round % 2 == 0 { below.next() } else { above.next() };
 
-        for peer in by_rank.map(|(_, peer)| peer).chain(similar) {
+        for peer in by_rank.map(|member| member.peer).chain(similar) {
             if !chosen.contains(&peer) {
                 chosen.push(peer);
             }

@@ -62,7 +62,7 @@ fn a_member_that_refuses_an_errand_to_a_stranger_is_not_probed() {
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         let asked = |to: Addr, why| why == Purpose::Errand && to != addr(4);
         let errand = stage.opened(asked).expect("others are asked to look at the suspect");
-        let to = stage.peer.cx.connections.dials()[&errand].to().0;
+        let to = stage.peer.cx.connections.dials()[&errand].address();
         stage.give(Input::OpenFailed { conn: errand, error: error.clone() });
         let looked = stage.opened(|at, why| at == to && why == Purpose::Probe).is_some();
         assert_eq!(looked, expected, "{error:?}");

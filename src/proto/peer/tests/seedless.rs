@@ -193,7 +193,7 @@ fn only_the_oldest_members_search_and_lost_contacts_come_first() {
         stage.pass(Duration::from_secs(1));
         let dials = stage.peer.cx.connections.dials();
         let searches = || dials.iter().filter(|(_, dial)| matches!(dial, Dial::Search(_)));
-        let of_contact: Vec<_> = searches().filter(|(_, it)| it.to().0 == addr(9)).collect();
+        let of_contact: Vec<_> = searches().filter(|(_, it)| it.address() == addr(9)).collect();
         assert_eq!((of_contact.len(), searches().count()), (probes, 16 * probes));
     }
 }
@@ -573,7 +573,7 @@ impl Stage {
         let error = origin.cloned().map_or(OpenError::TimedOut.into(), OpenFailure::Stranger);
         for _ in 0..seconds * 10 {
             for (conn, dial) in self.peer.cx.connections.dials() {
-                if dial.to().0 == addr(1) {
+                if dial.address() == addr(1) {
                     self.give(Input::OpenFailed { conn, error: error.clone() });
                 }
             }

@@ -33,7 +33,7 @@ pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
     }
 
     let rank = cx.rng.random_range(0..cx.members.size());
-    let Some((_, member)) = cx.members.ranking().get(rank) else { return };
+    let Some(member) = cx.members.ranking().get(rank).map(|member| member.peer) else { return };
     if member != cx.me() && !cx.connections.is_dialling(Dial::Lists(member)) {
         cx.dial(member, Purpose::Ask, Dial::Lists(member));
     }
