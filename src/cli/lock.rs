@@ -30,7 +30,7 @@ use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::outer_lock::OuterLock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::{MissingWrites, Work};
-use crate::proto::message::claims::LEASES;
+use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};
 
 /// Time in which the children of a command that has ended may finish, such as a `gzip` of its
 /// output.
@@ -47,9 +47,6 @@ const GRACE: Duration = Duration::from_secs(2);
 const TERMINATE_SHARE: u32 = 4;
 /// The same for SIGKILL.
 const KILL_SHARE: u32 = 8;
-/// The bounds that a peer sets for a lease, and for a time to live.
-const SHORTEST_LEASE: Duration = LEASES.0;
-const LONGEST_LEASE: Duration = LEASES.1;
 /// Factor by which this machine's clock may be faster than the peer's.
 const MAX_DRIFT: f64 = 1.05;
 /// Time in which the peer has to answer a request that needs no seed.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::values;
-use crate::proto::message::claims::LEASES;
+use crate::proto::message::claims::{LONGEST_LEASE, SHORTEST_LEASE};
 
 /// The variable in which the command gets the fencing token.
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
@@ -106,16 +106,14 @@ pub(crate) struct LockArgs {
 impl LockArgs {
     /// The lease to request. It covers `--at-least`, which has to outlast a crash of the peer too.
     pub fn lease(&self) -> Duration {
-        let (_, longest) = LEASES;
-        self.lease.max(self.at_least.min(longest))
+        self.lease.max(self.at_least.min(LONGEST_LEASE))
     }
 }
 
 /// Parses a lease within the bounds that a peer accepts.
 fn lease(text: &str) -> Result<Duration, String> {
-    let (shortest, longest) = LEASES;
     let lease = values::duration(text)?;
-    if !(shortest..=longest).contains(&lease) {
+    if !(SHORTEST_LEASE..=LONGEST_LEASE).contains(&lease) {
         return Err("write a time from 500ms to 10m".to_owned());
     }
     Ok(lease)

@@ -17,9 +17,14 @@ use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
-/// Shortest and longest lease. A shorter one would end during a pause of the holder's machine.
-/// After a crash, nobody gets the name until the lease is over.
-pub const LEASES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(600));
+/// Shortest lease, and shortest time to live. A shorter lease would end during a pause of the
+/// holder's machine.
+pub(crate) const SHORTEST_LEASE: Duration = Duration::from_millis(500);
+/// Longest lease, and longest time to live. After a crash, nobody gets the name until the lease is
+/// over.
+pub(crate) const LONGEST_LEASE: Duration = Duration::from_secs(600);
+/// Shortest and longest lease.
+pub const LEASES: (Duration, Duration) = (SHORTEST_LEASE, LONGEST_LEASE);
 /// Maximum number of names that are held at the same time. A network needs one for each of its
 /// tasks, and a seed sends all held ones to the others every two seconds.
 pub(crate) const MAX_NAMES: usize = 4_096;
@@ -126,8 +131,7 @@ pub struct VoteRequest {
 impl VoteRequest {
     /// Whether its name, lease and token are within their limits.
     fn is_sane(&self) -> bool {
-        let (shortest_lease, longest_lease) = LEASES;
-        let has_valid_lease = (shortest_lease..=longest_lease).contains(&self.lease);
+        let has_valid_lease = (SHORTEST_LEASE..=LONGEST_LEASE).contains(&self.lease);
         let has_valid_token = (1..u64::MAX - 1).contains(&self.token.0);
         is_valid_name(&self.name) && has_valid_lease && has_valid_token
     }
@@ -356,8 +360,10 @@ impl ToClaimant {
     /// field of their own.
     pub(crate) fn grant(
         name: Arc<str>,
-        (token, sent): (FencingToken, Time),
-        (last, gap): (LastHolders, Option<Gap>),
+        token: FencingToken,
+        sent: Time,
+        last: LastHolders,
+        gap: Option<Gap>,
     ) -> Self {
         let mut last = Box::new(last);
         let unconfirmed = last.take_unconfirmed();
@@ -381,8 +387,14 @@ mod tests {
         assert_eq!([(1 << 63) - 1, 1 << 63].map(is_ticket), [true, false]);
         let is_token = |token| {
             let (name, token, sent) = ("job".into(), FencingToken(token), Time::default());
-            let request =
-                VoteRequest { name, token, lease: LEASES.0, sent, holds: false, waits: false };
+            let request = VoteRequest {
+                name,
+                token,
+                lease: SHORTEST_LEASE,
+                sent,
+                holds: false,
+                waits: false,
+            };
             ToVoter::Request(request).is_sane()
         };
         assert_eq!([0, 1, u64::MAX - 2, u64::MAX - 1].map(is_token), [false, true, true, false]);

@@ -16,7 +16,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::time_limits::ROUND_TRIPS;
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
+    ClaimVote, FencingToken, LONGEST_LEASE, REPEAT, ToVoter, VoteRequest,
 };
 use crate::proto::peer::context::Context;
 
@@ -239,7 +239,7 @@ impl Lease {
         let new_ttl = if ttl.is_zero() { ttl } else { ttl + allowance };
         let for_ttl = rest.max(new_ttl).div_f64(USED_SHARE) + Duration::from_millis(1);
 
-        let lease = for_program.max(for_ttl).min(LEASES.1);
+        let lease = for_program.max(for_ttl).min(LONGEST_LEASE);
         Duration::from_millis(crate::proto::message::claims::millis(lease))
     }
 

@@ -88,7 +88,7 @@ use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, DataWait, HeldName, Work,
 };
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, MAX_NAME, Report, ToClaimant,
+    ClaimVote, FencingToken, LONGEST_LEASE, MAX_NAME, Report, SHORTEST_LEASE, ToClaimant,
 };
 
 /// All claims of this peer.
@@ -473,7 +473,7 @@ fn is_name(name: &str) -> bool {
 }
 
 fn is_lease(time: Duration) -> bool {
-    (LEASES.0..=LEASES.1).contains(&time)
+    (SHORTEST_LEASE..=LONGEST_LEASE).contains(&time)
 }
 
 /// Why a claim is refused without a request to the seeds.

@@ -11,7 +11,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
+use crate::proto::message::claims::{FencingToken, LONGEST_LEASE, MAX_NAMES, REPEAT, ToVoter};
 use crate::proto::message::last_holders::Release;
 use crate::proto::peer::context::Context;
 
@@ -127,7 +127,7 @@ impl Releases {
 
         // The release outlasts its lease, because seeds that are down count the lease anew when
         // they start.
-        self.expiries.set(key.clone(), cx.now() + lease + LEASES.1);
+        self.expiries.set(key.clone(), cx.now() + lease + LONGEST_LEASE);
 
         let release = OpenRelease { held, lease, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);

@@ -36,8 +36,8 @@ use crate::proto::machine::{Conn, Remote};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{
-    ClaimVote, Claims, FencingToken, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow,
-    ToClaimant, ToVoter, VoteRequest,
+    ClaimVote, Claims, FencingToken, LONGEST_LEASE, LineState, MAX_NAME, MAX_NAMES, Report,
+    TableRow, ToClaimant, ToVoter, VoteRequest,
 };
 use crate::proto::message::last_holders::{Gap, LastHolders, NeededWrites, Release};
 
@@ -391,7 +391,7 @@ impl ClaimVotes {
             && let Some(votes) = self.names.get(&name)
         {
             let gap = self.gap_before(cx, &votes.last_holders, founded);
-            ToClaimant::grant(Arc::clone(&name), (token, sent), (votes.last_holders.clone(), gap))
+            ToClaimant::grant(Arc::clone(&name), token, sent, votes.last_holders.clone(), gap)
         } else {
             ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote }
         };
@@ -790,9 +790,8 @@ impl ClaimVotes {
             for (peer, token, millis_left) in votes {
                 let name = Arc::clone(&name);
                 if token > ended {
-                    let (_, longest_lease) = LEASES;
                     let expires =
-                        cx.turn.now + Duration::from_millis(millis_left).min(longest_lease);
+                        cx.turn.now + Duration::from_millis(millis_left).min(LONGEST_LEASE);
                     foreign.push(ForeignVote { name, claim: Claimant { peer, token }, expires });
                 } else {
                     corrections.push(TableRow { name, last: ended, ended, votes: Vec::new() });

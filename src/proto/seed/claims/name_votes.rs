@@ -12,7 +12,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
+    ClaimVote, FencingToken, LONGEST_LEASE, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
 };
 use crate::proto::message::last_holders::{LastHolders, Release};
 
@@ -394,5 +394,5 @@ impl NameVotes {
 
 /// Rounds a lease up, so that the one on disk seldom has to be written again.
 fn whole_seconds(lease: Duration) -> Duration {
-    Duration::from_secs(millis(lease).div_ceil(1_000)).min(LEASES.1)
+    Duration::from_secs(millis(lease).div_ceil(1_000)).min(LONGEST_LEASE)
 }
