@@ -34,7 +34,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::network::Network;
-use crate::proto::machine::network::listed::{Listed, network_of, parse_seed};
+use crate::proto::machine::network::listed::{SeedEntry, network_of, parse_seed};
 
 /// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. The limit also
 /// guards against endless files such as `/dev/zero`.
@@ -98,8 +98,9 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
 }
 
 /// As [`read_seeds`], without the line numbers.
-pub(crate) fn read_listed(path: &Path) -> Result<Vec<Listed>, ConfigError> {
-    Ok(read_seeds(path)?.iter().map(|seed| (seed.address, seed.identity)).collect())
+pub(crate) fn read_listed(path: &Path) -> Result<Vec<SeedEntry>, ConfigError> {
+    let seeds = read_seeds(path)?;
+    Ok(seeds.iter().map(|seed| SeedEntry { addr: seed.address, identity: seed.identity }).collect())
 }
 
 /// Reloads CONFIG for a running node. Returns the seeds and the file's modification time.
@@ -157,11 +158,8 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
             continue;
         }
 
-        let (seed, identity) = parse_seed(entry).map_err(|why| ConfigError::BadLine {
-            path: path.to_owned(),
-            line,
-            text: shown(entry),
-            why,
+        let SeedEntry { addr: seed, identity } = parse_seed(entry).map_err(|why| {
+            ConfigError::BadLine { path: path.to_owned(), line, text: shown(entry), why }
         })?;
         if let Some(first) = first_lines.insert(seed, line) {
             return Err(ConfigError::Twice { path: path.to_owned(), line, seed, first });

@@ -160,11 +160,11 @@ pub(super) async fn run(program: &Program, event: &Event<'_>, input: &[u8]) -> i
 /// the seconds between SIGTERM and SIGKILL, and the command.
 pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let number = |index: usize| args.get(index)?.to_str()?.parse::<i32>().ok();
-    let (Some(parent), Some(grace), Some(words)) = (number(0), number(1), args.get(2..)) else {
-        return Err(ExitReason::usage(format!(
-            "{GUARD_FLAG} is only for handlers; see peer --help"
-        )));
-    };
+    let misuse =
+        || ExitReason::usage(format!("{GUARD_FLAG} is only for handlers; see peer --help"));
+    let parent = number(0).ok_or_else(misuse)?;
+    let grace = number(1).ok_or_else(misuse)?;
+    let words = args.get(2..).ok_or_else(misuse)?;
 
     let rules = Rules {
         grace: Duration::from_secs(grace.unsigned_abs().into()),

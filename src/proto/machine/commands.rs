@@ -22,7 +22,7 @@ use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{KeyChange, KeyValue, Reply, Request};
-use crate::proto::machine::network::listed::Listed;
+use crate::proto::machine::network::listed::SeedEntry;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
@@ -135,8 +135,8 @@ pub enum AboutSeeds {
 
 impl AboutSeeds {
     /// The news that the user has listed these seeds, at the time `written`.
-    pub(crate) fn listing(seeds: &[Listed], written: u64) -> Self {
-        let identities = seeds.iter().filter_map(|(seed, identity)| Some((*seed, (*identity)?)));
+    pub(crate) fn listing(seeds: &[SeedEntry], written: u64) -> Self {
+        let identities = seeds.iter().filter_map(|seed| Some((seed.addr, seed.identity?)));
         Self::Config {
             read: ConfiguredSeeds::of(seeds, written),
             identities: Some(identities.collect()),
@@ -288,8 +288,8 @@ pub struct ConfiguredSeeds {
 }
 
 impl ConfiguredSeeds {
-    pub(crate) fn of(listed: &[Listed], written: u64) -> Self {
-        let seeds: SortedSet<Addr> = listed.iter().map(|(seed, _)| *seed).collect();
+    pub(crate) fn of(listed: &[SeedEntry], written: u64) -> Self {
+        let seeds: SortedSet<Addr> = listed.iter().map(|seed| seed.addr).collect();
         Self { seeds: seeds.into_iter().collect(), written }
     }
 }

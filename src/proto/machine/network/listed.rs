@@ -5,11 +5,15 @@ use crate::proto::base::address::{Addr, BadAddr};
 use crate::proto::base::identity::Identity;
 
 /// A seed, with its identity if that is given.
-pub(crate) type Listed = (Addr, Option<Identity>);
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SeedEntry {
+    pub addr: Addr,
+    pub identity: Option<Identity>,
+}
 
 /// Parses one line: a seed's address, optionally followed by its identity. An error is the rest of
 /// a sentence that begins with that line.
-pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
+pub(crate) fn parse_seed(entry: &str) -> Result<SeedEntry, &'static str> {
     let mut words = entry
         .split(|c: char| c.is_whitespace() || c == ',')
         .filter(|word| !word.is_empty())
@@ -36,13 +40,13 @@ pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
 })?;
 
     match words.next() {
-        None => Ok((address, identity)),
+        None => Ok(SeedEntry { addr: address, identity }),
         Some(_) => Err("has more than a seed's address and identity; write one seed a line"),
     }
 }
 
 /// Parses the seeds of an embedded node. Each text has the form of a line of CONFIG.
-pub(crate) fn parse_seed_list(texts: &[String]) -> Result<Vec<Listed>, String> {
+pub(crate) fn parse_seed_list(texts: &[String]) -> Result<Vec<SeedEntry>, String> {
     if texts.is_empty() {
         return Err("the list of seeds is empty; name them, or leave seeds() out".to_owned());
     }
@@ -62,11 +66,11 @@ impl Network {
     }
 }
 
-pub(crate) fn network_of(name: &str, seeds: &[Listed]) -> Network {
-    let mut network = Network::new(name, seeds.iter().map(|(seed, _)| *seed));
-    for (seed, identity) in seeds {
-        if let Some(identity) = identity {
-            network = network.with_identity(*seed, *identity);
+pub(crate) fn network_of(name: &str, seeds: &[SeedEntry]) -> Network {
+    let mut network = Network::new(name, seeds.iter().map(|seed| seed.addr));
+    for seed in seeds {
+        if let Some(identity) = seed.identity {
+            network = network.with_identity(seed.addr, identity);
         }
     }
     network
