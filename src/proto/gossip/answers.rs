@@ -46,10 +46,13 @@ impl Plumtree {
         self.uplink.add(conn);
 
         match signal {
-            // Only earlier releases send `Fetching`.
+            // `Hello` has no further content. The peer handles `Busy` and `RoundTrip` itself. Only
+            // earlier releases send `Fetching`, which is ignored.
             Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
+            // The neighbour wants large payloads without offers, or no longer does.
             Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
-            // All payloads that were sent before a mark have arrived. The receipt confirms that.
+            // A mark follows payloads, so those have arrived. The receipt confirms that, and
+            // reports how fast this peer can take more (`intake`).
             Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, conn, served);
                 turn.send(conn, Signal::Receipt(serial, self.intake(turn.now, conn)));
@@ -116,9 +119,9 @@ impl Plumtree {
         Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged }
     }
 
-    /// Ends the fetches over a link when a mark shows that the neighbour has sent their messages.
-    /// `served` is the serial of the last answer that it has served. Their duration updates the
-    /// measured rate of this peer's downlink.
+    /// Ends the *fetches* over a link, the transfers that this peer has requested in its answers to
+    /// offers. The neighbour has signalled that it has sent the messages for all answers up to the
+    /// serial `served`. The durations update the measured rate of this peer's downlink.
     fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
         // All links share the downlink, so it has been busy since the oldest fetch over any of them
         // began.
@@ -128,8 +131,8 @@ impl Plumtree {
         while let Some(link) = self.links.get_mut(&conn)
             && let Some(fetch) = link.inflow.end_fetch(now, served, link.edge.last_push)
         {
-            // A batch of small messages has waited to be passed on in one offer. It is whole now,
-            // so that pause ends.
+            // The queues of the other links were paused, so that this batch of small messages is
+            // passed on in one offer. It is whole now, so those pauses end `now`.
             if fetch.is_bulk {
                 for onward in self.links.values_mut().filter(|link| link.takes_long_offers) {
                     onward.owed.pause(&fetch.tag, now);
@@ -142,6 +145,7 @@ impl Plumtree {
             }
         }
 
+        // This rate enters the median by which this peer judges whether a neighbour is slow.
         if let Some(rate) = self.downlink.get() {
             self.uplink.set_own_rate(rate);
         }
@@ -163,8 +167,8 @@ impl Plumtree {
             return Err(Breach);
         }
 
-        // The offer shows which messages the neighbour has, and that it has dropped those below
-        // `held_from`.
+        // The neighbour has the offered messages, so they need not be sent to it. It has dropped
+        // those below `held_from`, so they have to be requested from others.
         let held = self.positions_of(tag, runs);
         self.remove_announcer(now, conn, *tag, offer.held_from);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
@@ -176,6 +180,8 @@ impl Plumtree {
         if !link.is_fetching(now) {
             link.inflow.fetches.clear();
         }
+
+        // Answers are numbered, so that the neighbour can signal which ones it has served.
         link.inflow.answers += 1;
         let serial = link.inflow.answers;
 
@@ -186,6 +192,9 @@ impl Plumtree {
             if is_own { Runs::new() } else { self.list.seen(tag).lacking(runs).collect() };
         let needed = without(&lacking, &self.under_way(now, tag, Some(conn)));
         let first_needed = needed.first().map(|(first, _)| *first);
+
+        // If this peer lacks messages that the neighbour has dropped, they are reported as missed
+        // unless they arrive in time.
         if let Some(at) = self.missed.note_offer(now, &self.list, offer, first_needed) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
@@ -195,7 +204,8 @@ impl Plumtree {
         let cost = (offer.bytes / count_of(runs).max(1)).min(cost_of(MAX_PAYLOAD) as u64) as usize;
         let wanted = self.choose_wanted(now, conn, *tag, &needed, cost);
 
-        // This neighbour is the next source of the messages that are on their way from others.
+        // If the messages that are on their way from others fail to arrive, they can be requested
+        // from this neighbour.
         self.add_source(turn, conn, *tag, without(&lacking, &needed), RECHECK);
 
         let count = count_of(&wanted) as usize;
@@ -212,6 +222,8 @@ impl Plumtree {
             self.counters.wants += count as u64;
         }
 
+        // If this peer has all offered messages, it also declines the next ones that it has, which
+        // saves further offers. The answer also reports how fast it can take payloads.
         let declined = self.seen_beyond(conn, offer).unwrap_or_else(|| without(runs, &needed));
         let intake = self.intake(now, conn);
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
@@ -347,25 +359,29 @@ impl Plumtree {
         offering.inflow.fetches.len() >= MAX_FETCHES_OF_LINK || long.count() >= MAX_LONG_FETCHES
     }
 
-    /// The lowest of the `needed` messages that this peer can take now. They have to fit the room
-    /// for their origin's backlog, and must not exceed its rate. Each has this cost in bytes.
+    /// The lowest of the `needed` messages that this peer can request now. They have to fit the
+    /// room that is left for their origin's messages that wait to be passed on or delivered. And
+    /// they must not exceed the origin's rate limit. Each takes `cost` bytes of that room.
     fn fetchable(&self, now: Time, tag: &Tag, needed: &Runs, cost: usize) -> Runs {
+        // The list also limits the number of messages, so even an empty one takes some room.
+        let least_cost = share_of(0);
+
         // The fetches under way will take their part of the room and of the rate.
         let mut reserved = 0;
         let mut within_rate = self.list.within_rate(now, tag);
         for (_, fetch) in self.fetches_of(now, tag) {
             let count = count_of(&fetch.runs);
-            reserved += fetch.bytes.max(count as usize * share_of(0));
+            reserved += fetch.bytes.max(count as usize * least_cost);
             within_rate = within_rate.saturating_sub(count);
         }
 
-        // The room is computed for each run, because the held messages between two runs take room
-        // too.
+        // The room is computed for each run of numbers, because the held messages between two runs
+        // take room too. The count is rounded up, so any room at all admits one message.
         let mut wanted = Runs::new();
         let mut count = 0;
         for (first, many) in needed {
             let room = self.room_for(now, tag, *first).saturating_sub(reserved);
-            let most = within_rate.min(room.div_ceil(cost.max(share_of(0))) as u64);
+            let most = within_rate.min(room.div_ceil(cost.max(least_cost)) as u64);
             let fitting = most.saturating_sub(count).min(*many);
             if fitting > 0 {
                 wanted.push((*first, fitting));

@@ -50,9 +50,10 @@ impl Plumtree {
         Some(PATIENCE + self.uplink.longest_round_trip() * PATIENCE_ROUND_TRIPS)
     }
 
-    /// Whether an offer over a far link outside the tree is deferred, because the tree may still
-    /// bring its `wanted` messages. That saves a second copy between two regions. The offer is
-    /// accepted if the tree makes no progress for the time of `patience`.
+    /// Whether this peer defers an offer from another region over a link outside the broadcast
+    /// tree, because the tree may still bring the `wanted` messages. That saves a second copy
+    /// between two regions. The offer is accepted if the tree makes no progress for the time of
+    /// `patience`.
     pub(super) fn leaves_to_tree(
         &mut self,
         now: Time,
@@ -64,7 +65,8 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let awaited = &mut link.inflow.awaited;
 
-        // The wait ends if the link needs no patience any more, or nothing is wanted.
+        // `patience` is None for a near link or a link of the tree, whose offers are not deferred.
+        // An earlier wait ends then, and also if nothing is wanted.
         if patience.is_none() || wanted.is_empty() {
             awaited.remove(&tag);
         }
@@ -78,7 +80,8 @@ impl Plumtree {
             return false;
         }
 
-        // The wait begins anew once all messages have arrived that it began with.
+        // If all messages that the wait began with have arrived, the tree makes progress. So the
+        // time counts anew.
         let new_wait = Awaited { last: last_run + many - 1, since: now };
         let wait = awaited.entry(tag).or_insert(new_wait);
         if *first > wait.last {

@@ -124,16 +124,19 @@ impl Plumtree {
         }
     }
 
-    /// Sends the next batch of owed messages over a link without an offer. If the batch turns out
-    /// to need one, it is offered instead. Returns whether a further batch may follow in this turn.
+    /// Pushes the next batch of the messages that are queued (*owed*) for a link. If the batch
+    /// turns out to need an offer, which the neighbour answers first, it is offered instead.
+    /// Returns whether a further batch may follow in this turn.
     fn push_batch(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
-        // A neighbour that has requested a stream takes large messages without offers too
-        // (`crossing`).
+        // A neighbour in another region may have requested a *stream*: it then takes large messages
+        // without offers too.
         let now = turn.now;
         let is_stream = self.uplink.is_stream(conn);
         let next = self.links.get_mut(&conn).and_then(|link| link.owed.next_origin(now, is_stream));
         let Some((tag, range)) = next else { return false };
 
+        // The batches of a stream have a fixed limit. Small messages may exceed it by the link's
+        // window.
         let mut room = self.uplink.offer_room(conn);
         if is_stream {
             room = OfferRoom { bytes: STREAM_BYTES, extra_for_small: room.bytes };
@@ -143,9 +146,10 @@ impl Plumtree {
         let positions = self.positions_of(&tag, &batch.runs);
         let Some(link) = self.links.get(&conn) else { return false };
 
-        // Only an offer reports a gap. And only an offer can be declined, if a comparison has found
-        // a message that the receiver has had and dropped. Small messages that wait for an offer
-        // get one over a stream too.
+        // Three cases need an offer. Owed messages were dropped here, which only an offer can
+        // report. Or a message was sent before: the receiver may have had and dropped it, and can
+        // decline only an offer. Or the messages are small and were queued for an offer, from which
+        // a stream exempts only large ones.
         let has_gap = batch.dropped_from < batch.held_from;
         let was_sent_before = positions.iter().any(|position| link.sent.get(*position));
         let is_small = is_batch(&batch);
@@ -154,14 +158,17 @@ impl Plumtree {
             return false;
         }
 
-        // Only a link without long offers pushes a long queue. Its receiver refuses what exceeds
-        // the publisher's rate, so the next batch waits for the time that this one costs there.
+        // A long queue is normally offered, so that the receiver sets the pace. An earlier release
+        // takes only short offers, so the queue is pushed. That receiver refuses what exceeds the
+        // publisher's rate, so the next batch waits for the time that this one costs there.
         let pause = if !link.takes_long_offers && is_small {
             rate_cost(positions.len() as u32, self.count_checks(&positions))
         } else {
             Duration::ZERO
         };
 
+        // The bytes count against the link's window at once, so that the caller sees whether a
+        // further batch fits.
         let sent = self.send_messages(turn, conn, &positions, false);
         self.uplink.end_part(turn, &mut self.sent);
         if let Some(link) = self.links.get_mut(&conn) {
@@ -267,7 +274,9 @@ impl Plumtree {
     }
 
     /// Queues messages for a link, because the other side lacks them according to its request or a
-    /// comparison. They are offered when the uplink has room.
+    /// comparison. They are offered when the uplink has room. `debt` is the reason: a `Repair`,
+    /// which a comparison has found, must not add to the *backlog*, the messages that this peer has
+    /// to keep even if it must refuse new ones.
     pub(super) fn owe_lacking(&mut self, now: Time, conn: Conn, positions: &[u64], debt: Debt) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         let kept_before = if cfg!(debug_assertions) { checksum_of_kept(link) } else { 0 };
@@ -284,6 +293,7 @@ impl Plumtree {
             "a repair adds to a backlog"
         );
 
+        // The review of the backlogs decides which of the queued messages the list has to keep.
         if self.owes_any() {
             self.watch_backlogs(now);
         }
@@ -315,14 +325,17 @@ impl Plumtree {
         }
         link.owed.answered(turn.now, answer);
 
-        // An owed message was sent before only if a comparison has shown that it was lost.
+        // A message is sent a second time only if it is owed again, because a comparison has shown
+        // that it was lost.
         wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
             self.uplink.end_offer(turn.now, conn);
         } else {
-            // A crawling link of a choked uplink gets no payloads before its turn. The mark ends
-            // the neighbour's wait in either case, and unsent messages are offered again. An
-            // earlier release gets them anyway, because it would take an empty transfer for a fast
+            // If most links of this peer are very slow, they carry one transfer at a time. A link
+            // that has to wait for its turn gets no payloads now, and they are offered again.
+            // `serve_offer` signals the end of the transfer in either case, so that the neighbour
+            // stops waiting. An earlier release (without long offers) gets the payloads anyway: it
+            // would count the bytes that it has requested, and take the empty transfer for a fast
             // one.
             let has_to_wait = link.takes_long_offers
                 && self.uplink.awaits_turn(turn.now, Traffic::Messages, conn);
@@ -332,7 +345,8 @@ impl Plumtree {
             self.uplink.serve_offer(turn.now, Traffic::Messages, conn, Some(*serial));
         }
 
-        // The backlog shrinks at once, so that a publisher at its limit has room again.
+        // The sent and declined messages leave the queue at once, so that a publisher that waits
+        // for room can go on.
         if let Some(link) = self.links.get_mut(&conn) {
             link.owed.skip_known(&self.list, &link.known, *tag);
         }

@@ -90,7 +90,7 @@ pub(super) struct OwedRange {
     /// The number that was last sent to the neighbour as that of the first new message.
     first_new: u64,
     /// Whether the last batch had new messages, although older ones were owed.
-    has_passed_history: bool,
+    has_skipped_old: bool,
     pub deferred: Option<Deferrals>,
     /// The time before which no batch leaves.
     paused_until: Time,
@@ -134,7 +134,9 @@ impl Owed {
         }
     }
 
-    /// Owes a message. If it is the only one of its origin, it waits until `not_before` for more.
+    /// Queues a message for the neighbour. `debt` is why it waits: any but a `Push` is normally
+    /// offered before it is sent. If it is the only one of its origin, it waits until `not_before`
+    /// for more.
     pub fn add(&mut self, tag: Tag, number: u64, position: u64, debt: Debt, not_before: Time) {
         let new = OwedRange { next: number, paused_until: not_before, ..OwedRange::default() };
         let range = self.origins.entry(tag).or_insert(new);
@@ -144,8 +146,10 @@ impl Owed {
             range.offered_below = range.offered_below.max(number + 1);
         }
 
-        // Only a message that arrived while the link was up is kept for this neighbour. A repair is
-        // not, so that it never keeps this peer from taking new messages.
+        // The neighbour can expect (`is_due`) only the messages that arrived while the link was up.
+        // This peer keeps those for it from `kept_from` on, and refuses new ones if it has no room.
+        // A `Repair`, which a comparison has found, must never hold up new messages, and so is not
+        // kept.
         if position >= self.first_due {
             range.is_due = true;
             if debt != Debt::Repair {
@@ -212,8 +216,9 @@ impl Owed {
         Some((tag, range))
     }
 
-    /// Chooses the next batch of an origin's owed messages. `known` has the log positions of those
-    /// that the neighbour has already. None if nothing of the origin is owed any more.
+    /// Chooses the next batch of an origin's messages that are queued (*owed*) for the neighbour.
+    /// `known` has the log positions of those that it has already. None if nothing of the origin is
+    /// owed any more.
     ///
     /// The messages stay owed until they are sent or declined. A batch may be empty if it reports
     /// dropped messages.
@@ -233,31 +238,33 @@ impl Owed {
         let mut selection = select_from(before.next);
         let lowest = selection.numbers.first().copied();
 
-        // Subscribers of the neighbour may want only new messages, and should not wait for the
-        // history. So while old messages are owed, every second batch has new ones.
+        // Subscribers of the neighbour may want only the messages from `new_since` on, and should
+        // not wait for the older ones. So while old messages are owed, every second batch skips
+        // them, and begins at the number `first_new`.
         let first_new = match (self.new_since, lowest) {
             (Some(since), Some(lowest)) => list.first_new_after(index, lowest, since),
             _ => None,
         };
-        let mut has_passed_history = false;
-        if !before.has_passed_history
+        let mut has_skipped_old = false;
+        if !before.has_skipped_old
             && let Some(first_new) = first_new
         {
             let new = select_from(first_new);
             if !new.numbers.is_empty() {
                 selection = new;
-                has_passed_history = true;
+                has_skipped_old = true;
             }
         }
 
         self.origins.insert(
             tag,
-            OwedRange { first_new: first_new.unwrap_or(0), has_passed_history, ..before },
+            OwedRange { first_new: first_new.unwrap_or(0), has_skipped_old, ..before },
         );
         self.advance_to(tag, lowest);
 
         // The offer also names the owed messages that the list has dropped, so that the neighbour
-        // can report them as missed. That holds only if some arrived while the link was up.
+        // can report them as missed. It can have missed them only if some arrived while the link
+        // was up (`is_due`).
         let held_from = list.lowest_held(index);
         let dropped_from = if before.is_due { before.next.min(held_from) } else { held_from };
         let has_dropped = dropped_from < held_from;
@@ -268,6 +275,7 @@ impl Owed {
         let runs = gather(selection.numbers);
         Some(NextBatch {
             offer: Offer { tag, held_from, dropped_from, bytes: selection.cost as u64, runs },
+            // The neighbour is sent this number only when it changes.
             first_new: first_new.filter(|number| *number != before.first_new),
         })
     }
@@ -334,7 +342,7 @@ impl Owed {
         range.offered_below = range.offered_below.max(range.next + 1);
 
         // New messages keep their turn, unless the neighbour needs the old ones to make room.
-        range.has_passed_history &= answer.intake.is_backlogged;
+        range.has_skipped_old &= answer.intake.is_backlogged;
     }
 }
 

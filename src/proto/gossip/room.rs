@@ -156,8 +156,10 @@ impl Plumtree {
             return true;
         }
 
-        // An *alarm* is one of a few small, unordered messages. A thin link takes long to free the
-        // margin of the quota, so an alarm may use a little of it.
+        // Part of this peer's quota in the list is a margin for sent messages that may be requested
+        // again. A slow link takes long to free it. A small, unordered message (an *alarm*) should
+        // not wait for that, and may use the margin. Their count is limited, so that together they
+        // are no longer than one payload of the greatest length.
         let tag = self.author.tag();
         let is_alarm = !is_ordered
             && bytes < LARGE
@@ -166,7 +168,8 @@ impl Plumtree {
                 .origin_of(&tag)
                 .is_some_and(|own| own.unordered.len() < MAX_PAYLOAD / LARGE);
 
-        // The message has to fit behind the backlog of each neighbour that this peer waits for.
+        // The message has to fit into the quota together with the own messages that are still
+        // queued for a neighbour. Neighbours that are too slow to wait for do not count.
         let mut backlogs =
             self.awaited_links(now).filter_map(|(_, link)| link.owed.origins().get(&tag));
         if !backlogs.all(|range| self.fits_behind(now, range, bytes, is_alarm)) {
@@ -201,30 +204,32 @@ impl Plumtree {
         is_alarm || self.list.share_between(&tag, first..u64::MAX) <= self.fair_share(now)
     }
 
-    /// Whether no neighbour may be able to pass on the own message at this log position yet.
+    /// Whether dropping the own message at this log position might lose it, because no neighbour
+    /// that could pass it on is known to have it.
     fn may_be_only_copy(&self, now: Time, position: u64) -> bool {
         let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
             return false;
         };
 
-        // A neighbour can have it only if its link is older than the message, or has had its first
-        // comparison.
+        // A neighbour can have it only if its link is older than the message, or old enough for a
+        // first comparison of lists to have brought it. A guest is linked for one comparison only,
+        // and is no neighbour.
         let mut links = self.links.values().filter(|link| !link.guest);
         if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
             return true;
         }
 
-        // A new link gets no offers before its first signal, so the message may be withheld and not
-        // owed.
+        // The message is safe if no neighbour still waits for it. It may be queued for a link. A
+        // link that takes no offers has no queue, so its push may have been withheld instead.
         let is_lacking =
             self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position));
         if !is_lacking {
             return false;
         }
 
-        // Some neighbour lacks it, so another one that is not slow has to have it. Neighbours may
-        // seem slow only because this peer's own uplink is. A guest does not count, because it may
-        // be gone before the message has arrived.
+        // Some neighbour lacks it. That one may seem slow only because this peer's own uplink is,
+        // so the message is safe only once a neighbour that is not slow has it. A guest does not
+        // count, because it may be gone before the message has arrived.
         let pace = self.uplink.pace(now);
         let mut fast =
             self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));

@@ -57,7 +57,8 @@ const MARK_BYTES: u64 = 16 << 10;
 const EARLY_MARK_BYTES: u64 = 64 << 10;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
-/// Time without an offer after which a link comes before those that accept every offer.
+/// Time without an offer after which a link counts as *passed over*. It then comes before those
+/// that accept every offer.
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 /// Number of offers that are served in their order between two of such a link. On a slow uplink one
 /// transfer takes as long as `MAX_PASSED_OVER`, so all links would take turns otherwise.
@@ -309,11 +310,12 @@ impl Outflow {
         }
     }
 
-    /// What this link takes of the window that all links share, which decides whether another offer
-    /// is made. `rate` is the expected rate in bytes a second. None if it has no offer or transfer
-    /// that still counts.
+    /// The bytes with which this link keeps the uplink busy, and until when. The sum over all links
+    /// decides whether another offer is made. `rate` is the expected rate in bytes a second. None
+    /// if the link has no offer or transfer that still counts.
     fn load(&self, now: Time, rate: u64) -> Option<Load> {
-        // An unanswered offer counts for a moment. But most offers to another region are deferred.
+        // An unanswered offer counts for a moment, because its transfer may begin soon. One to
+        // another region does not count: most of those are deferred, so no transfer follows.
         let offer = match self.offer {
             Some(offer) if !self.is_far => {
                 Some(Load { bytes: offer.bytes, until: offer.since + OFFER_HOLD })
@@ -321,15 +323,17 @@ impl Outflow {
             _ => None,
         };
 
-        // A transfer that lasts longer than at `rate` is limited by its receiver, and leaves the
-        // uplink to others.
+        // Offered payloads are under way while the mark that was sent behind them awaits its
+        // receipt. They count for one and a half times as long as they should take at `rate`. A
+        // longer transfer is limited by its receiver, and leaves the uplink to others.
         let transfer = self.marks.iter().find(|mark| mark.offered_in.is_some()).map(|mark| {
             let began = mark.at.max(self.last_receipt);
             let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
             Load { bytes: self.under_way(), until: began + expected + OFFER_HOLD }
         });
 
-        // Add up those that still count, allowing for the distance.
+        // Add up those that still count, allowing for the distance. The sum changes when the first
+        // one ends.
         let total = [offer, transfer]
             .into_iter()
             .flatten()
@@ -371,9 +375,9 @@ impl Outflow {
     /// The place of this link in the order of offers. If all links took turns, a full uplink would
     /// delay all of them alike. This way it delays the last ones, and they find other sources.
     ///
-    /// With `prefers_one`, a link does not come first for having been passed over.
-    fn rank(&self, now: Time, prefers_one: bool) -> Rank {
-        if !prefers_one && self.is_passed_over(now) {
+    /// With `keeps_order`, a link does not come first for having had no offer for long.
+    fn rank(&self, now: Time, keeps_order: bool) -> Rank {
+        if !keeps_order && self.is_passed_over(now) {
             return Rank::PassedOver(self.last_offer);
         }
         match self.accepts_since {
@@ -534,7 +538,8 @@ pub(crate) struct Uplink {
     unmarked: Vec<Conn>,
     /// Bytes a second at which this peer has lately fetched messages.
     own_rate: Option<u64>,
-    /// During a stop: when a neighbour that was passed over may next show whether it is faster.
+    /// When a neighbour that has had no offer for long next gets one, to show whether it is faster
+    /// (a *trial*). None unless this peer is stopping.
     next_trial: Option<Time>,
     /// The lane of the last offer. The two take turns.
     last_lane: Traffic,
@@ -553,6 +558,10 @@ impl Uplink {
     /// only take time.
     pub fn prefer_one_neighbour(&mut self, now: Time) {
         self.next_trial = Some(now + TRIAL_INTERVAL);
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.next_trial.is_some()
     }
 
     pub fn remove(&mut self, conn: Conn) {
@@ -791,8 +800,9 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| !link.marks.is_empty())
     }
 
-    /// Handles a receipt: the payloads up to the mark with this serial have arrived, and no longer
-    /// count as under way. The time that they took updates the estimates of the link.
+    /// Handles a neighbour's receipt for a *mark*, the signal that this peer sends behind payloads.
+    /// The payloads up to the mark with this serial have arrived, and no longer count as under way.
+    /// The time that they took updates the link's rate, its window and the size of its frames.
     pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
         let is_choked = self.is_choked(now);
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -818,14 +828,15 @@ impl Uplink {
                 }
             }
 
-            // A link crawls if it takes seconds for a few kilobytes. It then gets only offers, and
-            // may have to wait for its turn if most other links crawl too (`is_choked`).
+            // A link *crawls* if it takes seconds for a few kilobytes, and then gets no pushes. A
+            // prompt receipt or a fair rate ends that. If most links crawl (`is_choked`), they also
+            // take turns, with one transfer at a time.
             if !was_late || rate >= LARGE as u64 {
                 link.crawls_until = now;
             } else if now.since(mark.at) > SILENCE + link.round_trips() {
                 link.crawls_until = now + RATE_LIFETIME;
-                // The neighbour may only have paused. A prompt receipt then spares it the wait for
-                // a turn.
+                // The neighbour may only have paused during these pushes. So a further mark is
+                // sent: a prompt receipt for it ends the crawling, and the wait for a turn.
                 if is_choked && bytes > 0 && !was_offered {
                     link.wants_receipt = true;
                     self.unmarked.push(conn);
@@ -839,7 +850,8 @@ impl Uplink {
             link.was_late = Some(was_late);
             link.window.confirm(now, link.confirmed, was_late);
 
-            // Each receipt renews the room that is reserved for unordered messages.
+            // Each receipt renews the bytes with which unordered messages may pass the link's
+            // queue.
             link.passed = 0;
         }
     }
@@ -849,7 +861,8 @@ impl Uplink {
     }
 
     /// Records an offer of this many bytes, which the caller sends. It stays open until the
-    /// neighbour answers. `is_batch` if the bytes are those of small messages.
+    /// neighbour answers. `lane` is whether it offers messages or writes, which alternate.
+    /// `is_batch` if the bytes are those of small messages.
     pub fn begin_offer(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -870,11 +883,14 @@ impl Uplink {
         let since = link.offer.map_or(now, |offer| offer.since);
         link.offer = Some(OpenOffer { bytes: bytes as u64, since });
         link.is_batch = is_batch;
+
+        // A link that has had no offer for long may jump the order of offers only now and then. So
+        // it is noted whether this is such a link.
         link.was_passed_over = link.is_passed_over(now);
         link.last_offer = now;
 
-        // During a stop, a neighbour that was passed over gets a trial now and then. This offer has
-        // used up a due one.
+        // A stopping peer serves one neighbour. But at intervals another one gets an offer, to show
+        // whether it is faster (a *trial*). If a trial was due, this offer counts as it.
         if self.next_trial.is_some_and(|at| at <= now) {
             self.next_trial = Some(now + TRIAL_INTERVAL);
         }
@@ -939,9 +955,8 @@ impl Uplink {
     /// A turn has a time limit, because its link may be dead. A stop has its own order
     /// (`prefer_one_neighbour`).
     pub fn awaits_turn(&self, now: Time, lane: Traffic, conn: Conn) -> bool {
-        let is_stopping = self.next_trial.is_some();
         let crawls = self.links.get(&conn).is_some_and(|link| link.crawls(now));
-        if !crawls || is_stopping || !self.is_choked(now) {
+        if !crawls || self.is_stopping() || !self.is_choked(now) {
             return false;
         }
 
@@ -954,8 +969,8 @@ impl Uplink {
     }
 
     /// Chooses the link for the next offer, or finds the time at which there may be room for one.
-    /// The candidates are the links to which something is owed, each with its lane and the time
-    /// before which it gets no offer.
+    /// The candidates are the links for which payloads are queued. Each comes with its *lane*
+    /// (messages or writes), and the time before which it gets no offer.
     pub fn next_offer(
         &self,
         now: Time,
@@ -969,6 +984,8 @@ impl Uplink {
             let Some(link) = self.links.get(&conn) else { continue };
             let Some(ready_at) = link.ready_at().map(|at| at.max(not_before)) else { continue };
             if self.awaits_turn(now, lane, conn) {
+                // Most links are very slow, so they take turns, and one is being served. Check
+                // again later.
                 keep_earlier(&mut later, now + SILENCE);
             } else if ready_at <= now {
                 ready.push(ReadyLink { lane, conn, link });
@@ -982,16 +999,16 @@ impl Uplink {
 
         self.retain_within_shared_window(now, &mut ready, &mut later);
 
-        // Messages and writes alternate. Within a lane, neighbours that accept offers come first. A
-        // link that was passed over comes before them only after some offers in that order, or
-        // during a stop when its trial is due.
-        let prefers_one = match self.next_trial {
+        // Messages and writes alternate. Within a lane, neighbours that accept offers come first.
+        // So that no link starves, one that has had no offer for long may jump that order: after
+        // every few served offers, or at the time of `next_trial` if this peer is stopping.
+        let keeps_order = match self.next_trial {
             Some(trial) => now < trial,
             None => self.served_in_order < SERVED_IN_ORDER,
         };
         let first = ready
             .into_iter()
-            .min_by_key(|ready| (ready.lane == self.last_lane, ready.link.rank(now, prefers_one)));
+            .min_by_key(|ready| (ready.lane == self.last_lane, ready.link.rank(now, keeps_order)));
         match first {
             Some(ReadyLink { lane, conn, link }) => {
                 NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
@@ -1000,9 +1017,10 @@ impl Uplink {
         }
     }
 
-    /// Removes the links from `ready` that have to wait for the offers and transfers on other
-    /// links. Those count for as long as they should take, so the result depends on the rate that
-    /// is assumed for them. `later` is lowered to the time at which one of them stops counting.
+    /// Removes the links from `ready` that get no offer now, because other offers and transfers
+    /// fill the window that all links share. A transfer counts only for as long as it should take.
+    /// So the higher the rate that is assumed for it, the sooner a waiting link gets its offer.
+    /// `later` is lowered to the time at which one of them stops counting.
     fn retain_within_shared_window(
         &self,
         now: Time,
@@ -1013,14 +1031,15 @@ impl Uplink {
         let mut has_room_at = |rate| self.has_shared_room(now, &pace, rate, later);
         let slow = |rate| rate / u64::from(SLOW_FACTOR);
 
-        let [for_late, for_unused, for_prompt] = if self.next_trial.is_some() {
-            // During a stop, one neighbour is served for as long as it keeps up. So all links wait
-            // until it is slow.
+        let [for_late, for_unmeasured, for_prompt] = if self.is_stopping() {
+            // A stopping peer needs only one copy of each payload, so it serves one neighbour for
+            // as long as that keeps up. All links wait for as long as a slow neighbour would take.
             [has_room_at(slow(pace.rate)); 3]
         } else {
-            // The median may be that of a limping neighbour, because only long transfers show a
-            // rate. So a link whose own receipts were not late waits for the others no longer than
-            // they would take at the assumed rate.
+            // `pace.rate` is the median of the measured rates. Only long transfers show a rate, so
+            // it may be that of a single, very slow neighbour. That must not hold up faster links.
+            // So a link whose last receipt was prompt assumes at least `ASSUMED_RATE`, and a link
+            // that has had no receipt yet assumes at least a part of it.
             [
                 has_room_at(pace.rate),
                 has_room_at(pace.rate.max(slow(ASSUMED_RATE))),
@@ -1033,7 +1052,7 @@ impl Uplink {
         ready.retain(|ready| {
             let has_room = match ready.link.was_late {
                 Some(true) => for_late,
-                None => for_unused,
+                None => for_unmeasured,
                 Some(false) => for_prompt,
             };
             has_room || pace.is_slow(ready.conn)
