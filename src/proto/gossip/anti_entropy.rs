@@ -123,12 +123,17 @@ impl Plumtree {
         self.send_digest(turn, conn, false);
     }
 
-    /// Sends the count and the hash of this peer's messages, and sets the timer for a follow-up.
-    /// With `all`, they include the messages that gossip is still spreading.
+    /// Sends the *digest* with which a comparison of two lists begins: the count and the hash of
+    /// this peer's messages. With `all`, they include the messages that gossip is still spreading.
+    /// A timer sends a further digest if this one gets no answer.
     fn send_digest(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
+        // Bring the index up to date. It also has the IDs of refused messages, which must not raise
+        // its count above what the other side accepts.
         self.list.settle(turn.now, all);
         self.forget_surplus_refused();
 
+        // The digest is an open question until its answer names `round`. A match will show that the
+        // other side has the messages before `digested_before`.
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         let round = link.comparison.ask(turn.now, start);
@@ -137,6 +142,8 @@ impl Plumtree {
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
 
+        // `unshared` has the IDs whose messages neither side holds, and that only this peer counts.
+        // No round could mend that difference, so they are left out.
         let own = self.list.with_index(turn.now, link.history, |index| {
             index.digest_without(&link.comparison.unshared)
         });
@@ -188,7 +195,7 @@ impl Plumtree {
         self.counters.sync.bytes += DIGEST_BYTES;
 
         // `opening` is the salt and the content of the first step, or None if the digests match.
-        let is_full = self.list.cutoff_with_quotas().is_some();
+        let has_overflowed = self.list.cutoff_with_quotas().is_some();
         let opening = self.list.with_index(turn.now, link.history, |index| {
             let own = index.digest_without(&link.comparison.unshared);
             if count == own.count as u64 && digest == own.hash {
@@ -196,9 +203,10 @@ impl Plumtree {
             }
             let salt = rng.random();
 
-            // Two full lists may never match, so the same difference is searched ever more rarely.
-            // A step without ranges ends the round.
-            let is_known = is_full && link.comparison.is_known_difference([own.hash, digest]);
+            // Lists that overflow drop different messages, and may never match. So the same
+            // difference is searched ever more rarely. A step without ranges ends the round.
+            let is_known =
+                has_overflowed && link.comparison.is_known_difference([own.hash, digest]);
             let parts = if is_known { Parts::default() } else { reconcile::open(index, salt) };
             Some((salt, parts))
         });
@@ -211,14 +219,18 @@ impl Plumtree {
             return Ok(());
         };
 
-        // This round finds anew which placeholders the other side lacks.
+        // `unshared` has the IDs that this peer counts without holding their messages, and that the
+        // other side lacked. Digests leave them out, and this round finds them anew.
         link.comparison.unshared = Vec::new();
+
+        // `send_step` fills in `round` and `floor`.
         self.send_step(turn, conn, Ranges { to: round, round: 0, salt, floor: 0, parts });
         Ok(())
     }
 
-    /// Sends a reconciliation step, after filling in its `round` and its `floor`. If the step needs
-    /// an answer, tracks it and sets the follow-up timer.
+    /// Sends a step of the search for the difference between two lists. Fills in its `round`, the
+    /// number that an answer has to name, and its `floor`, the age from which this peer wants no
+    /// messages. If the step needs an answer, a timer sends a new digest in case none comes.
     fn send_step(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, mut ranges: Ranges) {
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -227,9 +239,10 @@ impl Plumtree {
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
         }
 
-        // The step names a cutoff, so that the other side sends no message that was published
-        // before it. A guest makes no offers, so this peer could not decline the messages that it
-        // has dropped for their publisher's quota.
+        // The other side must not send back what this peer has dropped for lack of room, or what is
+        // older than the link's history. Messages that were dropped for their publisher's quota can
+        // be declined when a neighbour offers them. But a guest (a link for one comparison) sends
+        // without offers, so its cutoff covers those too.
         let mut cutoff =
             if link.guest { self.list.cutoff_with_quotas() } else { self.list.floor() };
         if link.history < MAX_AGE {
@@ -246,9 +259,9 @@ impl Plumtree {
         turn.send(conn, AntiEntropy::Ranges(Box::new(ranges)));
     }
 
-    /// Answers a step of the other side in a round of anti-entropy. Sends the next step if ranges
-    /// still differ, and the messages that the other side has turned out to lack. Returns a breach
-    /// if the step is invalid.
+    /// Answers a step of the other side in a comparison of two lists, which narrows down the ranges
+    /// of IDs in which they differ. Sends the next step if ranges still differ, and the messages
+    /// that the other side has turned out to lack. Returns a breach if the step is invalid.
     pub(crate) fn on_sync_ranges(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -264,17 +277,22 @@ impl Plumtree {
         let Some(question) = link.comparison.take_answered(ranges.to) else { return Ok(()) };
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
 
+        // `cut` means that the reply had no room for all differing ranges. `floor` is the age in
+        // milliseconds from which the other side wants no messages, or 0 if it has no such limit.
         let Findings { lacking, reply, cut, .. } = self.compare_step(turn.now, conn, ranges);
-        let oldest = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
-        let lacking = self.sendable(turn.now, conn, lacking, &question, oldest);
+        let max_age = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
+        let lacking = self.sendable(turn.now, conn, lacking, &question, max_age);
 
         let is_over = !reply.is_question();
         if !reply.is_empty() {
+            // `send_step` fills in `round` and `floor`.
             let step =
                 Ranges { to: ranges.round, round: 0, salt: ranges.salt, floor: 0, parts: reply };
             self.send_step(turn, conn, step);
         }
 
+        // Many messages, or those that were sent before, are offered, so that the other side can
+        // decline them.
         let is_offered = self.must_offer_lacking(conn, &lacking);
         let sent = if is_offered {
             self.owe_lacking(turn.now, conn, &lacking, Debt::Repair);
@@ -285,8 +303,7 @@ impl Plumtree {
         self.counters.sync.sent += sent as u64;
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.sent += sent as u64;
-            // `cut` means that the step had to leave ranges out. They are compared once the offers
-            // are served.
+            // The ranges that were left out are compared once the offers are served.
             link.owed.resumes_sync |= is_offered && cut;
         }
 
@@ -294,8 +311,8 @@ impl Plumtree {
             self.log_comparison(turn, conn);
         }
 
-        // If one answer could not carry everything, another round begins at once. Otherwise a later
-        // digest confirms that the messages have arrived.
+        // If one answer could not carry everything, another round begins at once, up to a limit of
+        // rounds in a row. Otherwise a later digest confirms that the messages have arrived.
         let has_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
         if has_more && self.count_consecutive_round(conn) {
             self.next_round(turn, conn, true);
@@ -305,8 +322,9 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Compares a step of the other side with this peer's index, and counts its cost. The messages
-    /// that are found on both sides are recorded as known to the other side.
+    /// Compares the ranges of IDs that the other side has sent in a step with this peer's index.
+    /// Returns the messages that the other side lacks, and the reply. The messages that are found
+    /// on both sides are recorded, so that they are not sent or announced to it.
     fn compare_step(&mut self, now: Time, conn: Conn, ranges: &Ranges) -> Findings {
         let Some(link) = self.links.get_mut(&conn) else { return Findings::default() };
         let bytes = wire_bytes(&ranges.parts);
@@ -317,8 +335,9 @@ impl Plumtree {
         // missing, and be requested.
         self.list.settle(now, false);
 
-        // The first step of a round begins a new list of the placeholders that the other side
-        // lacks.
+        // A *placeholder* is an ID that is indexed without its message. `unshared` collects those
+        // that the other side lacks, so that later digests can leave them out. The answer to a
+        // digest is the first step of a round, and begins that list anew.
         if ranges.to == link.comparison.last_digest {
             link.comparison.unshared = Vec::new();
         }
@@ -335,7 +354,7 @@ impl Plumtree {
         let pause = PAUSE_OF_ID * (findings.compared + listed) as u32;
         self.compared_until = (self.compared_until.max(now) + pause).min(now + EXPIRE_INTERVAL);
 
-        // Skip the IDs that are indexed without a stored message (placeholders).
+        // A placeholder has no log position, and is skipped.
         for position in &findings.common {
             if self.list.entry(*position).is_some() {
                 link.known.set(*position);
@@ -373,27 +392,28 @@ impl Plumtree {
     /// at the other side. Takes and returns log positions, the result in order of arrival.
     ///
     /// `question` is this peer's digest or step whose answer has shown the difference. The other
-    /// side accepts only messages younger than `oldest`.
+    /// side accepts only messages younger than `max_age`.
     pub(super) fn sendable(
         &mut self,
         now: Time,
         conn: Conn,
         mut lacking: Vec<u64>,
         question: &PendingQuestion,
-        oldest: Option<Duration>,
+        max_age: Option<Duration>,
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
 
-        // Leave out the messages that the other side would refuse, may no longer compare, or has
-        // just declined.
+        // Leave out the messages that the other side would refuse for their age, or has just
+        // declined. Those near the age limit of comparisons may only seem to be lacking.
         lacking.retain(|position| {
             self.list.entry(*position).is_some_and(|entry| {
-                oldest.is_none_or(|oldest| now.since(entry.published_here()) < oldest)
+                max_age.is_none_or(|max_age| now.since(entry.published_here()) < max_age)
                     && !MessageList::is_near_age_limit(now, &entry)
                     && !link.declined.get(*position)
             })
         });
 
+        // Also leave out those that have to wait for a later round, or that gossip will bring.
         let first_withheld = self.first_withheld(now, link, &lacking);
         let mut resent = 0;
         lacking.retain(|position| {
@@ -405,9 +425,11 @@ impl Plumtree {
                 return !self.is_left_to_gossip(now, conn, link, &entry);
             }
 
-            // The message was sent before, and may be lost. Use its age when this peer sent the
-            // question, since the answer may have been queued for long.
-            // A guest cannot decline a large message that it has dropped since.
+            // The message was sent before. It is lost only if it was sent before the question, and
+            // was by then old enough to have arrived. The time of the question counts, since the
+            // answer may have been queued for long. A guest (a link for one comparison) gets no
+            // large message twice: it may have dropped the first copy, and cannot decline a second
+            // one.
             let is_lost = is_settled(question.asked, &entry)
                 && question.accounts_for(*position)
                 && !is_large_for_guest(link, &entry);
@@ -438,8 +460,9 @@ impl Plumtree {
         lowest_of(withheld.map(|entry| (entry.origin.tag, entry.number())))
     }
 
-    /// Whether the link cannot take a lacking message now, so that it has to wait for a later
-    /// round.
+    /// Whether a message that a comparison has found missing at the other side has to wait for a
+    /// later round. `first_withheld` has each origin's lowest number that is held back from this
+    /// link.
     fn has_to_wait(
         &self,
         now: Time,
@@ -448,6 +471,7 @@ impl Plumtree {
         entry: &HeldMessage<'_>,
         first_withheld: &SortedMap<Tag, u64>,
     ) -> bool {
+        // A guest (a link for one comparison) gets a large message only after the neighbours.
         if self.is_withheld(now, link, entry) {
             return true;
         }
@@ -458,15 +482,17 @@ impl Plumtree {
             return true;
         }
 
-        // A peer of an earlier release that takes no offers might refuse a recent message for its
-        // origin's rate.
-        !self.uplink.has(conn)
-            && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
+        // An earlier release has a lower rate limit for each origin, and might refuse the message.
+        // If it takes no offers, it cannot set the pace itself. So the message waits while it is so
+        // recent that gossip may still deliver it.
+        let takes_offers = self.uplink.has(conn);
+        !takes_offers
+            && link.is_too_fast(now, self.list.origin(entry.origin_index()), takes_offers)
             && !is_settled(now, entry)
     }
 
-    /// Whether a lacking message that was never sent over this link is left to pushes,
-    /// announcements and offers.
+    /// Whether a comparison does not send a message that the other side lacks, because ordinary
+    /// gossip is likely to bring it. The message was never sent over this link.
     fn is_left_to_gossip(
         &self,
         now: Time,
@@ -479,18 +505,23 @@ impl Plumtree {
             return false;
         }
 
-        // While a flood replaces all held messages of the origin, the other side has dropped this
-        // one, or it is on its way. Otherwise the next message shows the gap. But an earlier
-        // release requests a gap only once, and leaves the rest to a comparison. So it gets the
-        // message once the flood has ended.
+        // In a flood, new messages have lately replaced all held ones of the origin. A repair is
+        // then of no use: the other side has dropped this message, or it is on its way. If it is
+        // really missing, the next message shows the gap, and the other side requests it.
         let origin = entry.origin_index();
-        let is_flooded = self.uplink.has(conn)
-            && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
-        if is_flooded && (link.takes_long_offers || self.is_flowing(now, origin)) {
+        let takes_offers = self.uplink.has(conn);
+        let is_flooded =
+            takes_offers && self.list.has_turned_over(origin, now.saturating_sub(EXPIRE_INTERVAL));
+
+        // But an earlier release requests a gap only once, and leaves the rest to a comparison. So
+        // it gets the message as soon as no new ones arrive.
+        let is_earlier_release = !link.takes_long_offers;
+        if is_flooded && (!is_earlier_release || self.is_flowing(now, origin)) {
             return true;
         }
 
-        // Gossip is probably still delivering a recent message, except to a guest.
+        // Gossip is probably still delivering a recent message. But a guest is linked only for this
+        // comparison, and gets no gossip from this peer.
         !link.guest && now.since(entry.received()) <= SETTLE_TIME
     }
 

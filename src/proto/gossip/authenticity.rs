@@ -190,12 +190,13 @@ impl Author {
         signer.has_signed(&origin, &statement(&self.network.name, id), signature)
     }
 
-    /// Checks that the origin of a message has signed it, or has signed `burst`, which lists the
-    /// message. `origin` is the signer's identity, if already known from an earlier message of the
-    /// same incarnation.
+    /// Checks that the origin of a message has signed it, or has signed `burst`, a list of several
+    /// messages that includes this one. `origin` is the signer's identity, if already known from an
+    /// earlier message of the same incarnation.
     ///
-    /// Returns the identity of the origin, or None if signatures are off. The error is `Unknown` if
-    /// the message has to wait for its origin's record.
+    /// Returns the identity of the origin. None if signatures are off, or the message is this
+    /// peer's own. The error is `Unknown` if the message has to wait for its origin's member
+    /// record.
     pub fn check(
         &self,
         gossip: &Gossip,
@@ -231,9 +232,9 @@ impl Author {
             return Ok(Some(*identity));
         }
 
-        // No identity fits. If the origin's one is not known, the message may still be genuine: the
-        // seeds may not have reported it yet, or this peer may have joined too late to learn an old
-        // one.
+        // No identity fits. If the origin's one is not known, the message may still be genuine. The
+        // seeds may not have reported a new member yet (`Unknown`). Or this peer may have joined
+        // too late to learn the identity of an earlier run (`Former`).
         if origin.is_none() && members.may_be_new_incarnation(&gossip.origin, gossip.life) {
             Err(Rejection::Unknown)
         } else if origin.is_none() && members.is_former_incarnation(&gossip.origin, gossip.life) {

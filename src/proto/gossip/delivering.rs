@@ -25,8 +25,9 @@ impl Plumtree {
         self.arrivals.pop_front()
     }
 
-    /// Logs a message whose turn has come, and gives it to the program. `mark` is set if earlier
-    /// messages or writes may be missing, and `audience` names the subscribers that get it.
+    /// Logs a message that no longer waits for earlier messages or writes, and gives it to the
+    /// program. `mark` is set if some of those may be missing, and `audience` names the subscribers
+    /// that get it.
     pub(crate) fn deliver(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -39,10 +40,12 @@ impl Plumtree {
         // The age includes the time for which the message has waited for its delivery.
         let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         gossip.age = gossip.age.saturating_add(waited);
+
+        // Subscribers that read from the list need the order of the deliveries.
         self.deliveries.add(&self.list, position, mark, audience);
 
-        // A message without a sender is this peer's own. One that an earlier run has logged gets no
-        // second line.
+        // A message without a sender is this peer's own. One that this peer has logged before a
+        // restart is not logged again.
         let from = from.map(|from| from.addr);
         match from {
             Some(_) if was_logged => {}

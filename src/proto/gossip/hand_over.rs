@@ -114,9 +114,9 @@ impl Plumtree {
         Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
     }
 
-    /// Handles the answer of a neighbour that stays, while this peer stops. The neighbour holds all
-    /// `asked` messages except `lacking`, so those count as passed on, and it is sent the rest.
-    /// Returns a breach if the answer is malformed.
+    /// Before this peer stops, it asks a neighbour that stays which of its messages that one lacks.
+    /// This handles the answer. The neighbour holds all `asked` messages except `lacking`, so those
+    /// count as passed on, and it is sent the rest. Returns a breach if the answer is malformed.
     pub(crate) fn pass_on_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -127,19 +127,21 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         check(lacking)?;
         let Some(evidence) = self.evidence(conn) else { return Ok(()) };
-        let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let checks_signatures = self.links.get(&conn).is_some_and(|link| link.is_checked);
 
-        // The stop does not wait for messages that the neighbour will never take.
+        // The stop does not wait for messages that the neighbour will never take: `evidence` shows
+        // that they have reached it, but it cannot verify their origin.
         let positions = lacking.iter().flat_map(|(tag, runs)| {
             let index = self.list.by_tag(tag).unwrap_or(usize::MAX);
             let list = &self.list;
             runs.iter().flat_map(move |(first, many)| list.positions_in(index, *first, *many))
         });
         let lacking: SortedSet<u64> = positions
-            .filter(|position| !self.was_refused(&evidence, is_checked, *position, members))
+            .filter(|position| !self.was_refused(&evidence, checks_signatures, *position, members))
             .collect();
 
-        // The answer shows nothing about the messages that came after the question.
+        // The answer shows nothing about the messages that came after the question, so those still
+        // have to be passed on too.
         self.keep_open(turn, conn, |_, position| {
             position >= asked.before || lacking.contains(&position)
         });
@@ -178,8 +180,9 @@ impl Plumtree {
         });
     }
 
-    /// Keeps only those messages open that a neighbour `lacks`, and sends or offers them to it. The
-    /// others are passed on.
+    /// Updates the *open* messages: those that this peer still has to pass on before it stops. The
+    /// ones that a neighbour `lacks` stay open, and are sent or offered to it. The others are done,
+    /// because the neighbour can spread them.
     fn keep_open(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -197,7 +200,8 @@ impl Plumtree {
         let due: Vec<u64> = due.collect();
         self.custody.open = Some(open);
 
-        if self.uplink.has(conn) {
+        let takes_offers = self.uplink.has(conn);
+        if takes_offers {
             self.owe_lacking(turn.now, conn, &due, Debt::Offer);
         } else {
             self.send_messages(turn, conn, &due, false);

@@ -63,14 +63,16 @@ impl Plumtree {
         }
     }
 
-    /// Drops the messages from before a short history, unless they are still needed. It runs
-    /// regularly.
+    /// Drops the messages that are older than `history`, the time for which this peer is set to
+    /// keep them, unless they are still needed. It runs regularly. With the full history it has
+    /// nothing to do, because the list drops messages at `MAX_AGE` itself.
     pub(super) fn trim_history(&mut self, turn: &PeerTurn<'_>) {
         if self.history >= MAX_AGE {
             return;
         }
 
-        // Streams may still read the messages that were delivered since the last call.
+        // Subscribers read delivered messages from the list, and may not have read the latest ones.
+        // So the messages that were undelivered at the last call stay this time too.
         let undelivered_then =
             std::mem::replace(&mut self.undelivered_at_trim, self.undelivered.clone());
         let neighbours: Vec<Evidence> =
@@ -86,9 +88,10 @@ impl Plumtree {
         }
     }
 
-    /// Whether a message from before the history has to stay. `neighbours` shows what the present
-    /// neighbours hold, and `undelivered_then` has the messages that waited for their delivery at
-    /// the last trim.
+    /// Whether a message has to stay although it is older than the time for which this peer keeps
+    /// messages. `neighbours` shows what the present neighbours hold. `undelivered_then` has the
+    /// messages that waited for their delivery at the last trim: subscribers may still be reading
+    /// those.
     fn is_still_needed(
         &self,
         position: u64,
@@ -96,7 +99,8 @@ impl Plumtree {
         neighbours: &[Evidence],
         undelivered_then: &SortedMap<Tag, Undelivered>,
     ) -> bool {
-        // An own message stays until another member has it, so that a stop can pass it on or warn.
+        // An own message stays until a present or former neighbour is known to have it. Otherwise
+        // this peer could neither pass it on when it stops, nor warn of its loss.
         let tag = message.origin.tag;
         let mut holders = neighbours.iter().chain(&self.custody.former);
         if tag == self.author.tag()

@@ -307,6 +307,7 @@ impl TrieNode {
                     return false;
                 };
 
+                // Doubling the capacity would leave much memory unused.
                 if items.len() == items.capacity() {
                     items.reserve_exact(GROWTH);
                 }
@@ -364,8 +365,8 @@ impl TrieNode {
             self.hash = None;
         }
 
-        // Turn the node back into a leaf when it has few identities. The shape has to depend on
-        // the set alone, and not on earlier changes.
+        // Turn the node back into a leaf when it has few identities. Hashes depend on the shape, so
+        // two peers with the same set need the same shape, whatever their earlier changes.
         if matches!(self.body, TrieBody::Inner { count, .. } if count <= MAX_LEAF) {
             let mut items = Vec::with_capacity(self.len());
             self.visit(&mut |slot| {
@@ -393,9 +394,9 @@ impl TrieNode {
         hash
     }
 
-    /// The count and the hash that this node would have without the `omitted` placeholders. So the
-    /// result matches that of a peer which has never had them. `omitted` is sorted, and lies within
-    /// the range of this node.
+    /// The count and the hash that this node would have without the `omitted` *placeholders*: IDs
+    /// that are indexed although their messages are not held. So the result matches that of a peer
+    /// which has never had them. `omitted` is sorted, and lies within the range of this node.
     fn hash_without(&mut self, slab: &IdSlab, depth: u8, omitted: &[ShortId]) -> SetDigest {
         if omitted.is_empty() {
             return SetDigest { count: self.len(), hash: self.hash(slab) };

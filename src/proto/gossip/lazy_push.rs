@@ -57,15 +57,17 @@ impl Plumtree {
             return Err(Breach);
         }
 
-        // The wait for a push allows for the distance of the announcer, and of the links of the
-        // tree. Other links bring no push, and may seem long only because they have limped since
-        // they began.
-        let delay = self
+        // The wait for a push allows for the round trips of the announcer, and of the links over
+        // which messages are pushed. Other links do not count: they bring no push, and one that has
+        // always been overloaded would look far away.
+        let wait_for_push = self
             .graft_delay(|other, link| other == conn || link.edge.wants_push || link.edge.eager);
 
+        // A few bytes can name thousands of messages, so the lookups for one frame are limited.
         let mut unscanned = MAX_SCANNED;
         for (tag, runs) in have {
-            // The announced messages that this peer holds need not be sent to the announcer.
+            // The announced messages that this peer holds need not be sent to the announcer. An
+            // unknown origin gets an index that finds none.
             let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
             let index = self.list.by_tag(&tag).unwrap_or(usize::MAX);
             let held =
@@ -76,7 +78,7 @@ impl Plumtree {
             }
 
             let lacking = self.list.seen(&tag).lacking(&runs).collect();
-            let has_room = self.add_source(turn, conn, tag, lacking, delay);
+            let has_room = self.add_source(turn, conn, tag, lacking, wait_for_push);
             if !has_room {
                 break;
             }
@@ -84,8 +86,9 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Notes missing messages that are requested over a link unless they arrive within `delay`.
-    /// Returns false if there is no room.
+    /// Records that a neighbour can supply these missing messages. They are requested from it
+    /// unless they arrive within `delay`. Returns false if too many are recorded for its link, so
+    /// that some were left out.
     pub(super) fn add_source(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -110,25 +113,26 @@ impl Plumtree {
         fits
     }
 
-    /// Requests the messages for which a delivery waits in vain, from one neighbour after another.
+    /// Requests the messages with these numbers from one neighbour after another. They have not
+    /// arrived, and the delivery of a later one waits for them.
     pub(crate) fn request_gap(
         &mut self,
         turn: &mut PeerTurn<'_>,
         tag: Tag,
         numbers: std::ops::Range<u64>,
     ) {
-        // No neighbour holds more than a publisher's quota. Numbers that a neighbour has dropped
-        // are left out too.
+        // A request is of no use for messages that are gone. A neighbour holds at most the latest
+        // `MAX_MESSAGES_OF_PEER` of a publisher, and may have reported that it has dropped more.
         let within_quota = numbers.end.saturating_sub(MAX_MESSAGES_OF_PEER as u64);
         let first = numbers.start.max(within_quota).max(1).max(self.missed.dropped_below(&tag));
         let many = numbers.end.saturating_sub(first);
         let gap: Runs = self.list.seen(&tag).lacking(&[(first, many)]).collect();
 
-        // Announced messages have their sources already. For the others, each neighbour counts as
-        // one.
-        let unnamed = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
+        // Announced messages will be requested from their announcers. Any neighbour may have the
+        // others, so each is recorded as a source of them.
+        let unannounced = self.missing.named(&tag).fold(gap, |gap, named| without(&gap, named));
         for conn in self.paths(turn.now).all {
-            self.add_source(turn, conn, tag, unnamed.clone(), Duration::ZERO);
+            self.add_source(turn, conn, tag, unannounced.clone(), Duration::ZERO);
         }
     }
 
@@ -274,8 +278,8 @@ impl Plumtree {
         let mut positions = Vec::new();
         let mut has_to_wait = false;
         for (tag, runs) in want {
-            // The neighbour may have no other source for an own message that is gone. Operators can
-            // see that.
+            // If this peer has dropped an own message that is requested, the neighbour may have no
+            // other source for it. That is counted for operators.
             if *tag == self.author.tag() {
                 turn.over_limit_times(
                     Limit::Gone,
@@ -286,12 +290,14 @@ impl Plumtree {
             let Some(index) = self.list.by_tag(tag) else { continue };
             self.answer_for_dropped(turn, conn, index, runs);
 
-            // The messages must not pass owed ones of their origin, nor exceed the rate that an
-            // earlier release allows.
+            // The messages have to be queued if others of their origin are queued for this link, to
+            // keep their order. The same holds if a neighbour of an earlier release would refuse
+            // them for their rate. With offers it sets the pace itself.
             if let Some(link) = link {
                 let is_behind_owed = link.owed.origins().contains_key(tag);
-                let is_too_fast = self.uplink.has(conn)
-                    && link.is_too_fast(turn.now, self.list.origin(index), true);
+                let takes_offers = self.uplink.has(conn);
+                let is_too_fast = takes_offers
+                    && link.is_too_fast(turn.now, self.list.origin(index), takes_offers);
                 has_to_wait |= is_behind_owed || is_too_fast;
             }
 
@@ -305,8 +311,8 @@ impl Plumtree {
         let Some(link) = link else { return Ok(()) };
         positions.retain(|position| !link.sent.get(*position));
 
-        // Many small messages together are treated like a large one: they are offered when the
-        // uplink has room.
+        // Many small messages fill the uplink as a large one does. So they too are offered when it
+        // has room, if the neighbour's release accepts so many in one offer.
         let is_bulk = link.takes_long_offers
             && positions.len() > 1
             && self.length_on_link(&positions) >= LARGE;
@@ -353,14 +359,14 @@ impl Plumtree {
     }
 
     /// Sends messages that the other side lacks, within the limits of one answer. Returns the
-    /// number sent. Messages that were sent over this link before are skipped. With `lost` they are
-    /// sent again, because a comparison has shown that they did not arrive.
+    /// number sent. Messages that were sent over this link before are skipped, unless `may_repeat`
+    /// is set because a comparison has shown that they did not arrive.
     pub(super) fn send_messages(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         positions: &[u64],
-        lost: bool,
+        may_repeat: bool,
     ) -> usize {
         let mut sent = 0;
         let mut bytes = 0;
@@ -373,7 +379,7 @@ impl Plumtree {
 
             let Some(link) = self.links.get_mut(&conn) else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
-            if link.sent.get(*position) && !lost {
+            if link.sent.get(*position) && !may_repeat {
                 continue;
             }
 

@@ -318,7 +318,7 @@ impl MessageList {
         while let Some(former) = self.origins.give_way(now, gossip.origin, gossip.life, &is_member)
         {
             for position in self.positions_in(former, 0, u64::MAX).collect::<Vec<_>>() {
-                self.evict_for_quota(now, position);
+                self.evict_out_of_order(now, position);
             }
             self.origins.remove(former);
         }
@@ -396,8 +396,8 @@ impl MessageList {
         identity: Option<Identity>,
         id: MessageId,
     ) -> u64 {
-        // The ID is only stored here. It enters the set that anti-entropy compares with the next
-        // `settle`.
+        // Comparisons may have had the bare ID of this message, which the message now replaces. Its
+        // ID is only stored here, and enters the set that they compare with the next `settle`.
         self.remove_placeholder(&id);
         let slot = self.index.hold(id, self.log.next_position());
         // Always fits: `MAX_ORIGINS` is far below `u16::MAX`.
@@ -407,13 +407,16 @@ impl MessageList {
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
+            // A neighbour whose link is older than message 1 has to expect all messages of this
+            // origin (`start_for`).
             if gossip.number == 1 {
                 origin.began = Some(now.saturating_sub(Duration::from_millis(gossip.age)));
             }
 
-            // The origin's messages are sorted by number, and `in_order` is the run of consecutive
-            // numbers at their end. A message with the highest number is appended. Any other one
-            // needs a search for its place, and shortens that run.
+            // The origin's messages are sorted by number. `in_order` is the run of consecutive
+            // numbers at their end, in which lookups need no search. A message with the highest
+            // number is appended. Any other one needs a search for its place, and that run then has
+            // to begin above it.
             let number = gossip.number;
             let next = origin.in_order.end;
             let at = if number < next {
@@ -450,15 +453,17 @@ impl MessageList {
             && is_over_quota(self.origins.held_of_peer(index))
         {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
-            self.evict_for_quota(now, self.log.full_position(oldest));
+            self.evict_out_of_order(now, self.log.full_position(oldest));
         }
 
-        // A full list drops its oldest message. But if that one's origin has a backlog, which
-        // neighbours or deliveries still need, a message that is not needed goes in its place.
+        // A full list drops its oldest message. But neighbours or deliveries may still wait for
+        // messages of that one's origin (its *backlog*). Then a message that nothing waits for goes
+        // in its place, if there is one.
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES {
-            let has_backlog = self.is_oldest_needed().is_some();
-            if has_backlog && let Some(position) = self.next_substitute() {
-                self.evict_for_quota(now, position);
+            if self.oldest_has_backlog()
+                && let Some(position) = self.next_substitute()
+            {
+                self.evict_out_of_order(now, position);
             } else {
                 self.evict_oldest(now);
             }
@@ -468,7 +473,7 @@ impl MessageList {
         // limited too. It may be longer while the oldest message is needed.
         while let span = self.next_position() - self.first_position()
             && span > MAX_POSITIONS
-            && (span > 4 * MAX_POSITIONS || self.is_oldest_needed() != Some(true))
+            && (span > 4 * MAX_POSITIONS || !self.is_oldest_needed())
         {
             self.evict_oldest(now);
         }
@@ -489,12 +494,18 @@ impl MessageList {
         !self.needed.is_empty()
     }
 
-    /// Whether the oldest message is still needed or read. None if its origin has no backlog.
-    fn is_oldest_needed(&self) -> Option<bool> {
-        let oldest = self.entry(self.first_position())?;
-        let backlog = self.needed.get(&oldest.origin.tag)?;
+    /// Whether the origin of the oldest message has a backlog, or had one within `READING_TIME`.
+    fn oldest_has_backlog(&self) -> bool {
+        let oldest = self.entry(self.first_position());
+        oldest.is_some_and(|oldest| self.needed.contains_key(&oldest.origin.tag))
+    }
+
+    /// Whether the oldest message is part of a backlog, or subscribers may still read it.
+    fn is_oldest_needed(&self) -> bool {
+        let Some(oldest) = self.entry(self.first_position()) else { return false };
+        let Some(backlog) = self.needed.get(&oldest.origin.tag) else { return false };
         let is_only_read = backlog.first == u64::MAX;
-        Some(is_only_read || backlog.first <= oldest.number())
+        is_only_read || backlog.first <= oldest.number()
     }
 
     /// The log position of a message that a full list can drop in place of a needed one. It is the
@@ -583,7 +594,7 @@ impl MessageList {
     }
 
     /// Evicts a message that need not be the oldest one, and moves `quota_cutoff` up to it.
-    fn evict_for_quota(&mut self, now: Time, position: u64) {
+    fn evict_out_of_order(&mut self, now: Time, position: u64) {
         let published = self.entry(position).map(|entry| entry.published_here().min(now));
         self.quota_cutoff = self.quota_cutoff.max(published);
         self.dropped += 1;
@@ -626,10 +637,12 @@ impl MessageList {
         self.origins.iter().filter_map(move |(index, _)| self.evicted_of(now, index, from))
     }
 
-    /// The notice for a neighbour about the evicted messages of the origin with this index. None if
-    /// there are none, or all of them would be too old by now. Held ones count too if they were
-    /// published before `from`: they are beyond the history of that link, and so will not be sent
-    /// either.
+    /// Describes the messages of the origin with this index that a neighbour cannot get from this
+    /// peer, so that it can report those that it has missed. They are the evicted ones, in groups
+    /// by their time of publication. None if there are none, or all would be too old by now.
+    ///
+    /// `from` is set if the link carries only messages that were published from then on. Earlier
+    /// ones count as evicted even if they are held.
     pub(super) fn evicted_of(
         &self,
         now: Time,
@@ -677,10 +690,12 @@ impl MessageList {
 
             if let Ok(at) = place {
                 origin.release(at, cost_of(length));
+                // The run of consecutive held numbers at the end cannot include this one any more.
                 origin.in_order.start = origin.in_order.start.max(number + 1);
 
-                // Bursts and pasts hold for ranges of numbers, so they end only when the lowest
-                // message goes.
+                // A burst (a common signature) and a past (the writes that deliveries wait for)
+                // each cover a range of numbers. So they end only when the lowest message goes.
+                // With 0, only a surplus of them is forgotten.
                 let below = if at == 0 { number + 1 } else { 0 };
                 origin.forget_bursts(below);
                 origin.forget_pasts(below);
@@ -897,9 +912,9 @@ impl MessageList {
         self.held == 0
     }
 
-    /// Updates the index that anti-entropy compares to the messages that are held at `now`. Fresh
-    /// messages are left out, because gossip is still spreading them, and each comparison would
-    /// find a difference. With `all` they are included.
+    /// Brings the index that anti-entropy compares up to date with the held messages. *Fresh*
+    /// messages, which are a second or two old at most, are left out: gossip is still spreading
+    /// them, so each comparison would find a difference. With `all` they are included.
     pub fn settle(&mut self, now: Time, all: bool) {
         self.exclude_old(now);
 
@@ -917,7 +932,9 @@ impl MessageList {
             let Some(origin) = self.origins.get(origin.into()) else { continue };
             let published = published(origin.life, offset);
 
-            // A delayed message makes its origin's clock look slow, so use at least the local time.
+            // `published` is by the origin's clock, which this peer estimates. Delayed messages
+            // make that estimate too early, and messages would stay fresh for too long. So it is at
+            // least the local time. The limit is rounded down, so that peers agree on it.
             let clock = origin.clock(now).max(now);
             let fresh_from = step_before(clock, FRESH_AGE, FRESH_AGE);
             let is_fresh = published >= fresh_from && now.since(received) < MAX_FRESH_HERE;
@@ -943,13 +960,15 @@ impl MessageList {
                 origin.compared_from = limit;
                 has_advanced = true;
             } else if limit + AGE_ERROR < origin.compared_from {
-                // The clock of the origin was estimated too far ahead.
+                // Errors of ages cannot explain so large a step back. So the clock of the origin
+                // was estimated too far ahead.
                 origin.compared_from = limit;
                 has_moved_back = true;
             }
         }
 
-        // Messages may have been excluded too early, so `settle` indexes all of them again.
+        // Messages may have been excluded too early, so `settle` indexes all of them again. The
+        // indexes for links with a shorter history (`recent`) are rebuilt on their next use.
         if has_moved_back {
             self.indexed = self.first_position();
             self.fresh.clear();

@@ -64,11 +64,12 @@ impl Logged {
         runs.range((tag, 0)..=(tag, number)).next_back().is_some_and(|(_, end)| number < *end)
     }
 
-    /// The messages that this run and the earlier ones have logged, for the next start. Each line
-    /// has an origin's tag, and the first number and the end of a run of its messages.
+    /// The text of a file that names the messages which this peer has logged, so that it does not
+    /// log them again after a restart. Each line has an origin's tag, and the start and the end of
+    /// a run of consecutive numbers.
     pub fn to_text(&self, now: Time, list: &MessageList) -> String {
-        // The numbers from earlier runs are needed only until the list has fetched those messages
-        // again.
+        // `self.runs` has the numbers that were logged before the last restart. After `FETCH_TIME`
+        // the list has fetched those messages again, or no neighbour holds them any more.
         let mut runs = Vec::new();
         if now.since(self.started) < FETCH_TIME {
             for (&(tag, first), &end) in self.runs.iter().flatten() {

@@ -44,14 +44,14 @@ struct Notice {
 #[derive(Debug)]
 struct Dropped {
     /// Lower numbers were reported already, or published before this peer took part.
-    from: u64,
+    unreported_from: u64,
     /// Some neighbour has dropped the messages below this number.
     below: u64,
     /// The lowest number that was offered and needed since the last check.
-    offered: u64,
+    lowest_offered: u64,
     /// The needed number of the latest offer within the gap, and its time. The next such offer may
     /// take longer than `GRACE` under load.
-    closing: OfferedNumber,
+    last_offer_in_gap: OfferedNumber,
     /// The number at which the first report began.
     reported_from: Option<u64>,
     /// The last notice of evictions.
@@ -61,10 +61,10 @@ struct Dropped {
 impl Dropped {
     fn new(from: u64, below: u64) -> Self {
         Self {
-            from,
+            unreported_from: from,
             below,
-            offered: u64::MAX,
-            closing: OfferedNumber { number: u64::MAX, at: Time::default() },
+            lowest_offered: u64::MAX,
+            last_offer_in_gap: OfferedNumber { number: u64::MAX, at: Time::default() },
             reported_from: None,
             notice: None,
         }
@@ -81,10 +81,10 @@ impl Dropped {
     /// The lowest number that may still arrive, because it is `requested` or was offered lately.
     /// `u64::MAX` if there is none. The offers since the last call count only once.
     fn take_lowest_expected(&mut self, now: Time, requested: Option<u64>) -> u64 {
-        let offered = std::mem::replace(&mut self.offered, u64::MAX);
+        let offered = std::mem::replace(&mut self.lowest_offered, u64::MAX);
         let mut expected = offered.min(requested.unwrap_or(u64::MAX));
-        if now < self.closing.at + MAX_STALL {
-            expected = expected.min(self.closing.number);
+        if now < self.last_offer_in_gap.at + MAX_STALL {
+            expected = expected.min(self.last_offer_in_gap.number);
         }
         expected
     }
@@ -134,8 +134,9 @@ impl MissedMessages {
         self.origins.get(tag).map_or(0, |dropped| dropped.below)
     }
 
-    /// Handles a neighbour's notice of the messages of one origin that it has had no room for. They
-    /// are not missed yet, because another neighbour may still offer them.
+    /// Records which messages of one origin a neighbour has dropped, so that `report` can count
+    /// those that this peer has missed. They are not missed yet, because another neighbour may
+    /// still offer them. The neighbour's *notice*, `evicted`, has their numbers and ages.
     ///
     /// Returns the time at which `report` has to run, or None if the notice is ignored. Returns a
     /// breach if it is too long.
@@ -154,15 +155,19 @@ impl MissedMessages {
             return Ok(None);
         }
 
+        // A report begins at the first message that this peer has had, if that is among the dropped
+        // ones. Otherwise there is nothing to report so far. Numbers begin at 1.
         let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = evicted.held_from.min(first_seen).max(1);
         let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, evicted.held_from));
 
-        // The messages between two notices are no gap by themselves. Their times show which ones
-        // were expected.
-        let has_no_gap = dropped.reported_from.is_none() && dropped.from >= dropped.below;
+        // A later notice may reach higher numbers than an earlier one. The messages in between may
+        // all be from before this peer's start, so the start of a report moves up past them.
+        // `report` moves it back if their ages show that this peer should have got them.
+        let has_no_gap =
+            dropped.reported_from.is_none() && dropped.unreported_from >= dropped.below;
         if has_no_gap {
-            dropped.from = dropped.from.max(from);
+            dropped.unreported_from = dropped.unreported_from.max(from);
         }
         dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some(Notice { evicted, arrived: now });
@@ -172,13 +177,14 @@ impl MissedMessages {
         if let Some(origin) = origin
             && origin.offered.number < dropped.below
         {
-            dropped.closing = origin.offered;
+            dropped.last_offer_in_gap = origin.offered;
         }
         Ok(Some(now + GRACE))
     }
 
-    /// Notes which messages the sender of an offer has dropped: all below `held_from`, and it still
-    /// owed those from `dropped_from` on. `needed` is the lowest offered number that this peer
+    /// Records which messages the sender of an offer has dropped, so that `report` can count those
+    /// that this peer has missed. The sender has dropped all below `held_from`, and had yet to send
+    /// this peer those from `dropped_from` on. `needed` is the lowest offered number that this peer
     /// lacks.
     ///
     /// Returns the time at which `report` has to run, if this peer lacks messages that the sender
@@ -194,19 +200,21 @@ impl MissedMessages {
         let origin = list.origin_of(&tag);
         let known = self.origins.get(&tag);
 
-        // Messages are expected from the first one that this peer has seen or was owed, unless a
-        // gap is noted already.
+        // `from` is the number at which the next report would begin. For the first gap of an
+        // origin, that is the first message that this peer has had or should have been sent.
         let first_seen = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let from = known.map_or(dropped_from.min(first_seen).max(1), |dropped| dropped.from);
+        let from =
+            known.map_or(dropped_from.min(first_seen).max(1), |dropped| dropped.unreported_from);
 
-        // Earlier messages may have arrived since the first gap was noted. The gaps between them
-        // count too.
+        // Reports cover the numbers from `counted_from` on. Lower ones may have arrived since the
+        // first gap was noted, and the holes between those are gaps too.
         let counted_from =
             known.and_then(|dropped| dropped.reported_from).unwrap_or(from).min(held_from);
         let has_gap = match origin {
             Some(origin) => {
                 lacks_any(origin, first_seen, counted_from) || lacks_any(origin, from, held_from)
             }
+            // This peer has had no message of the origin, so it lacks all dropped ones.
             None => from < held_from && self.origins.len() < MAX_UNKNOWN_ORIGINS,
         };
         if has_gap {
@@ -214,22 +222,24 @@ impl MissedMessages {
             dropped.below = dropped.below.max(held_from);
         }
 
-        // The offered messages may still arrive, so the next report ends below them.
+        // The offered messages may still arrive, so the next report ends below them. An offer of
+        // messages that another neighbour has dropped holds reports back for longer, because the
+        // next such offer may come late under load.
         if let Some(dropped) = self.origins.get_mut(&tag)
             && let Some(needed) = needed
         {
-            dropped.offered = dropped.offered.min(needed);
+            dropped.lowest_offered = dropped.lowest_offered.min(needed);
             if needed < dropped.below {
-                dropped.closing = OfferedNumber { number: needed, at: now };
+                dropped.last_offer_in_gap = OfferedNumber { number: needed, at: now };
             }
         }
 
         has_gap.then(|| now + GRACE)
     }
 
-    /// Reports the messages of an origin that neighbours have dropped, and that can no longer be
-    /// expected, to the log and the program. Each message is reported once. `requested` is the
-    /// lowest number that is announced or on its way.
+    /// Reports to the log and the program how many messages of an origin this peer has missed:
+    /// neighbours have dropped them, and they can no longer be expected. Each message is reported
+    /// once. `requested` is the lowest number that is announced or on its way.
     ///
     /// Returns the time of the next call, if dropped messages remain that may still arrive.
     pub fn report(
@@ -240,22 +250,24 @@ impl MissedMessages {
         requested: Option<u64>,
     ) -> Option<Time> {
         let dropped = self.origins.get_mut(&tag)?;
-        let expected = dropped.take_lowest_expected(turn.now, requested);
+        let lowest_expected = dropped.take_lowest_expected(turn.now, requested);
 
-        // A report names the publisher's address, which only a message or a notice gives. Without
-        // one, wait for an expected message, or forget the origin.
+        // A report names the publisher's address. That comes from one of its messages, or from a
+        // neighbour's notice of dropped ones. Without either, wait for a message that is expected,
+        // or else forget the origin.
         let origin = list.origin_of(&tag);
         let noticed = dropped.notice.as_ref().map(|notice| notice.evicted.origin);
         let Some(publisher) = origin.map(|origin| origin.addr).or(noticed) else {
-            if expected < u64::MAX {
+            let expects_any = lowest_expected < u64::MAX;
+            if expects_any {
                 return Some(turn.now + GRACE);
             }
             self.origins.remove(&tag);
             return None;
         };
 
-        // This peer should have each message from the first one that it has seen, or that was
-        // published while it was a member.
+        // `first` is the number from which this peer should have every message. It is the lowest
+        // one that it has had, or that by the notice was published while it was a member (`since`).
         let first_noticed = self.since.and_then(|since| dropped.first_since(since));
         let first_seen = origin.and_then(|origin| origin.seen.first());
         let first = first_noticed.into_iter().chain(first_seen).min();
@@ -263,10 +275,11 @@ impl MissedMessages {
         let mut count = 0;
         let mut has_earlier_gaps = false;
         match (first, dropped.reported_from) {
-            (Some(first), None) => dropped.from = dropped.from.min(first),
-            // A later notice or message may reach further back than the first report. Those numbers
-            // are counted once none of them is expected.
-            (Some(first), Some(reported)) if first < reported && reported <= expected => {
+            // Nothing is reported yet, so the first report begins there.
+            (Some(first), None) => dropped.unreported_from = dropped.unreported_from.min(first),
+            // A later notice or message may reach further back than the first report began. The
+            // numbers in between are counted once none of them can still arrive.
+            (Some(first), Some(reported)) if first < reported && reported <= lowest_expected => {
                 count = count_lacking(origin, first, reported);
                 dropped.reported_from = Some(first);
             }
@@ -276,10 +289,10 @@ impl MissedMessages {
 
         // Count on from the last report, up to the first number that is not dropped or may still
         // arrive.
-        let from = dropped.from;
-        let end = dropped.below.min(expected).max(from);
+        let from = dropped.unreported_from;
+        let end = dropped.below.min(lowest_expected).max(from);
         count += count_lacking(origin, from, end);
-        dropped.from = end;
+        dropped.unreported_from = end;
 
         if count > 0 {
             dropped.reported_from.get_or_insert(from);
@@ -319,7 +332,7 @@ impl MissedMessages {
         self.origins.retain(|tag, dropped| {
             let is_noticed =
                 dropped.notice.as_ref().is_some_and(|notice| now.since(notice.arrived) < MAX_AGE);
-            let is_unreported = dropped.from < dropped.below;
+            let is_unreported = dropped.unreported_from < dropped.below;
             list.by_tag(tag).is_some() || is_unreported || is_noticed
         });
     }

@@ -99,8 +99,9 @@ impl Missing {
     }
 
     /// Forgets the missing messages of an origin that have arrived (`seen`), the requests that have
-    /// failed, and the sources whose links have ended. `is_arriving` gives whether a link carries a
-    /// part of a message, and None if it has ended.
+    /// failed, and the sources whose links have ended. A *source* is a neighbour with runs of
+    /// missing numbers that it has. `is_arriving` gives whether a link carries a part of a message,
+    /// and None if it has ended.
     pub fn update(
         &mut self,
         now: Time,
@@ -122,6 +123,7 @@ impl Missing {
                 if !source.is_requested {
                     return true;
                 }
+                // The request was answered in full, so the timeout of the next one is short again.
                 if source.runs.is_empty() {
                     *failures = 0;
                     return true;
@@ -156,8 +158,9 @@ impl Missing {
 
         let mut requests = Vec::new();
         self.change(tag, |Gaps { sources, failures }| {
-            // Each message is requested from one neighbour. The others stay its sources, in case
-            // that request fails.
+            // A *source* is a neighbour with missing messages that it can be asked for from `due`
+            // on. Each message is requested from one source. The others stay, in case that request
+            // fails.
             sort_by_key(sources, |source| slowness(source.conn));
             for source in
                 sources.iter_mut().filter(|source| !source.is_requested && source.due <= now)
@@ -173,8 +176,8 @@ impl Missing {
                 requests.push((source.conn, wanted));
             }
 
-            // Each request becomes a source of its own, which is due when the request is given up.
-            // Back off exponentially, because a neighbour may be slow under load.
+            // Each request is kept among the sources, and `due` is then its timeout. That doubles
+            // with each failure in a row, because a neighbour may be slow under load.
             let due = now + delay.saturating_mul(2 << (*failures).min(5)).min(MAX_ANSWER_TIME);
             let requested = requests.iter().cloned();
             sources.extend(requested.map(|(conn, runs)| Source {
@@ -202,11 +205,12 @@ impl Missing {
         self.origins.get(tag).into_iter().flat_map(|gaps| &gaps.sources)
     }
 
-    /// Changes the sources of an origin, and keeps the runs of each link within their limit.
+    /// Lets `change` edit the record of which neighbours have which missing messages of an origin.
+    /// Afterwards cuts the runs of numbers to the limit of each link, and removes what is empty.
     fn change(&mut self, tag: Tag, change: impl FnOnce(&mut Gaps)) {
         let Some(gaps) = self.origins.get_mut(&tag) else { return };
-        // The runs of this origin leave the counts of their links, and enter them again after the
-        // change.
+        // `self.runs` counts the runs of each link over all origins. Those of this origin are
+        // subtracted here, and added again after the change.
         for source in &gaps.sources {
             self.runs.entry(source.conn).and_modify(|used| *used -= source.runs.len());
         }

@@ -389,7 +389,8 @@ impl OriginState {
     }
 
     /// The microseconds by which a message has spent longer on links than the promptest recent one.
-    /// None if it is the promptest itself.
+    /// None if it is the promptest itself, if there is no recent one, or if the delay exceeds
+    /// `TRANSIT_HORIZON`.
     fn delay_of(&self, now: Time, gossip: &Gossip) -> Option<u64> {
         let promptest = self.promptest.filter(|sample| now.since(sample.at) < TRANSIT_HORIZON)?;
         let drifted = i64::try_from(now.since(promptest.at).as_micros()).ok()? / DRIFT_DIVISOR;
@@ -407,11 +408,14 @@ impl OriginState {
         gossip.age.saturating_add(delay)
     }
 
-    /// Corrects the estimated clock with a message that arrived at `now`. A message's age omits its
-    /// time in transit, so each sample underestimates the origin's clock. The highest sample is
-    /// therefore the most accurate.
+    /// Corrects the estimate of how far the origin's clock is ahead, with a message that arrived at
+    /// `now`. A message's age omits its time in transit, so each sample underestimates the origin's
+    /// clock. The highest sample is therefore the most accurate.
     pub(super) fn observe_clock(&mut self, now: Time, gossip: &Gossip) {
         let ahead = clock_ahead(now, gossip);
+
+        // The recent message with the shortest transit is the baseline for the delays of later
+        // ones. This one becomes the baseline if no delay can be measured against the old one.
         if self.delay_of(now, gossip).is_none() {
             self.promptest = Some(ClockSample { ahead, at: now });
         }
@@ -425,7 +429,8 @@ impl OriginState {
         self.newest = self.newest.max(now);
         self.clock.ahead = known;
 
-        // One forged message or wrong age must not set the clock.
+        // One forged message or wrong age must not set the clock. So a sample that is far off
+        // replaces the estimate only if several come in a row.
         if ahead.saturating_sub(known).saturating_abs() > MAX_CLOCK_STEP {
             self.record_outlier(ahead);
         } else {
@@ -580,9 +585,10 @@ impl OriginTable {
         self.peers.get(addr).into_iter().flat_map(|peer| &peer.origin_indices).copied()
     }
 
-    /// Chooses an origin that has to give way to the new origin `addr` and `life`, and returns its
-    /// index. The caller removes it. Its messages count as [forgotten](Self::is_forgotten) from now
-    /// on.
+    /// Chooses an origin that is removed to make room for a new one, and returns its index. An
+    /// origin is one run of a peer: its `addr`, and the incarnation `life` with which it started.
+    /// The caller removes the old origin. Its messages are refused from now on, because they could
+    /// no longer be recognised as duplicates ([`Self::is_forgotten`]).
     ///
     /// None if the table has room, or if no origin may be displaced for this one.
     pub fn give_way(
@@ -592,9 +598,9 @@ impl OriginTable {
         life: Incarnation,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Option<usize> {
-        // If this peer has too many runs, its oldest one gives way to a later one. Only runs of the
-        // member count: a forger must not displace the living with incarnations that the member has
-        // never had.
+        // If the address has too many runs, its oldest one gives way to a later one. Only runs that
+        // the member list confirms count. Otherwise a forger could displace the member's present
+        // run with invented incarnations.
         let lives = self.indices_of(&addr).filter_map(|index| Some((self.get(index)?.life, index)));
         let lives = lives.filter(|(life, _)| is_member(&addr, *life));
         if lives.clone().count() >= MAX_LIVES {
@@ -611,8 +617,8 @@ impl OriginTable {
         }
         let (newest, index) = self.iter().map(|(index, origin)| (origin.newest, index)).min()?;
 
-        // Its messages will be recognised by their age alone, so they have to be clearly older than
-        // new ones.
+        // From now on all messages from before `known_since` are refused, whatever their origin.
+        // That must not hit new messages, so the origin has to have been silent for long.
         if now.since(newest) <= 2 * AGE_MARGIN {
             return None;
         }
@@ -672,8 +678,10 @@ impl OriginTable {
     /// Counts a message that is accepted at `now` against its publisher's quota and rate. `bytes`
     /// is its cost in the list.
     pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
-        // Peers of earlier releases allow a lower rate. Their bucket is followed here too, so that
-        // this peer sends them no more than they accept.
+        // A rate limit is a leaky bucket, stored as the time at which it will be empty. Peers of
+        // earlier releases charge more for a message. Their bucket is followed here too, so that
+        // this peer sends them no more than they accept. With the cap, it is empty at most
+        // `LATE_BURST` after a flood.
         if let Some(origin) = self.get_mut(origin_index) {
             let cost = if gossip.signature.is_some() {
                 EARLIER_SIGNED_COST

@@ -150,8 +150,11 @@ struct NewMessage {
 }
 
 impl NewMessage {
-    /// Chooses how this message crosses one link. `is_eager` if the link is part of the tree. The
-    /// choice may use up room that the link reserves for unordered or own messages.
+    /// Chooses how this message crosses one link: it is pushed now, queued for a push, offered, or
+    /// only announced. This function gathers the facts, and `Situation::way` decides.
+    ///
+    /// `is_eager` if the link is part of the tree, along which messages are pushed. The choice may
+    /// use up room that the link reserves for unordered or own messages.
     fn choose_way(
         &self,
         turn: &mut PeerTurn<'_>,
@@ -174,8 +177,9 @@ impl NewMessage {
             && !is_large
             && uplink.reserve_passing(conn, share_of(self.bytes));
 
-        // A neighbour of an earlier release allows a lower rate. If it takes no offers, its queue
-        // may also be full.
+        // A neighbour of an earlier release limits each origin to a lower rate, and would refuse a
+        // push beyond it. If it takes no offers, a full send queue also stops the pushes, except
+        // for a budget of own messages.
         let takes_offers = mode != Mode::Unpaced;
         let is_queue_full = !takes_offers && uplink.is_congested(conn);
         let would_overrun = is_eager
@@ -188,7 +192,8 @@ impl NewMessage {
             "a push passes an owed message"
         );
 
-        // Operators can see how often a link of the tree was too slow for a push.
+        // A link of the tree should get a push. If it was too slow for one, that is counted for
+        // operators.
         let is_held_up = way == Way::Announce || (way != Way::Push && mode == Mode::BackedUp);
         if is_eager && is_held_up {
             let limit = if is_own { Limit::Own } else { Limit::Forwarded };
@@ -304,8 +309,8 @@ pub struct Plumtree {
     pub(super) deliveries: Deliveries,
     pub(super) burst: OpenBurst,
     logged: Logged,
-    /// Whether the line of a received message names its origin, for which the released event has no
-    /// field.
+    /// Whether the log line of a received message names its origin, for which the released event
+    /// has no field.
     pub(crate) logs_origins: bool,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
@@ -425,9 +430,12 @@ impl Plumtree {
         self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
-    /// Adds a new link to a neighbour, with its protocol version. It starts eager in both
-    /// directions, so that a small or new network floods. A guest link has no version: it is open
-    /// for one comparison only, and nothing is pushed over it.
+    /// Adds a new link to a neighbour, with its protocol version. It starts *eager*: both sides
+    /// push each message over it until the other one asks them to stop. So a small or new network
+    /// floods.
+    ///
+    /// `version` is None for a *guest*: a link that is open for one comparison of lists only.
+    /// Nothing is pushed over it.
     pub(crate) fn link_up(
         &mut self,
         now: Time,
@@ -471,6 +479,7 @@ impl Plumtree {
                 inflow: Inflow::default(),
                 forged: 0,
                 unprovable: 0,
+                // A peer that can report whether it checks signatures is assumed to check.
                 is_checked: has(Ability::ReportsNeeds),
                 takes_long_offers: has(Ability::TakesLongOffers),
                 slow_since: None,
@@ -511,13 +520,15 @@ impl Plumtree {
                     link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
             }
 
-            // A stand-in for the former parent is no longer needed.
+            // A neighbour that pushes in place of the former parent is no longer needed, so its
+            // time ends with the overlap too.
             for edge in self.links.values_mut().map(|link| &mut link.edge) {
                 edge.grafted_until = edge.grafted_until.min(Some(turn.now + PARENT_OVERLAP));
             }
             self.tree.watch = ParentWatch::default();
 
-            // Neither side knows what the other has missed since the former parent fell silent.
+            // This peer and its neighbours do not know what each has missed since the former parent
+            // fell silent. Announcements show that, so the queued ones leave at once.
             self.announce_now(turn.now);
         }
 
@@ -530,9 +541,9 @@ impl Plumtree {
     /// Requests pushes over the links that should carry them (`Graft`), and ends them over all
     /// others (`Prune`). Only changes are sent.
     ///
-    /// This peer wants pushes from its parent, and for a limited time from a former parent or a
-    /// stand-in for a silent one. If it has no parent and is not the root, it wants them from all
-    /// neighbours.
+    /// This peer wants pushes from its parent. Until `grafted_until` it also wants them from a
+    /// former parent, or from a neighbour that stands in for a silent one. If it has no parent and
+    /// is not the root, it wants them from all neighbours.
     pub(super) fn update_edges(&mut self, turn: &mut PeerTurn<'_>) {
         let is_orphan = self.tree.parent.is_none() && !self.tree.is_root;
         for (conn, link) in self.links.iter_mut().filter(|(_, link)| !link.guest) {
@@ -559,6 +570,7 @@ impl Plumtree {
             self.timers.set(PlumtreeTimer::EndGraft, until);
         }
 
+        // Links of the tree that lead to another region carry large payloads without offers.
         self.update_streams(turn);
     }
 
@@ -688,8 +700,9 @@ impl Plumtree {
         });
     }
 
-    /// Passes a new message on to the neighbours: pushes, offers or announces it over each link. It
-    /// has arrived over the link `from`, or is this peer's own.
+    /// Passes a new message on to the neighbours. It has arrived over the link `from`, or is this
+    /// peer's own. This function sends it over the links that get it at once. `choose_links` queues
+    /// it, or an announcement of it, for the others.
     pub(super) fn pass_on(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -697,11 +710,13 @@ impl Plumtree {
         gossip: Gossip,
         position: u64,
     ) {
-        // A full list may have evicted the message at once.
+        // A full list may have evicted the message at once. It can still be pushed, so it gets an
+        // index and a tag that name no origin.
         let entry = self.list.entry(position);
         let origin = entry.map_or(usize::MAX, |entry| entry.origin_index());
         let tag = entry.map_or(Tag::default(), |entry| entry.origin.tag);
 
+        // Small messages that were fetched as one large batch are passed on as one batch too.
         let bytes = gossip.payload.len();
         let source = from.and_then(|conn| self.links.get(&conn));
         let message = NewMessage {
@@ -716,7 +731,7 @@ impl Plumtree {
         };
         let push = self.choose_links(turn, &message);
 
-        // Tests plant this flaw, to show that their checks find it.
+        // Only tests turn this deliberate bug on, to show that their checks find a second copy.
         if self.flaw == Flaw::ForwardTwice {
             self.send(turn, push.clone(), position, gossip.clone());
         }
@@ -748,10 +763,10 @@ impl Plumtree {
     /// Makes sure that each receiver of a held message can verify it. A *burst* is one signature
     /// for several messages. If the message has one, that is sent over the links that take bursts.
     ///
-    /// A receiver that does not get the burst checks the message's own signature, and blames this
-    /// peer if that is wrong. So this peer checks it first, unless it has done so, and removes such
-    /// links from `conns` if it is wrong. The burst may be gone, for example because the origin has
-    /// sent another one with the same numbers.
+    /// A receiver gets no burst if its release takes none, or if the burst is gone here, as when
+    /// the origin has sent another one with the same numbers. The receiver then checks the
+    /// message's own signature, and blames this peer if that is wrong. So this peer checks it
+    /// first, unless it has done so, and removes such links from `conns` if it is wrong.
     fn send_proof(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -764,7 +779,8 @@ impl Plumtree {
             return;
         }
 
-        // This peer uses each of its own numbers once, so those stamps need no check.
+        // Another origin may have used a number twice, so its burst has to list this very message.
+        // This peer uses each of its own numbers once, so the number is enough.
         let burst = if self.author.is_origin_of(gossip) {
             entry.origin.burst_at(gossip.number)
         } else {
@@ -778,7 +794,8 @@ impl Plumtree {
                 && let Some(link) = self.links.get_mut(conn)
                 && link.takes_bursts
             {
-                // A burst holds for its link until the next one.
+                // The receiver remembers the last burst of a link, so it is not sent again for each
+                // message.
                 let was_sent =
                     link.sent_burst.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst));
                 if !was_sent {
@@ -798,7 +815,8 @@ impl Plumtree {
     }
 
     /// Returns the links over which the caller has to push a new message at once. For the other
-    /// links that need the message, queues a batched push, an offer or an announcement.
+    /// links that need the message, queues a batched push, an offer (the neighbour may then request
+    /// the payload) or an announcement (it requests the payload only if no push brings it).
     fn choose_links(&mut self, turn: &mut PeerTurn<'_>, message: &NewMessage) -> Vec<Conn> {
         // In a full mesh the origin reaches all others itself.
         if self.is_full_mesh && message.from.is_some() {
@@ -812,6 +830,8 @@ impl Plumtree {
         let mut push = Vec::new();
         let mut is_announced = false;
         for (conn, link) in &mut self.links {
+            // A guest link serves only a comparison. And a message is not sent if it was too old
+            // for the link's history when the link came up.
             let has_message = Some(*conn) == message.from || link.known.get(position);
             if has_message || link.guest || link.is_before_history(message.published) {
                 continue;
@@ -822,13 +842,16 @@ impl Plumtree {
             match message.choose_way(turn, &mut self.uplink, *conn, link, is_eager, origin) {
                 way @ (Way::Queue | Way::Offer) => {
                     let debt = if way == Way::Queue { Debt::Push } else { Debt::Offer };
-                    // The rest of a batch follows at once, and belongs into the same offer.
+                    // The message waits in the link's queue. If it has arrived in a batch, it waits
+                    // a moment longer, so that the rest of that batch joins the same offer.
                     let not_before =
                         if message.stays_in_batch(link) { now + MAX_DELAY } else { now };
                     link.owed.add(message.tag, number, position, debt, not_before);
                     self.owing.insert(*conn);
                 }
                 Way::Announce => {
+                    // A link of the tree should have got a push. The bit records that the neighbour
+                    // may still lack the message.
                     if is_eager {
                         link.backpressure.withheld.set(position);
                     }
@@ -852,6 +875,7 @@ impl Plumtree {
             }
         }
 
+        // The list has to keep the queued messages, which the review of the backlogs arranges.
         if self.owes_any() {
             self.watch_backlogs(now);
         }
@@ -882,15 +906,15 @@ impl Plumtree {
     }
 
     /// Checks whether the parent in the tree still pushes messages, and pings it if it does not. A
-    /// parent that does not answer either is noted for `take_hanging_parent`. The watch ends then,
-    /// or if the parent is only idle.
+    /// parent that does not answer either *hangs*: `take_hanging_parent` reports it, so that this
+    /// peer chooses another one. A parent that answers is only idle. In both cases the checks end.
     fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
         let Some(conn) = self.tree.parent else { return };
         let Some(link) = self.links.get(&conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
 
-        // A parent whose payloads are arriving counts as having answered.
-        // The answer may wait behind a large message.
+        // The answer to the ping may wait behind a large message. So a parent whose payloads are
+        // arriving counts as having answered.
         let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
 
         let next = match self.tree.watch.check(turn.now, answered, round_trip) {
@@ -913,8 +937,8 @@ impl Plumtree {
         self.tree.hanging.take()
     }
 
-    /// Drops all that is too old: messages, placeholders of refused ones, and what the links
-    /// remember about them. It runs every `EXPIRE_INTERVAL`.
+    /// Drops all that is too old: messages, the IDs that comparisons keep of refused ones
+    /// (*placeholders*), and what the links remember about them. It runs every `EXPIRE_INTERVAL`.
     fn expire(&mut self, turn: &mut PeerTurn<'_>) {
         self.list.expire(turn.now);
         self.trim_history(turn);
@@ -924,8 +948,9 @@ impl Plumtree {
         self.drop_unverified(turn);
         self.report_unfetched(turn);
 
-        // The bitmaps of the links need no bits before the oldest held message. Declined messages
-        // may be offered again.
+        // The bitmaps of the links need no bits before the oldest held message. `declined` is
+        // cleared entirely: a neighbour may have declined a message that it expected from elsewhere
+        // and never got, so it may be offered again.
         let first = self.list.first_position();
         for link in self.links.values_mut() {
             link.sent.forget_before(first);

@@ -82,12 +82,16 @@ impl Plumtree {
 
         // Any message shows that the link works, even a duplicate.
         link.edge.last_push = turn.now;
+
+        // A neighbour in another region may send large messages without offers (a *stream*). While
+        // they keep arriving, the link counts as busy with a transfer.
         let is_large = gossip.payload.len() >= LARGE;
         if link.inflow.is_stream && is_large {
             link.inflow.arriving = turn.now;
         }
 
-        // While small messages come often from the parent, a short silence shows that it hangs.
+        // While small messages come often from the parent in the tree, a short silence shows that
+        // it hangs. The timer checks for that.
         let is_watched = self.watches_parent && !is_large && self.tree.parent == Some(conn);
         if is_watched && let Some(at) = self.tree.watch.pushed(turn.now) {
             self.timers.set(PlumtreeTimer::WatchParent, at);
@@ -139,8 +143,9 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Offers a message from a link to the list, which holds it if it is new and genuine. The list
-    /// runs its cheap checks first, and only then the closure that checks a signature.
+    /// Passes a message from a link to the message list, which stores it if it is new and genuine.
+    /// The list runs its cheap checks first, and only then the closure that checks a signature.
+    /// Returns the list's decision, and which signature has vouched for the message.
     fn check_and_hold(
         &mut self,
         now: Time,
@@ -161,8 +166,10 @@ impl Plumtree {
                 return Ok(identity);
             }
 
-            // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
-            // so one neighbour could otherwise get all the others throttled.
+            // A message of an earlier run of its origin may be signed by an identity that this peer
+            // never knew. Checking it would be in vain, so such failures have a budget. All links
+            // share it. So it holds only for a link that has sent many such messages, or one
+            // neighbour could get all the others throttled.
             let is_former =
                 identity.is_none() && members.is_former_incarnation(&gossip.origin, gossip.life);
             let has_sent_many = link.is_some_and(|link| link.unprovable > MAX_FORGED);
@@ -171,7 +178,8 @@ impl Plumtree {
             }
 
             // Check the link's last burst if that lists this message, and otherwise the message's
-            // own signature.
+            // own signature. If signatures are turned off, `check` accepts all, and there is no
+            // proof.
             let burst = link.and_then(|link| link.received_burst.as_ref()).filter(|burst| {
                 let listed = burst.stamp_of(gossip.number);
                 listed.is_some_and(|listed| *listed == stamp(id, gossip.signature.as_deref()))
@@ -211,8 +219,9 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         // A neighbour that checks no signatures may pass on an unsigned message in good faith. That
         // is no forgery.
-        let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
-        let is_unsigned = refusal == Rejection::Forged && gossip.signature.is_none() && !is_checked;
+        let sender_checks = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let is_unsigned =
+            refusal == Rejection::Forged && gossip.signature.is_none() && !sender_checks;
         let is_forged = refusal == Rejection::Forged && !is_unsigned;
         if is_forged {
             self.counters.forged += 1;
@@ -220,7 +229,8 @@ impl Plumtree {
             self.counters.refused += 1;
         }
 
-        // These two kinds may be genuine, but this peer can never check them.
+        // Two kinds may be genuine, but this peer can never check them: unsigned messages, and
+        // those of an earlier run of their origin (`Former`), whose identity may have been another.
         if is_unsigned {
             self.record_unprovable(turn, conn, gossip, Unprovable::Unsigned);
         } else if refusal == Rejection::Former {
@@ -238,8 +248,9 @@ impl Plumtree {
             turn.note(Severity::Debug, "gossip refused", keys);
         }
 
-        // An honest neighbour checks what it forwards. A few are tolerated, as after an address has
-        // changed its owner.
+        // An honest neighbour checks what it forwards, so many forged messages close its link. A
+        // few are tolerated: after an address has changed its owner, one end of the link may not
+        // have the new identity yet.
         if is_forged && let Some(link) = self.links.get_mut(&conn) {
             link.forged += 1;
             if link.forged > MAX_FORGED {
@@ -259,13 +270,15 @@ impl Plumtree {
         cause: Unprovable,
     ) {
         let now = turn.now;
+
+        // Checks that fail like this cost processor time. These counts limit their rate.
         self.unverified.charge_refusal(now);
         if let Some(link) = self.links.get_mut(&conn) {
             link.unprovable += 1;
         }
 
-        // The placeholder stands for the message in comparisons. If it exists, the message is
-        // recorded already.
+        // Comparisons get the bare ID (a *placeholder*), so that no neighbour sends the message
+        // again. If they have it, the message is recorded already.
         let id = message_id(gossip);
         if !self.list.add_placeholder(id) {
             return;
@@ -277,6 +290,7 @@ impl Plumtree {
             self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
         }
 
+        // The placeholder is removed when the message is too old, or when there are too many.
         self.unverified.remember_refused(published, id);
         self.forget_surplus_refused();
     }

@@ -60,10 +60,12 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     answer_noting_placeholders(index, salt, parts, &mut Vec::new())
 }
 
-/// Answers a step of the other side: finds the messages that it lacks, and builds the next step.
+/// Answers a step of the other side in the comparison of two sets of message IDs: finds the
+/// messages that it lacks, and builds the next step.
 ///
 /// A placeholder is an ID whose message this peer does not hold, and so cannot send. The
-/// placeholders that the other side lacks are added to `unshared`, which ends up sorted.
+/// placeholders that the other side lacks are added to `unshared`, so that later digests can leave
+/// them out. It ends up sorted.
 pub(super) fn answer_noting_placeholders(
     index: &mut IdIndex,
     salt: Salt,
@@ -86,6 +88,7 @@ pub(super) fn answer_noting_placeholders(
                 // holds there. No further step is needed.
                 findings.compare(index, salt, below, &[], unshared);
             } else {
+                // The reply narrows this range down: it splits it, or lists its IDs.
                 findings.expand(index, salt, below);
             }
         }
@@ -149,9 +152,10 @@ impl Findings {
         self.reply.lists.push((prefix, list));
     }
 
-    /// Compares the identities that the other side lists in a range with those that this peer
-    /// holds. Each one here is either common, or lacking there. The listed ones that are not here
-    /// are requested in the reply.
+    /// Compares the message IDs that the other side lists in a range, by their fingerprints, with
+    /// this peer's. Each ID here is either common, or lacking there. A lacking one goes to
+    /// `unshared` if this peer has only the ID, and so cannot send the message. The listed ones
+    /// that are not here are requested in the reply.
     fn compare(
         &mut self,
         index: &IdIndex,
@@ -160,6 +164,7 @@ impl Findings {
         theirs: &[Print],
         unshared: &mut Vec<ShortId>,
     ) {
+        // `number` is the log position of the message, or `PLACEHOLDER`.
         let mut unknown = theirs.to_vec();
         index.visit(prefix, |id, number| {
             // An empty list matches nothing, so it needs no fingerprints.

@@ -31,11 +31,12 @@ pub(super) struct RecentIndex {
 }
 
 impl RecentIndex {
-    /// Brings this index up to date with the list, before a comparison. Adds the messages that the
-    /// list has indexed since the last call, and removes those that have left the history.
+    /// Brings this index up to date with the list, before a comparison with a peer that keeps
+    /// messages only for the time `history`. Adds the messages that the list has indexed since the
+    /// last call, and removes those that have become older than that.
     fn follow(&mut self, now: Time, list: &MessageList) {
-        // Examine the messages that were too fresh to be compared at the last call, and those that
-        // have arrived since.
+        // Messages that gossip is still spreading (*fresh* ones) are not compared. Examine those
+        // that were fresh at the last call, and those that have arrived since.
         let were_fresh = std::mem::replace(&mut self.fresh, list.fresh.clone());
         let arrived = self.indexed.max(list.first_position())..list.indexed;
         for position in were_fresh.into_iter().chain(arrived) {
@@ -51,9 +52,9 @@ impl RecentIndex {
         }
         self.indexed = list.indexed;
 
-        // The messages of an origin leave the history in the order of their numbers. So each walk
-        // ends at the first one that is still within it. An origin without such a message is
-        // forgotten.
+        // The messages of an origin become too old in the order of their numbers. So each walk
+        // begins at its `lowest` indexed number, and ends at the first message that is young
+        // enough. An origin without such a message needs no further walks.
         self.lowest.retain(|origin, lowest| {
             let positions = list.positions_in(*origin, *lowest, u64::MAX);
             for held in positions.filter_map(|position| list.entry(position)) {
