@@ -2,7 +2,8 @@
 //!
 //! One task owns the machine and the queues of all its connections. It takes all waiting inputs,
 //! and lets the machine handle them. Only then does it write the queue of each connection. Under
-//! load, writes are most of the cost of a delivery, so one write has to carry many messages.
+//! load, writes are most of the cost of a delivery, so one write has to carry many messages. In the
+//! host, a *turn* is one such round.
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
@@ -33,6 +34,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, timeout};
 
 use self::connection::Flushed;
+use self::connection_limits::ConnectionSlots;
 use self::connections::Conns;
 use self::disk::{DiskWriter, Finished, Heir};
 use self::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
@@ -41,6 +43,7 @@ use self::listener::Port;
 use self::log::{HostLog, NodeLog};
 use self::platform::Platform;
 use crate::clock::Clock;
+use crate::net::handshake::Established;
 use crate::proto::base::address::Addr;
 use crate::proto::base::advice;
 use crate::proto::base::limits::Limit;
@@ -48,21 +51,22 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::machine::interface::{Effect, EffectOf, Input};
+use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom};
-use crate::proto::message::Envelope;
+use crate::proto::message::{Envelope, Greeting, Welcome};
 use crate::task::{self, Task};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.
 const INBOX: usize = 1_024;
-/// Capacity of the inbox for bulk work. A client thread refills it only as fast as it takes the answers, so a small
-/// one keeps answers from piling up.
+/// Capacity of the inbox for bulk work. A client thread refills it only as fast as it takes the
+/// answers, so a small one keeps answers from piling up.
 const BULK_INBOX: usize = 64;
 /// Maximum number of batches that one turn handles before the queues are flushed.
 const MAX_TURN_BATCHES: usize = 64;
-/// Time after which a turn takes no further bulk work. The network's inputs wait this long, and for one more request.
+/// Time after which a turn takes no further bulk work. The network's inputs wait this long, and for
+/// one more request.
 const BULK_TIME: Duration = Duration::from_millis(2);
 /// How early the timer may fire before it is worth rescheduling. An answered request often leaves
 /// the timer set for a timeout that no longer applies. One spurious wake-up is cheaper than
@@ -71,9 +75,12 @@ const ALARM_SLACK: Duration = Duration::from_millis(250);
 /// Minimum change of the wall clock that is reported to the machine, in microseconds. Gradual NTP
 /// adjustments between two turns are smaller.
 const CLOCK_STEP: u64 = 10_000;
-/// Time without a confirmed change after which a disk counts as stalled. A busy disk answers well within
-/// it, and clients commonly wait twice as long.
+/// Time without a confirmed change after which a disk counts as stalled. A busy disk answers well
+/// within it, and clients commonly wait twice as long.
 pub(crate) const DISK_STALL: Duration = Duration::from_secs(5);
+/// Time by which the check for a stalled disk may be late. If it is later, this process was paused,
+/// and the disk gets this much more time.
+const PAUSE_ALLOWANCE: Duration = Duration::from_secs(DISK_STALL.as_secs() / 5);
 /// Maximum time for sending the last messages to all connections once the machine has stopped.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
 
@@ -92,7 +99,7 @@ pub(super) struct Host<M: Hosted> {
     inbox: mpsc::Receiver<Inbound<M>>,
     bulk_inbox: mpsc::Receiver<Inbound<M>>,
     listener: AbortHandle,
-    /// The task that owns the port, for the one who waits until the port is free.
+    /// The task that owns the port. `Node` takes it, to wait until the port is free.
     pub listener_task: Option<Task<()>>,
     _key_changes: Option<task::AbortOnDrop>,
     conns: Conns<M>,
@@ -105,11 +112,12 @@ pub(super) struct Host<M: Hosted> {
     /// Takes the writer if this host is dropped.
     pub heir: Heir,
     keeper: Keeper<M>,
-    /// Changes that wait for the end of the turn. They are written in one commit, because each commit
-    /// is expensive. They reach the disk in the order in which the machine requested them.
+    /// Changes that wait for the end of the turn. They are written in one commit, because each
+    /// commit is expensive. They reach the disk in the order in which the machine requested them.
     unwritten: Vec<Batch<M::Change>>,
-    /// The last batch that was given to the writer, and the last one that is known to be on disk.
+    /// The last batch that was given to the writer.
     submitted: u64,
+    /// The last batch that is known to be on disk.
     durable: u64,
     /// The time at which the disk counts as stalled, while a batch waits for it.
     stalls_at: Option<Time>,
@@ -118,12 +126,13 @@ pub(super) struct Host<M: Hosted> {
     is_stalled: bool,
     /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
+    /// Reads the machine once more, at the end of the stop.
     last_look: Option<LookFn<M>>,
 }
 
 impl<M: Hosted> Host<M> {
-    /// Starts to listen, and prepares the machine. It runs once [`Host::run`] is awaited. Returns the
-    /// host and the channels to its inboxes.
+    /// Starts to listen, and prepares the machine. It runs once [`Host::run`] is awaited. Returns
+    /// the host and the channels to its inboxes.
     pub fn start(
         machine: M,
         port: Port,
@@ -134,9 +143,13 @@ impl<M: Hosted> Host<M> {
     ) -> (Self, Inboxes<M>) {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (bulk, bulk_inbox) = mpsc::channel(BULK_INBOX);
-        let (security, most) = (port.security.clone(), port.most.in_all);
+
+        // The listener takes the port, so copy the parts that the host needs too.
+        let security = port.security.clone();
+        let max_connections = port.most.in_all;
         let platform = port.platform.clone();
         let listener = task::spawn(listener::run(port, me, network, sender.clone()));
+
         let host = Self {
             machine,
             waiters: M::Waiters::default(),
@@ -150,7 +163,12 @@ impl<M: Hosted> Host<M> {
             listener_task: Some(listener),
             _key_changes: security.as_ref().map(|keys| key_changes::follow(keys, sender.clone())),
             keeper: Keeper::new(files, platform.clone(), sender.clone()),
-            conns: Conns::new(sender.clone(), platform.transport.clone(), security, most),
+            conns: Conns::new(
+                sender.clone(),
+                platform.transport.clone(),
+                security,
+                max_connections,
+            ),
             platform,
             effects: Vec::new(),
             follow_up: VecDeque::new(),
@@ -168,7 +186,8 @@ impl<M: Hosted> Host<M> {
         (host, Inboxes { urgent: sender, bulk })
     }
 
-    /// Runs the machine until it has stopped.
+    /// Runs the machine until it has stopped. Each round waits for inputs or the next timer, lets
+    /// the machine handle them, and flushes the effects.
     ///
     /// # Errors
     ///
@@ -178,31 +197,32 @@ impl<M: Hosted> Host<M> {
         if let Some(warning) = self.writer.as_ref().and_then(|writer| writer.warning()) {
             self.note(Severity::Warn, "journal incomplete", &warning);
         }
+
         self.handle(now, Input::Start);
         self.flush(now);
         self.keeper.follow(&self.machine, &self.waiters, now);
+
         let mut batch = Vec::with_capacity(MAX_TURN_BATCHES);
         let sleep = sleep_until(self.clock.instant(now));
         tokio::pin!(sleep);
+        // The time to which `sleep` is set.
         let mut alarm = Time::default();
         let mut was_busy = false;
+
         while self.ended.is_none() {
-            let for_callers = M::wake_for_callers(&self.waiters, now);
-            let wake = earliest([
-                self.machine.wake_at(),
-                for_callers,
-                self.stalls_at,
-                self.log.wake_at(),
-                self.keeper.wake_at(),
-            ]);
-            if let Some(at) = wake
-                && (at < alarm || alarm <= now || sleep.is_elapsed() || at > alarm + ALARM_SLACK)
-            {
-                // Reschedule only if the timer has fired, or would fire too late or much too early.
-                // Doing so for each message would cost more than handling the message.
-                alarm = at;
-                sleep.as_mut().reset(self.clock.instant(at));
+            // Reschedule only if the timer has fired, or would fire too late or much too early.
+            // Doing so for each message would cost more than handling the message.
+            let wake = self.next_wake(now);
+            if let Some(at) = wake {
+                let fires_too_late = at < alarm;
+                let has_fired = alarm <= now || sleep.is_elapsed();
+                let fires_too_early = at > alarm + ALARM_SLACK;
+                if fires_too_late || has_fired || fires_too_early {
+                    alarm = at;
+                    sleep.as_mut().reset(self.clock.instant(at));
+                }
             }
+
             // All branches are cancel safe: the messages stay in their inbox, and the timer stays
             // set.
             tokio::select! {
@@ -211,41 +231,67 @@ impl<M: Hosted> Host<M> {
                 () = &mut sleep, if wake.is_some() => {}
                 Some(request) = self.bulk_inbox.recv() => batch.push(request),
             }
+
+            // Under load, collect more inputs first, so that each write carries many messages.
             if was_busy || has_several_inputs(&batch) {
                 self.gather(&mut batch).await;
             }
             was_busy = has_several_inputs(&batch);
+
             now = self.clock.now();
             self.follow_clock(now);
             let has_more_work = self.turn(now, &mut batch);
             self.flush(now);
-            self.conns.forget_farewells();
-            self.machine.end_turn(&mut self.waiters, now);
-            self.keeper.follow(&self.machine, &self.waiters, now);
-            self.awaited.retain_mut(|is_over| !is_over(&self.machine));
+            self.after_turn(now);
+
             if has_more_work {
                 // The readers of the connections may need this thread.
                 tokio::task::yield_now().await;
             }
         }
+
         self.end().await
     }
 
-    /// Lets the other tasks run once, and adds their inputs to the batch. tokio runs the host right after
-    /// the first reader that wakes it. Without this pause, each write would carry only that reader's
-    /// messages.
+    /// The earliest time at which the machine, a caller, the disk, the log or a kept file needs a
+    /// turn.
+    fn next_wake(&self, now: Time) -> Option<Time> {
+        let for_callers = M::wake_for_callers(&self.waiters, now);
+        earliest([
+            self.machine.wake_at(),
+            for_callers,
+            self.stalls_at,
+            self.log.wake_at(),
+            self.keeper.wake_at(),
+        ])
+    }
+
+    /// Reaps the tasks of closed connections, and shows the machine's new state to the callers and
+    /// the kept files that follow it.
+    fn after_turn(&mut self, now: Time) {
+        self.conns.forget_farewells();
+        self.machine.end_turn(&mut self.waiters, now);
+        self.keeper.follow(&self.machine, &self.waiters, now);
+        self.awaited.retain_mut(|is_over| !is_over(&self.machine));
+    }
+
+    /// Lets the other tasks run once, and adds their inputs to the batch. tokio runs the host right
+    /// after the first reader that wakes it. Without this pause, each write would carry only that
+    /// reader's messages.
     async fn gather(&mut self, batch: &mut Vec<Inbound<M>>) {
         // Yield by hand, because `yield_now` would also poll the sockets and wait for tasks that
         // wake later.
         let mut has_yielded = false;
         poll_fn(|task| {
-            if std::mem::replace(&mut has_yielded, true) {
+            if has_yielded {
                 return Poll::Ready(());
             }
+            has_yielded = true;
             task.waker().wake_by_ref();
             Poll::Pending
         })
         .await;
+
         let room = MAX_TURN_BATCHES - batch.len();
         batch.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(room));
     }
@@ -259,13 +305,19 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Winds the host down once the machine has stopped or failed: closes the connections, and
+    /// waits for the disk and the last messages, each within a time limit. Returns the reason of a
+    /// fatal failure.
     async fn end(mut self) -> Result<(), String> {
+        // Take no further work. Dropping a bulk request makes its caller fail with `Stopped`.
         self.listener.abort();
         self.bulk_inbox.close();
         while self.bulk_inbox.try_recv().is_ok() {}
         self.conns.close_all(&mut self.log);
         self.log.flush();
-        // A disk that has stalled would hold up the stop for good. The journal has all confirmed changes.
+
+        // A disk that has stalled would hold up the stop for good. The journal has all confirmed
+        // changes.
         let limit = if self.is_stalled { Duration::ZERO } else { DISK_STALL };
         let unanswered = Finished {
             is_written: false,
@@ -277,6 +329,7 @@ impl<M: Hosted> Host<M> {
         if let Some(reason) = finished.left_undone {
             self.note(Severity::Warn, "stop incomplete", reason);
         }
+
         if finished.is_written {
             // Callers may still wait for a write that was on its way to the disk. They get their
             // answers now.
@@ -284,7 +337,10 @@ impl<M: Hosted> Host<M> {
             self.conns.close_all(&mut self.log);
             self.log.flush();
         }
+
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
+
+        // Write the small files a last time. A stalled disk has had its own warning.
         self.inbox.close();
         for reason in self.keeper.finish(&mut self.machine, limit).await {
             if !self.is_stalled {
@@ -292,18 +348,22 @@ impl<M: Hosted> Host<M> {
             }
         }
         self.log.flush();
+
         if let Some(look) = self.last_look.take() {
             look(&self.machine, self.clock.now());
         }
         self.ended.take().unwrap_or(Ok(()))
     }
 
-    /// Waits for the disk writer, and closes the inbox.
+    /// Waits at a stop until the disk writer has written all batches, and then closes and drains
+    /// the inbox. Of the inputs that arrive meanwhile, only a failure of the disk is handled.
     async fn finish_writing(&mut self) -> Finished {
-        let (writer, platform) = (self.writer.take(), self.platform.clone());
+        let writer = self.writer.take();
+        let platform = self.platform.clone();
         let mut finish = pin!(platform.unblock(|| writer.map(|writer| writer.finish())));
         let mut finished = Finished::default();
-        // The writer reports through the inbox, and blocks while that is full.
+
+        // The writer reports through the inbox, and blocks while that is full. So keep reading it.
         loop {
             tokio::select! {
                 biased;
@@ -324,25 +384,29 @@ impl<M: Hosted> Host<M> {
     }
 
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
-    /// queues are flushed or any other effect becomes visible. Returns whether bulk work may be left.
+    /// queues are flushed or any other effect becomes visible. Returns whether bulk work may be
+    /// left.
     fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) -> bool {
         let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |writer| writer.room());
         self.handle(now, Input::DiskRoom(room));
+
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
             self.handle_deferred(now);
         }
         let has_more_work = self.handle_bulk(now);
         self.handle_deferred(now);
+
         self.watch_disk(now);
         if self.machine.wake_at().is_some_and(|at| at <= now) {
             self.handle(now, Input::Tick);
         }
+
         self.log.flush();
         has_more_work
     }
 
-    /// Handles bulk work for a moment. Returns whether some may be left.
+    /// Handles bulk work for about `BULK_TIME`. Returns whether some may be left.
     fn handle_bulk(&mut self, now: Time) -> bool {
         let mut end = None;
         while let Ok(request) = self.bulk_inbox.try_recv() {
@@ -359,9 +423,10 @@ impl<M: Hosted> Host<M> {
     /// Reports a disk that has not confirmed a batch in time.
     fn watch_disk(&mut self, now: Time) {
         let Some(due) = self.stalls_at.take_if(|at| *at <= now) else { return };
-        if now.since(due) > DISK_STALL / 5 {
-            // This process has not run meanwhile, so its writer has not either.
-            self.stalls_at = Some(now + DISK_STALL / 5);
+        if now.since(due) > PAUSE_ALLOWANCE {
+            // The check is late, so this process has not run meanwhile. Then its writer has not
+            // either.
+            self.stalls_at = Some(now + PAUSE_ALLOWANCE);
         } else {
             self.is_stalled = true;
             let reason = format!("no write has ended for {DISK_STALL:?}; {}", advice::CHECK_VOLUME);
@@ -370,56 +435,40 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Gives the machine the callers' commands that have waited for room, as far as it has room
+    /// now.
     fn handle_deferred(&mut self, now: Time) {
         while let Some(command) = self.machine.take_deferred(&mut self.waiters, now) {
             self.handle(now, Input::Command(command));
         }
     }
 
+    /// Handles one input from the inbox: from a connection, from the disk, or from a handle in this
+    /// process.
     fn on_inbound(&mut self, now: Time, inbound: Inbound<M>) {
         match inbound {
-            Inbound::Messages { conn, messages, turn: _turn } => {
+            // The permit is held until the messages are handled.
+            Inbound::Messages { conn, messages, permit: _permit } => {
                 self.on_messages(now, conn, messages)
             }
             Inbound::Arriving { conn, bytes } => self.handle(now, Input::Arriving { conn, bytes }),
             Inbound::Incoming { opened, hello, slots } => {
-                let version = opened.version;
-                match self.conns.accept(opened, &hello, slots) {
-                    Some(conn) => {
-                        self.handle(now, Input::Incoming { conn, hello, version });
-                        self.take_over(conn);
-                    }
-                    None => self.over_limit(Limit::Connections, Some(hello.from)),
-                }
+                self.on_incoming(now, opened, hello, slots)
             }
-            Inbound::Dialled { conn, result } => {
-                let named = result.as_ref().ok().filter(|(_, welcome)| welcome.from.is_of_name());
-                let reached = named.map(|(opened, welcome)| AboutSeeds::Reached {
-                    seed: welcome.from,
-                    at: opened.stream.remote.into(),
-                });
-                if let Some(input) = self.conns.dialled(conn, result) {
-                    self.handle(now, input);
-                    if let Some(reached) = reached
-                        && self.conns.is_open(conn)
-                    {
-                        self.handle(now, Input::Command(reached.into()));
-                    }
-                    self.take_over(conn);
-                    self.log_version(conn);
-                }
-            }
+            Inbound::Dialled { conn, result } => self.on_dialled(now, conn, result),
             Inbound::Closed { conn, reason } => {
                 self.on_connection_lost(now, conn, reason.as_deref())
             }
             Inbound::Writable { conn } => self.conns.writable(conn),
             Inbound::KeysChanged => self.prove_keys(self.conns.open.keys().copied().collect()),
             Inbound::ProofsDue(conns) => self.end_unproved(now, conns),
+
             Inbound::Ask(ask) => {
                 if let Some(command) = ask(&mut self.waiters) {
                     self.handle(now, Input::Command(command));
                 }
             }
+            // The caller may reveal the state that it reads, so the log is written first.
             Inbound::Look(look) => {
                 self.log.flush();
                 look(&self.machine, now);
@@ -434,28 +483,8 @@ impl<M: Hosted> Host<M> {
             Inbound::Waiting(answer) => {
                 let _ = answer.send(self.conns.waiting());
             }
-            Inbound::Durable(last) => {
-                debug_assert!(
-                    last <= self.submitted,
-                    "the disk confirms a batch that it has not got"
-                );
-                self.stalls_at = (last < self.submitted).then(|| now + DISK_STALL);
-                if std::mem::take(&mut self.is_stalled) {
-                    let (what, keys) = ("disk answers again", Vec::new());
-                    self.log.push(Event::Note { severity: Severity::Info, what, keys });
-                    self.handle(now, Input::DiskStalled(false));
-                }
-                let took = now.since(std::mem::replace(&mut self.commit_began, now));
-                // Two commits that end within one turn count as one.
-                if last > self.durable && !took.is_zero() {
-                    self.platform.syncs.add(took);
-                    self.handle(now, Input::DiskSynced(took));
-                }
-                for batch in self.durable + 1..=last {
-                    self.handle(now, Input::Persisted { batch });
-                }
-                self.durable = last;
-            }
+
+            Inbound::Durable(last) => self.on_durable(now, last),
             Inbound::FileWritten { index, is_written } => {
                 self.keeper.write_ended(now, index, is_written)
             }
@@ -467,6 +496,80 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Offers an incoming connection to the machine, unless the node has too many connections.
+    fn on_incoming(
+        &mut self,
+        now: Time,
+        opened: Established,
+        hello: Greeting,
+        slots: ConnectionSlots,
+    ) {
+        let version = opened.version;
+        let Some(conn) = self.conns.accept(opened, &hello, slots) else {
+            self.over_limit(Limit::Connections, Some(hello.from));
+            return;
+        };
+
+        self.handle(now, Input::Incoming { conn, hello, version });
+        self.take_over(conn);
+    }
+
+    /// Passes the result of a dial to the machine, unless that has given up the attempt.
+    fn on_dialled(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        result: Result<(Established, Welcome), OpenFailure>,
+    ) {
+        // The machine remembers where a seed with a host name was reached, to dial there if DNS
+        // fails.
+        let reached = match &result {
+            Ok((opened, welcome)) if welcome.from.is_of_name() => {
+                Some(AboutSeeds::Reached { seed: welcome.from, at: opened.stream.remote.into() })
+            }
+            _ => None,
+        };
+
+        let Some(input) = self.conns.dialled(conn, result) else { return };
+        self.handle(now, input);
+        if let Some(reached) = reached
+            && self.conns.is_open(conn)
+        {
+            self.handle(now, Input::Command(reached.into()));
+        }
+
+        self.take_over(conn);
+        self.log_version(conn);
+    }
+
+    /// Handles the writer's report that all batches up to `last` are on disk. The machine learns
+    /// how long the commit has taken, and gets an input for each new batch.
+    fn on_durable(&mut self, now: Time, last: u64) {
+        debug_assert!(last <= self.submitted, "the disk confirms a batch that it has not got");
+
+        // The disk answers, so the time limit begins anew for the batches that still wait.
+        self.stalls_at = (last < self.submitted).then(|| now + DISK_STALL);
+        if self.is_stalled {
+            self.is_stalled = false;
+            let what = "disk answers again";
+            self.log.push(Event::Note { severity: Severity::Info, what, keys: Vec::new() });
+            self.handle(now, Input::DiskStalled(false));
+        }
+
+        // Two commits that end within one turn count as one.
+        let took = now.since(self.commit_began);
+        self.commit_began = now;
+        if last > self.durable && !took.is_zero() {
+            self.platform.syncs.add(took);
+            self.handle(now, Input::DiskSynced(took));
+        }
+
+        for batch in self.durable + 1..=last {
+            self.handle(now, Input::Persisted { batch });
+        }
+        self.durable = last;
+    }
+
     /// Starts to serve a new connection, if the machine has kept it open.
     fn take_over(&mut self, conn: Conn) {
         if self.conns.is_open(conn) {
@@ -475,26 +578,34 @@ impl<M: Hosted> Host<M> {
         }
     }
 
-    /// Lets the machine handle messages that arrived together over one connection.
+    /// Lets the machine handle messages that arrived together over one connection, and then
+    /// performs their effects.
     fn on_messages(&mut self, now: Time, conn: Conn, messages: Vec<Envelope>) {
         // The machine may have closed the connection after these messages arrived.
-        if self.conns.is_open(conn) {
-            for message in messages {
-                if let Envelope::KeyProof(proof) = &message {
-                    self.keys_proved(conn, proof);
-                    continue;
-                }
-                let input = match self.conns.restore(conn, message) {
-                    Ok(message) => Input::Received { conn, message },
-                    Err(error) => {
-                        self.perform(now);
-                        return self.on_connection_lost(now, conn, Some(&error.to_string()));
-                    }
-                };
-                self.machine.handle(now, input, &mut self.effects);
-            }
-            self.perform(now);
+        if !self.conns.is_open(conn) {
+            return;
         }
+
+        for message in messages {
+            // The host checks the network keys itself.
+            if let Envelope::KeyProof(proof) = &message {
+                self.keys_proved(conn, proof);
+                continue;
+            }
+
+            // A message of the store may have numbers in place of replica names. If they cannot be
+            // resolved, the connection ends, after the effects of the earlier messages.
+            let input = match self.conns.restore(conn, message) {
+                Ok(message) => Input::Received { conn, message },
+                Err(error) => {
+                    self.perform(now);
+                    return self.on_connection_lost(now, conn, Some(&error.to_string()));
+                }
+            };
+            self.machine.handle(now, input, &mut self.effects);
+        }
+
+        self.perform(now);
     }
 
     /// Logs the protocol version of a connection that this process has opened, except for probes.
@@ -515,6 +626,7 @@ impl<M: Hosted> Host<M> {
         self.log.push(Event::Note { severity, what, keys });
     }
 
+    /// Gives the machine one input, and performs its effects.
     fn handle(&mut self, now: Time, input: Input<M::Command>) {
         self.machine.handle(now, input, &mut self.effects);
         self.perform(now);
@@ -531,11 +643,14 @@ impl<M: Hosted> Host<M> {
             if self.effects.is_empty() {
                 self.effects = effects;
             }
+
             let Some(input) = self.follow_up.pop_front() else { return };
             self.machine.handle(now, input, &mut self.effects);
         }
     }
 
+    /// Performs one effect of the machine. Messages, log lines and changes for the disk are only
+    /// queued here.
     fn perform_one(&mut self, effect: EffectOf<M>) {
         match effect {
             Effect::Send { conn, message } => self.send(&[conn], &message),
@@ -545,22 +660,27 @@ impl<M: Hosted> Host<M> {
                 M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
             }
             Effect::Open { conn, to, hello, within, patience } => {
-                let to = (to, self.machine.network().hints(&to));
-                self.conns.open(conn, to, hello, (within, patience));
+                let hints = self.machine.network().hints(&to);
+                self.conns.open(conn, to, hints, hello, within, patience);
             }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
-            Effect::Persist { batch, changes } => match &self.writer {
-                Some(writer) if !writer.is_immediate() => self.unwritten.push((batch, changes)),
-                immediate => {
-                    if let Some(writer) = immediate {
-                        writer.write(vec![(batch, changes)]);
-                    }
-                    self.follow_up.push_back(Input::Persisted { batch });
-                }
-            },
+            Effect::Persist { batch, changes } => self.persist(batch, changes),
             Effect::Stopped => _ = self.ended.get_or_insert(Ok(())),
         }
+    }
+
+    /// Queues a batch of changes for the commit at the end of the turn. Without a writer, or with
+    /// one that needs no time, the batch counts as durable at once.
+    fn persist(&mut self, batch: u64, changes: Vec<M::Change>) {
+        if let Some(writer) = &self.writer {
+            if !writer.is_immediate() {
+                self.unwritten.push((batch, changes));
+                return;
+            }
+            writer.write(vec![(batch, changes)]);
+        }
+        self.follow_up.push_back(Input::Persisted { batch });
     }
 
     fn send(&mut self, conns: &[Conn], message: &Envelope) {
@@ -572,14 +692,20 @@ impl<M: Hosted> Host<M> {
     /// Submits all pending changes to the writer as one group. Submitting a turn's first change
     /// immediately would double the number of commits.
     fn write_changes(&mut self, now: Time) {
-        if let (Some(writer), Some((last, _))) = (&self.writer, self.unwritten.last()) {
-            if self.submitted == self.durable {
-                (self.stalls_at, self.commit_began) = (Some(now + DISK_STALL), self.clock.now());
-            }
-            debug_assert!(self.submitted < *last, "batches reach the disk in their order");
-            self.submitted = *last;
-            writer.write(std::mem::take(&mut self.unwritten));
+        let Some(writer) = &self.writer else { return };
+        let Some((last, _)) = self.unwritten.last() else { return };
+
+        // An idle disk begins this commit now. A busy one begins it when it reports the present
+        // one.
+        let is_disk_idle = self.submitted == self.durable;
+        if is_disk_idle {
+            self.stalls_at = Some(now + DISK_STALL);
+            self.commit_began = self.clock.now();
         }
+
+        debug_assert!(self.submitted < *last, "batches reach the disk in their order");
+        self.submitted = *last;
+        writer.write(std::mem::take(&mut self.unwritten));
     }
 
     /// Ends a turn: passes the changes to the disk, and writes the queues of all connections that
@@ -587,12 +713,14 @@ impl<M: Hosted> Host<M> {
     fn flush(&mut self, now: Time) {
         self.write_changes(now);
         self.log.flush();
+
         while let Some((conn, flushed)) = self.conns.flush_next() {
             match flushed {
                 Flushed::Quiet => {}
                 Flushed::Congested => self.handle(now, Input::Congested { conn }),
                 Flushed::Relieved => self.handle(now, Input::Relieved { conn }),
                 Flushed::Broken(reason) => {
+                    // Only a full queue has a reason. A failed write has none.
                     if reason.is_some() {
                         self.over_limit(Limit::Queue, self.conns.peer(conn));
                     }
@@ -603,6 +731,8 @@ impl<M: Hosted> Host<M> {
             // process.
             self.log.flush();
         }
+
+        // The inputs above may have caused further changes.
         self.write_changes(now);
     }
 
@@ -617,6 +747,7 @@ impl<M: Hosted> Host<M> {
             }
             self.log.push(Event::Note { severity: Severity::Warn, what: "link closed", keys });
         }
+
         if self.conns.remove_ended(&mut self.log, conn) {
             self.handle(now, Input::Closed { conn });
         }

@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
+use tokio_util::codec::LengthDelimitedCodec;
 
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
@@ -21,6 +22,7 @@ use crate::net::secure::{Admission, Opener};
 use crate::net::stream::{ReadHalf, Stream, WriteHalf};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
+use crate::proto::message::Envelope;
 use crate::task;
 
 /// Queued bytes above which the connection is congested. Gossip is then announced over it instead
@@ -67,6 +69,21 @@ enum SentSoFar {
     More,
 }
 
+/// The receiving side of a connection, until the reader task starts.
+#[derive(Debug)]
+struct Unread {
+    source: ByteSource,
+    /// The bytes that have arrived after the handshake.
+    buffer: BytesMut,
+}
+
+/// The numbers that stand for the names of replicas in the store's messages on one link.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaNumbers {
+    pub sent: Numbering,
+    pub received: Naming,
+}
+
 /// The sending side of a connection.
 #[derive(Debug)]
 pub(super) struct Connection<M: Hosted> {
@@ -81,21 +98,21 @@ pub(super) struct Connection<M: Hosted> {
     /// connection as broken.
     overfull: bool,
     inbox: mpsc::Sender<Inbound<M>>,
-    /// The read half and any bytes received after the handshake, held until the reader task starts.
-    unread: Option<(ByteSource, BytesMut)>,
+    unread: Option<Unread>,
     /// Dropping this ends the reader, because its messages are no longer needed.
     reader: Option<oneshot::Sender<()>>,
-    said: SentSoFar,
+    sent: SentSoFar,
     /// Guards that count this connection against the per-address and per-identity limits until
     /// dropped.
     _slots: ConnectionSlots,
+    /// Whether the connection is to be flushed at the end of the turn.
     dirty: bool,
     /// The other side's self-reported address, for the log.
     pub peer: Addr,
     /// The protocol version of the connection.
     pub version: ProtocolVersion,
-    /// The numbers of replicas in each direction. Only links use them.
-    pub numbers: Option<Box<(Numbering, Naming)>>,
+    /// Only links use them.
+    pub numbers: Option<Box<ReplicaNumbers>>,
     /// If the link is encrypted, the network keys that the other side has proved.
     pub admission: Option<Admission>,
 }
@@ -110,13 +127,19 @@ impl<M: Hosted> Connection<M> {
         slots: ConnectionSlots,
     ) -> Self {
         let Established { stream: Stream { read, write, .. }, rest, session, version } = opened;
-        let (queue, sealed, admission) = match session {
-            None => (SendQueue::default(), None, None),
-            Some(session) => {
-                let (it, sealed) = *session;
-                (SendQueue::sealed(it.sealer), Some((it.opener, sealed)), it.admission)
-            }
-        };
+
+        // The session of an encrypted link is split between the two directions.
+        let mut queue = SendQueue::default();
+        let mut decryption = None;
+        let mut admission = None;
+        if let Some(encrypted) = session {
+            let (session, sealed) = *encrypted;
+            queue = SendQueue::sealed(session.sealer);
+            decryption = Some(Decryption { opener: session.opener, sealed });
+            admission = session.admission;
+        }
+
+        let source = ByteSource { read, decryption, version, peer };
         Self {
             conn,
             write: Arc::new(write),
@@ -125,9 +148,9 @@ impl<M: Hosted> Connection<M> {
             blocked: None,
             overfull: false,
             inbox,
-            unread: Some((ByteSource { read, sealed, version, peer }, rest)),
+            unread: Some(Unread { source, buffer: rest }),
             reader: None,
-            said: SentSoFar::Nothing,
+            sent: SentSoFar::Nothing,
             _slots: slots,
             dirty: false,
             peer,
@@ -139,9 +162,9 @@ impl<M: Hosted> Connection<M> {
 
     /// Starts the task that reads from the connection, unless it was started before.
     pub fn listen(&mut self) {
-        let Some((source, rest)) = self.unread.take() else { return };
+        let Some(Unread { source, buffer }) = self.unread.take() else { return };
         let (reader, closed) = oneshot::channel();
-        task::spawn(run_reader(self.conn, source, rest, self.inbox.clone(), closed));
+        task::spawn(run_reader(self.conn, source, buffer, self.inbox.clone(), closed));
         self.reader = Some(reader);
     }
 
@@ -158,22 +181,27 @@ impl<M: Hosted> Connection<M> {
 
     /// Whether a frame fits only if some of the queue is written first.
     pub fn is_full_for(&self, frame: &Frame<'_>) -> bool {
-        !self.overfull && self.queue.len() + frame.len() > MAX_QUEUE
+        !self.overfull && !self.has_room_for(frame)
+    }
+
+    fn has_room_for(&self, frame: &Frame<'_>) -> bool {
+        self.queue.len() + frame.len() <= MAX_QUEUE
     }
 
     /// Queues a frame, if there is room. Otherwise the frame is lost, and the next flush reports
     /// the connection as broken.
-    pub fn queue(&mut self, frame: &Frame<'_>, way: Priority) {
-        self.said = SentSoFar::More;
-        let fits = |queue: &SendQueue| queue.len() + frame.len() <= MAX_QUEUE;
+    pub fn queue(&mut self, frame: &Frame<'_>, priority: Priority) {
+        self.sent = SentSoFar::More;
+
         if self.is_full_for(frame) {
             // A long turn can fill the queue even if the other side reads promptly. Try writing to
             // the socket before giving up.
-            let failed = self.blocked.is_none() && self.write_out().is_err();
-            self.overfull = failed || !fits(&self.queue);
+            let has_failed = self.blocked.is_none() && self.write_out().is_err();
+            self.overfull = has_failed || !self.has_room_for(frame);
         }
+
         if !self.overfull {
-            self.queue.push(frame, way);
+            self.queue.push(frame, priority);
         }
     }
 
@@ -181,7 +209,7 @@ impl<M: Hosted> Connection<M> {
     pub fn queue_answer(&mut self, answer: &[u8], welcome: bool) {
         // A refused caller may have sent more than its hello. Those bytes have to be read before
         // the connection closes. Otherwise it would be reset, and the caller would lose the answer.
-        self.said = if welcome { SentSoFar::Answer } else { SentSoFar::More };
+        self.sent = if welcome { SentSoFar::Answer } else { SentSoFar::More };
         self.queue.push_bytes(answer);
     }
 
@@ -194,6 +222,8 @@ impl<M: Hosted> Connection<M> {
         if self.overfull {
             return Flushed::Broken(Some("the other side does not read: queue full"));
         }
+
+        // Only a crossing of a mark is reported. Between the two marks the state stays as it is.
         let waiting = self.queue.len();
         if waiting > HIGH_WATER && !self.congested {
             self.congested = true;
@@ -206,6 +236,7 @@ impl<M: Hosted> Connection<M> {
         Flushed::Quiet
     }
 
+    /// Writes the queue until it is empty or the socket is blocked. A blocked socket is no error.
     fn write_out(&mut self) -> io::Result<()> {
         match self.queue.write_to(&self.write) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -220,7 +251,10 @@ impl<M: Hosted> Connection<M> {
     fn wait_until_writable(&mut self) {
         // The socket may stay blocked for a long time, so free the bytes already sent.
         self.queue.compact();
-        let (conn, inbox, write) = (self.conn, self.inbox.clone(), Arc::clone(&self.write));
+
+        let conn = self.conn;
+        let inbox = self.inbox.clone();
+        let write = Arc::clone(&self.write);
         let waiting = async move {
             // An error is ignored, because the next write reports it again.
             let _ = write.writable().await;
@@ -237,38 +271,33 @@ impl<M: Hosted> Connection<M> {
 
     /// Whether this side has sent nothing since the connection was opened.
     pub fn is_silent(&self) -> bool {
-        self.said == SentSoFar::Nothing
+        self.sent == SentSoFar::Nothing
     }
 
     /// Closes the connection after sending the queue. If that cannot finish immediately, returns a
     /// future that completes it within a time limit.
     pub fn close(mut self) -> Option<impl Future<Output = ()> + Send + 'static> {
-        let (mut rest, write) = (std::mem::take(&mut self.queue), self.write);
+        let mut rest = std::mem::take(&mut self.queue);
+        let write = self.write;
         match rest.write_to(&write) {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return None,
             _ => {}
         }
-        let unread = self.unread.take().map(|(source, _)| source.read);
-        let said = self.said;
-        if rest.len() == 0 && said != SentSoFar::More {
+
+        // The read half is still here if no reader task was started.
+        let unread = self.unread.take().map(|unread| unread.source.read);
+        let is_only_handshake = self.sent != SentSoFar::More;
+        if rest.len() == 0 && is_only_handshake {
             // If a reader task is running, dropping the write half sends FIN and the reader drains
-            // the socket. Otherwise this was a probe, and the other side sent nothing after the
-            // handshake. So no unread bytes can trigger a reset that would lose the answer.
+            // the socket. Otherwise this was a probe.
             if let Some(read) = unread {
-                if said == SentSoFar::Nothing
-                    && let Some(socket) = read.socket()
-                {
-                    // This side sent the probe and has its answer, so close with a reset. A normal
-                    // close would leave a socket in TIME_WAIT for a minute. Those would pile up at
-                    // the seeds, which probe every newcomer.
-                    let _ = socket.set_zero_linger();
-                }
-                if let Some(write) = Arc::into_inner(write) {
-                    write.forget();
-                }
+                close_probe(read, write, self.sent);
             }
             return None;
         }
+
+        // Closing while bytes are unread would reset the connection, and could lose the last
+        // messages.
         Some(async move {
             let _ = timeout(LINGER, write_all(&write, &mut rest)).await;
             drop(write);
@@ -276,6 +305,25 @@ impl<M: Hosted> Connection<M> {
                 linger(read).await;
             }
         })
+    }
+}
+
+/// Closes the connection of a probe at once. The other side has sent nothing after the handshake,
+/// so no unread bytes can trigger a reset that would lose the answer.
+fn close_probe(read: ReadHalf, write: Arc<WriteHalf>, sent: SentSoFar) {
+    if sent == SentSoFar::Nothing
+        && let Some(socket) = read.socket()
+    {
+        // This side sent the probe and has its answer, so close with a reset. A normal
+        // close would leave a socket in TIME_WAIT for a minute. Those would pile up at
+        // the seeds, which probe every newcomer.
+        let _ = socket.set_zero_linger();
+    }
+
+    // Dropping the read half closes the socket. A shutdown of the write half would cost a system
+    // call.
+    if let Some(write) = Arc::into_inner(write) {
+        write.forget();
     }
 }
 
@@ -289,12 +337,20 @@ async fn write_all(write: &WriteHalf, rest: &mut SendQueue) -> io::Result<()> {
     }
 }
 
+/// The receiving half of an encrypted link's session.
+#[derive(Debug)]
+struct Decryption {
+    opener: Opener,
+    /// Bytes that are not decrypted yet.
+    sealed: BytesMut,
+}
+
 /// The source of a connection's bytes.
 #[derive(Debug)]
 struct ByteSource {
     read: ReadHalf,
-    /// If the link is encrypted: its decryptor, and bytes that are not decrypted yet.
-    sealed: Option<(Opener, BytesMut)>,
+    /// Set if the link is encrypted.
+    decryption: Option<Decryption>,
     /// The protocol version of its messages.
     version: ProtocolVersion,
     /// The process that sends them.
@@ -305,19 +361,29 @@ impl ByteSource {
     /// Reads once, and appends the bytes that can be decrypted to the buffer. Returns false if the
     /// connection has ended. Cancel safe: a pending read has consumed no bytes.
     async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
-        let Some((opener, sealed)) = &mut self.sealed else {
+        let Some(Decryption { opener, sealed }) = &mut self.decryption else {
             make_room(buffer);
             return Ok(self.read.read_buf(buffer).await? > 0);
         };
-        // Whole records may have arrived with the handshake.
-        if !opener.open(sealed, buffer).map_err(io::Error::other)? {
+
+        // Whole records may have arrived with the handshake. The socket is read only if there is
+        // none.
+        let has_record = opener.open(sealed, buffer).map_err(io::Error::other)?;
+        if !has_record {
             make_room(sealed);
             if self.read.read_buf(sealed).await? == 0 {
                 return Ok(false);
             }
         }
+
+        // Decrypt all records that are complete.
         while opener.open(sealed, buffer).map_err(io::Error::other)? {}
         Ok(true)
+    }
+
+    /// Number of bytes that have arrived and are not decrypted yet.
+    fn sealed_bytes(&self) -> usize {
+        self.decryption.as_ref().map_or(0, |decryption| decryption.sealed.len())
     }
 }
 
@@ -330,6 +396,9 @@ fn make_room(buffer: &mut BytesMut) {
     }
 }
 
+/// The task that reads one connection. It passes messages to the host until the connection ends,
+/// and reports that end. If the host closes the connection first, it drops the sender of `closed`,
+/// and gets no report.
 async fn run_reader<M: Hosted>(
     conn: Conn,
     mut source: ByteSource,
@@ -347,11 +416,13 @@ async fn run_reader<M: Hosted>(
         }
         reason = read_messages(conn, &mut source, &mut buffer, &inbox) => reason,
     };
+
     let _ = inbox.send(Inbound::Closed { conn, reason }).await;
     linger(source.read).await;
 }
 
-/// Reads until the connection ends. Returns the reason if the other side did something wrong.
+/// Reads messages, and passes them to the host in batches, until the connection or the host ends.
+/// Returns the reason if the other side did something wrong.
 async fn read_messages<M: Hosted>(
     conn: Conn,
     source: &mut ByteSource,
@@ -359,70 +430,91 @@ async fn read_messages<M: Hosted>(
     inbox: &mpsc::Sender<Inbound<M>>,
 ) -> Option<String> {
     let mut frames = codec::frames();
-    let turns = Arc::new(Semaphore::new(BATCHES));
+    // Limits the batches that wait for the host, so that this connection cannot delay all others.
+    let permits = Arc::new(Semaphore::new(BATCHES));
     // The time since which bytes arrive without completing a message, or since that was reported.
-    let mut incomplete: Option<Instant> = None;
+    let mut incomplete_since: Option<Instant> = None;
     let mut is_first_read = true;
+
     loop {
-        let mut messages = Vec::new();
-        let mut wrong = None;
-        loop {
-            match codec::next_frame(&mut frames, buffer) {
-                Ok(Some(frame)) => {
-                    match codec::decode_envelope(&frame, source.version, Some(source.peer)) {
-                        Ok(message) => {
-                            if messages.is_empty() {
-                                // Estimate the batch size, assuming that all frames are as long as the
-                                // first.
-                                let more = buffer.len().div_ceil(codec::HEADER + frame.len());
-                                messages.reserve_exact(BATCH.min(1 + more));
-                            }
-                            messages.push(message);
-                        }
-                        Err(error) => wrong = Some(error.to_string()),
-                    }
-                }
-                Ok(None) => break,
-                Err(error) => wrong = Some(error.to_string()),
-            }
-            if wrong.is_some() || messages.len() >= BATCH {
-                break;
-            }
-        }
-        let full = messages.len() >= BATCH;
+        let Decoded { messages, error } = decode_batch(&mut frames, source, buffer);
+        let is_batch_full = messages.len() >= BATCH;
+
         if messages.is_empty() {
-            if incomplete.get_or_insert_with(Instant::now).elapsed() >= ARRIVING_INTERVAL {
-                incomplete = Some(Instant::now());
-                let bytes =
-                    buffer.len() + source.sealed.as_ref().map_or(0, |(_, sealed)| sealed.len());
+            // The machine is notified at intervals of a message that takes long to arrive.
+            if incomplete_since.get_or_insert_with(Instant::now).elapsed() >= ARRIVING_INTERVAL {
+                incomplete_since = Some(Instant::now());
+                let bytes = buffer.len() + source.sealed_bytes();
                 inbox.send(Inbound::Arriving { conn, bytes }).await.ok()?;
             }
         } else {
-            incomplete = None;
-            let turn = turns.clone().acquire_owned().await.ok()?;
-            if inbox.send(Inbound::Messages { conn, messages, turn }).await.is_err() {
+            incomplete_since = None;
+            let permit = permits.clone().acquire_owned().await.ok()?;
+            if inbox.send(Inbound::Messages { conn, messages, permit }).await.is_err() {
                 return None;
             }
         }
-        if wrong.is_some() {
-            return wrong;
+
+        if error.is_some() {
+            return error;
         }
-        if full {
+        // The buffer may hold further whole messages.
+        if is_batch_full {
             continue;
         }
+
         match source.read(buffer).await {
+            Ok(true) => {}
             Ok(false) if buffer.is_empty() => return None,
             Ok(false) => return Some("closed in the middle of a frame".to_owned()),
-            // The answer to the hello has arrived, so the limit that the listener has set is over.
-            Ok(true) if std::mem::take(&mut is_first_read) => {
-                source.read.limit_unacknowledged(None)
-            }
-            Ok(true) => {}
             // `Other` means that a record failed to decrypt.
             Err(error) if error.kind() == io::ErrorKind::Other => return Some(error.to_string()),
             Err(_) => return None,
         }
+
+        // The answer to the hello has reached the other side. So the listener's time limit for
+        // unacknowledged bytes is over.
+        if is_first_read {
+            is_first_read = false;
+            source.read.limit_unacknowledged(None);
+        }
     }
+}
+
+/// The result of [`decode_batch`].
+struct Decoded {
+    messages: Vec<Envelope>,
+    /// Why the frame after these messages is invalid, if it is.
+    error: Option<String>,
+}
+
+/// Takes whole frames from the buffer and decodes them, up to `BATCH` messages or the first invalid
+/// frame.
+fn decode_batch(
+    frames: &mut LengthDelimitedCodec,
+    source: &ByteSource,
+    buffer: &mut BytesMut,
+) -> Decoded {
+    let mut messages = Vec::new();
+    while messages.len() < BATCH {
+        let frame = match codec::next_frame(frames, buffer) {
+            Ok(Some(frame)) => frame,
+            Ok(None) => break,
+            Err(error) => return Decoded { messages, error: Some(error.to_string()) },
+        };
+        let message = match codec::decode_envelope(&frame, source.version, Some(source.peer)) {
+            Ok(message) => message,
+            Err(error) => return Decoded { messages, error: Some(error.to_string()) },
+        };
+
+        if messages.is_empty() {
+            // Estimate the batch size, assuming that all frames are as long as the first.
+            let more = buffer.len().div_ceil(codec::HEADER + frame.len());
+            messages.reserve_exact(BATCH.min(1 + more));
+        }
+        messages.push(message);
+    }
+    Decoded { messages, error: None }
 }
 
 /// Reads and discards bytes until the other side closes too, for [`LINGER`] at most.

@@ -25,6 +25,14 @@ use crate::proto::machine::interface::{Input, OpenFailure};
 use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Welcome};
 use crate::task::{self, Tasks};
 
+/// An incoming connection that the machine has not answered yet.
+struct Unanswered {
+    opened: Established,
+    /// The address that the caller has named in its hello.
+    peer: Addr,
+    slots: ConnectionSlots,
+}
+
 /// The connections of a host, by number: those that are open, those that are being opened, and
 /// incoming ones that the machine has not answered yet.
 ///
@@ -38,9 +46,9 @@ pub(super) struct Conns<M: Hosted> {
     /// Number of open connections above which only probes are accepted.
     most: usize,
     pub open: SortedMap<Conn, Box<Connection<M>>>,
-    /// Incoming connections that the machine has not answered yet.
-    arriving: SortedMap<Conn, (Established, Addr, ConnectionSlots)>,
+    unanswered: SortedMap<Conn, Unanswered>,
     dialling: SortedMap<Conn, AbortHandle>,
+    /// The number of the last incoming connection.
     incoming_used: Conn,
     /// Open connections to be flushed at the end of the turn.
     dirty: Vec<Conn>,
@@ -63,7 +71,7 @@ impl<M: Hosted> Conns<M> {
             security,
             most,
             open: SortedMap::new(),
-            arriving: SortedMap::new(),
+            unanswered: SortedMap::new(),
             dialling: SortedMap::new(),
             // Incoming connections get odd numbers. The machine numbers those that it opens itself.
             incoming_used: 1,
@@ -105,10 +113,11 @@ impl<M: Hosted> Conns<M> {
         if self.open.len() >= self.most && hello.purpose != Purpose::Probe {
             return None;
         }
+
         self.incoming_used += 2;
         let conn = self.incoming_used;
         debug_assert!(conn % 2 == 1, "even numbers are the machine's");
-        self.arriving.insert(conn, (opened, hello.from, slots));
+        self.unanswered.insert(conn, Unanswered { opened, peer: hello.from, slots });
         Some(conn)
     }
 
@@ -123,7 +132,9 @@ impl<M: Hosted> Conns<M> {
         Some(match result {
             Ok((opened, welcome)) => {
                 let version = opened.version;
-                let (inbox, slots) = (self.inbox.clone(), ConnectionSlots::default());
+                let inbox = self.inbox.clone();
+                // Only incoming connections count against the limits of an address or identity.
+                let slots = ConnectionSlots::default();
                 let connection = Connection::new(conn, welcome.from, opened, inbox, slots);
                 self.open.insert(conn, Box::new(connection));
                 Input::Opened { conn, welcome, version }
@@ -140,22 +151,30 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
-    /// Opens a connection in a task of its own, which reports the result to the inbox.
+    /// Opens a connection in a task of its own, which reports the result to the inbox. `hints` are
+    /// addresses to try after those from DNS. The connection has to be accepted `within` that time,
+    /// and then the answer may be late by `patience`.
     pub fn open(
         &mut self,
         conn: Conn,
-        to: (Addr, Vec<SocketAddr>),
+        to: Addr,
+        hints: Vec<SocketAddr>,
         hello: Greeting,
-        limits: (Duration, Duration),
+        within: Duration,
+        patience: Duration,
     ) {
         debug_assert!(
             !self.is_open(conn) && !self.dialling.contains_key(&conn),
             "a number is used twice"
         );
-        let (inbox, security) = (self.inbox.clone(), self.security.clone());
+
+        let inbox = self.inbox.clone();
+        let security = self.security.clone();
         let transport = self.transport.clone();
         let task = task::spawn(async move {
-            let result = handshake::greet(&transport, to, &hello, limits, security.as_ref()).await;
+            let limits = (within, patience);
+            let result =
+                handshake::greet(&transport, (to, hints), &hello, limits, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());
@@ -164,11 +183,14 @@ impl<M: Hosted> Conns<M> {
     /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
     /// it.
     pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
-        let Some((opened, peer, slots)) = self.arriving.remove(&conn) else { return };
+        let Some(Unanswered { opened, peer, slots }) = self.unanswered.remove(&conn) else {
+            return;
+        };
         let me = self.security.as_ref().map(Security::identity);
         let Ok(bytes) = handshake::response_bytes(me.as_ref(), answer, opened.version) else {
             return;
         };
+
         let mut connection = Connection::new(conn, peer, opened, self.inbox.clone(), slots);
         connection.queue_answer(&bytes, answer.is_welcome());
         if answer.is_welcome() {
@@ -179,11 +201,14 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
-    /// The message that a numbered one stands for.
+    /// Restores the names of replicas in a received message that has their numbers. Other messages
+    /// stay as they are.
     pub fn restore(&mut self, conn: Conn, message: Envelope) -> Result<Envelope, DecodeError> {
         let Envelope::Numbered(_) = message else { return Ok(message) };
         match self.open.get_mut(&conn) {
-            Some(connection) => connection.numbers.get_or_insert_default().1.restore(message),
+            Some(connection) => {
+                connection.numbers.get_or_insert_default().received.restore(message)
+            }
             None => Ok(message),
         }
     }
@@ -203,34 +228,53 @@ impl<M: Hosted> Conns<M> {
         if !Numbering::applies_to(message) {
             return self.send_as_it_is(log, conns, message);
         }
-        conns.iter().try_for_each(|conn| {
-            let link = self
-                .open
-                .get_mut(conn)
-                .filter(|link| link.version.has(Ability::ReadsNumberedReplicas));
-            let short =
-                link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
-            self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
-                if let Some(numbers) =
-                    self.open.get_mut(conn).and_then(|link| link.numbers.as_mut())
-                {
-                    numbers.0 = Numbering::default();
-                }
-            })
-        })
+
+        // Each link has its own numbers, so the message is encoded for each.
+        for conn in conns {
+            self.send_numbered(log, *conn, message)?;
+        }
+        Ok(())
     }
 
-    /// Encodes a message once for each protocol version in use, so nearly always just once.
+    /// Queues a message with numbers in place of the names of replicas, if the other side can read
+    /// that form.
+    fn send_numbered(
+        &mut self,
+        log: &mut HostLog,
+        conn: Conn,
+        message: &Envelope,
+    ) -> Result<(), EncodeError> {
+        let numbered = match self.open.get_mut(&conn) {
+            Some(link) if link.version.has(Ability::ReadsNumberedReplicas) => {
+                link.numbers.get_or_insert_default().sent.shorten(message)
+            }
+            _ => None,
+        };
+        let result = self.send_as_it_is(log, &[conn], numbered.as_ref().unwrap_or(message));
+
+        // The other side never gets the numbers that this message has assigned, so the numbering
+        // begins anew.
+        if result.is_err()
+            && let Some(link) = self.open.get_mut(&conn)
+            && let Some(numbers) = &mut link.numbers
+        {
+            numbers.sent = Numbering::default();
+        }
+        result
+    }
+
+    /// Queues a message for those of these connections that are open, and marks them to be flushed.
+    /// It is encoded once for each protocol version in use, so nearly always just once.
     fn send_as_it_is(
         &mut self,
         log: &mut HostLog,
         conns: &[Conn],
         message: &Envelope,
     ) -> Result<(), EncodeError> {
-        let way = if message.goes_ahead() { Priority::Urgent } else { Priority::Data };
+        let priority = if message.goes_ahead() { Priority::Urgent } else { Priority::Data };
         for version in VersionRange::ours().each() {
-            let speaks = |conn: &Conn| self.version(*conn) == Some(version);
-            if !conns.iter().any(speaks) {
+            let is_in_use = conns.iter().any(|conn| self.version(*conn) == Some(version));
+            if !is_in_use {
                 continue;
             }
             let frame = match self.encoder.encode_envelope(message, version) {
@@ -238,17 +282,19 @@ impl<M: Hosted> Conns<M> {
                 Err(EncodeError::Version(_)) => continue,
                 frame => frame?,
             };
+
             for conn in conns {
-                let connection = self.open.get_mut(conn);
-                let Some(connection) = connection.filter(|open| open.version == version) else {
+                let Some(connection) = self.open.get_mut(conn) else { continue };
+                if connection.version != version {
                     continue;
-                };
+                }
+
+                // If the queue is full, `queue` writes to the socket before the turn ends. So the
+                // log has to be written first.
                 if connection.is_full_for(&frame) {
-                    // If the queue is full, this writes to the socket before the turn ends. So the
-                    // log has to be written first.
                     log.flush();
                 }
-                connection.queue(&frame, way);
+                connection.queue(&frame, priority);
                 if connection.mark() {
                     self.dirty.push(*conn);
                 }

@@ -15,11 +15,12 @@ use crate::proto::machine::interface::{OpenFailure, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::message::{Envelope, Greeting, Role, Welcome};
 
-/// The two ways to a host.
+/// The sending ends of a host's two inboxes.
 pub struct Inboxes<M: Hosted> {
     /// For the network, the disk, claims, and the program that has the node in its process.
     pub urgent: mpsc::Sender<Inbound<M>>,
-    /// For the requests of HTTP clients, which may be thousands. They get only a moment of each turn.
+    /// For the requests of HTTP clients, which may be thousands. They get only a moment of each
+    /// turn.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub bulk: mpsc::Sender<Inbound<M>>,
 }
@@ -30,9 +31,9 @@ pub enum Inbound<M: Hosted> {
     Incoming { opened: Established, hello: Greeting, slots: ConnectionSlots },
     /// An attempt to open a connection is over.
     Dialled { conn: Conn, result: Result<(Established, Welcome), OpenFailure> },
-    /// Messages have arrived over a connection. Its reader may deliver one more batch once `turn`
+    /// Messages have arrived over a connection. Its reader may deliver one more batch once `permit`
     /// is dropped.
-    Messages { conn: Conn, messages: Vec<Envelope>, turn: OwnedSemaphorePermit },
+    Messages { conn: Conn, messages: Vec<Envelope>, permit: OwnedSemaphorePermit },
     /// Bytes of a message have arrived over a connection, but not the whole message.
     Arriving { conn: Conn, bytes: usize },
     /// A connection has ended.
@@ -78,14 +79,16 @@ pub type AskFn<M> =
 /// A function that reads a machine at the given time.
 pub type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
 
+/// A function that reads a machine at the given time, and may change its `Waiters`.
 pub type VisitFn<M> = Box<dyn FnOnce(&M, &mut <M as Hosted>::Waiters, Time) + Send>;
 
-/// A function that checks a condition, and returns whether nobody waits for it any more.
+/// A function that checks a caller's condition. It returns true once the condition holds or the
+/// caller has given up.
 pub type UntilFn<M> = Box<dyn FnMut(&M) -> bool + Send>;
 
-/// A machine that a host can run, with everything that the host needs in addition to [`StateMachine`].
-/// Only the two machines of this crate implement it. Its module is private, so that no other crate
-/// can.
+/// A machine that a host can run, with everything that the host needs in addition to
+/// [`StateMachine`]. Only the two machines of this crate implement it. Its module is private, so
+/// that no other crate can.
 pub trait Hosted:
     StateMachine<Command: Send + From<AboutSeeds>, Reply: Send, Change: Send> + Send + 'static
 {
