@@ -3,13 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The upper bounds of the buckets, in seconds. Prometheus computes no quantile without the infinite one.
+/// The upper bounds of the buckets, in seconds. Prometheus computes no quantile without the
+/// infinite one.
 const BOUNDS: [f64; 14] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, f64::INFINITY];
 
 #[derive(Debug, Default)]
 pub(crate) struct Timings {
     counts: [AtomicU64; BOUNDS.len()],
+    /// The sum of all durations, in microseconds.
     micros: AtomicU64,
 }
 
@@ -23,7 +25,8 @@ impl Timings {
     /// The sum in seconds, and the bound and the count of each bucket.
     #[cfg(feature = "http")]
     pub fn read(&self) -> (f64, Vec<(f64, u64)>) {
+        let sum = self.micros.load(Ordering::Relaxed) as f64 / 1e6;
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
-        (self.micros.load(Ordering::Relaxed) as f64 / 1e6, BOUNDS.into_iter().zip(counts).collect())
+        (sum, BOUNDS.into_iter().zip(counts).collect())
     }
 }

@@ -23,36 +23,36 @@ pub(super) struct ConnectionCounter(Arc<Mutex<HashMap<Caller, usize>>>);
 #[derive(Debug)]
 pub(in crate::node) struct CountedConnection {
     counter: ConnectionCounter,
-    of: Caller,
+    caller: Caller,
 }
 
 /// A connection's slots: one for its IP address, and one for its identity if it is authenticated.
 pub(super) type ConnectionSlots = Vec<CountedConnection>;
 
 impl ConnectionCounter {
-    /// Counts one more connection. None if there are `most` already.
-    pub fn acquire(&self, of: Caller, most: usize) -> Option<CountedConnection> {
-        let mut count = self.count();
-        let entry = count.entry(of).or_default();
-        if *entry >= most {
+    /// Counts one more connection of this caller. None if it has `most` already.
+    pub fn acquire(&self, caller: Caller, most: usize) -> Option<CountedConnection> {
+        let mut counts = self.counts();
+        let count = counts.entry(caller).or_default();
+        if *count >= most {
             return None;
         }
-        *entry += 1;
-        Some(CountedConnection { counter: self.clone(), of })
+        *count += 1;
+        Some(CountedConnection { counter: self.clone(), caller })
     }
 
-    fn count(&self) -> MutexGuard<'_, HashMap<Caller, usize>> {
+    fn counts(&self) -> MutexGuard<'_, HashMap<Caller, usize>> {
         lock(&self.0)
     }
 }
 
 impl Drop for CountedConnection {
     fn drop(&mut self) {
-        let mut count = self.counter.count();
-        if let Some(entry) = count.get_mut(&self.of) {
-            *entry -= 1;
-            if *entry == 0 {
-                count.remove(&self.of);
+        let mut counts = self.counter.counts();
+        if let Some(count) = counts.get_mut(&self.caller) {
+            *count -= 1;
+            if *count == 0 {
+                counts.remove(&self.caller);
             }
         }
     }

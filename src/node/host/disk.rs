@@ -1,4 +1,5 @@
-//! The disk of a node as its host uses it: a data directory, or the memory that stands for one in a test.
+//! The disk of a node as its host uses it: a data directory, or the memory that stands for one in a
+//! test.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -27,7 +28,8 @@ pub(crate) trait DiskWriter<C>: fmt::Debug + Send {
     /// Waits until all batches are written.
     fn finish(self: Box<Self>) -> Finished;
 
-    /// Whether changes are durable once `write` has returned. Such a writer has no thread, and reports nothing.
+    /// Whether changes are durable once `write` has returned. Such a writer has no thread, and
+    /// reports nothing.
     fn is_immediate(&self) -> bool {
         false
     }
@@ -43,20 +45,22 @@ pub(crate) trait DiskWriter<C>: fmt::Debug + Send {
     }
 }
 
-/// Takes the writer of a host that was killed, because dropping that waits for the disk.
+/// Takes over the disk writer of a host that was killed. Dropping a writer waits for the disk, so
+/// `Node::kill_and_wait` does that on a thread that may block.
 #[derive(Clone, Default)]
 pub(in crate::node) struct Heir(Arc<Mutex<Option<oneshot::Sender<AnyWriter>>>>);
 
 type AnyWriter = Box<dyn Send>;
 
 impl Heir {
+    /// Returns a receiver that gets the writer when the host is dropped.
     pub fn ask_for_writer(&self) -> oneshot::Receiver<AnyWriter> {
         let (heir, writer) = oneshot::channel();
         *lock(&self.0) = Some(heir);
         writer
     }
 
-    /// Passes the writer on if somebody has asked for it, and otherwise drops it.
+    /// Passes the writer on if it was asked for, and otherwise drops it.
     pub fn leave(&self, writer: AnyWriter) {
         if let Some(heir) = lock(&self.0).take() {
             let _ = heir.send(writer);
@@ -75,8 +79,13 @@ mod durable {
         WriterEnd,
     };
 
-    /// The disk writer's two callbacks: one for a durable batch, and one for a disk failure.
-    pub(crate) type DiskReports = (Box<dyn FnMut(u64) + Send>, Box<dyn FnOnce(String) + Send>);
+    /// The callbacks with which the disk writer reports to its host.
+    pub(crate) struct DiskReports {
+        /// Gets the number of the last batch that is on disk.
+        pub durable: Box<dyn FnMut(u64) + Send>,
+        /// Gets the reason of a disk failure.
+        pub failed: Box<dyn FnOnce(String) + Send>,
+    }
 
     type Started<C> = Result<Box<dyn DiskWriter<C>>, StorageError>;
 
@@ -92,7 +101,10 @@ mod durable {
         pub fn open_replica(dir: &Directory) -> Result<Self, StorageError> {
             match dir {
                 Directory::Path(path) => OpenReplica::open(path).map(Self::from),
-                Directory::Memory(disk) => Ok(Self::in_memory(dir, disk.open_replica())),
+                Directory::Memory(disk) => {
+                    let (state, writer) = disk.open_replica();
+                    Ok(Self::in_memory(dir, state, writer))
+                }
             }
         }
     }
@@ -102,13 +114,16 @@ mod durable {
         pub fn open_registry(dir: &Directory) -> Result<Self, StorageError> {
             match dir {
                 Directory::Path(path) => OpenStore::open(path).map(Self::from),
-                Directory::Memory(disk) => Ok(Self::in_memory(dir, disk.open_registry()?)),
+                Directory::Memory(disk) => {
+                    let (state, writer) = disk.open_registry()?;
+                    Ok(Self::in_memory(dir, state, writer))
+                }
             }
         }
     }
 
     impl<S, C: Send + 'static> Disk<S, C> {
-        fn in_memory(dir: &Directory, (state, writer): (S, MemoryWriter<C>)) -> Self {
+        fn in_memory(dir: &Directory, state: S, writer: MemoryWriter<C>) -> Self {
             Self { dir: dir.clone(), state, start_writer: Box::new(|_| Ok(Box::new(writer))) }
         }
     }
@@ -118,7 +133,7 @@ mod durable {
             Self {
                 dir: replica.directory().into(),
                 state: replica.take_store(),
-                start_writer: Box::new(|(durable, failed)| {
+                start_writer: Box::new(|DiskReports { durable, failed }| {
                     Ok(Box::new(replica.start(durable, failed)?))
                 }),
             }
@@ -130,7 +145,7 @@ mod durable {
             Self {
                 dir: store.directory().into(),
                 state: store.take_state(),
-                start_writer: Box::new(|(durable, failed)| {
+                start_writer: Box::new(|DiskReports { durable, failed }| {
                     Ok(Box::new(store.start_writer(durable, failed)?))
                 }),
             }

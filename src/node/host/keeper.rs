@@ -1,7 +1,8 @@
-//! Writes the small files that follow the state of a node, without delaying the node. `kept_files` lists them.
+//! Writes the small files that follow the state of a node, without delaying the node. `kept_files`
+//! lists them.
 //!
-//! Each file has at most one write under way, so no earlier content overtakes a later one. A failed write is repeated, and a
-//! stop writes what is left. A failing disk is reported elsewhere.
+//! Each file has at most one write under way, so no earlier content overtakes a later one. A failed
+//! write is repeated, and a stop writes what is left. A failing disk is reported elsewhere.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -21,24 +22,28 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// A write that blocks.
 type Write = Box<dyn FnOnce() -> io::Result<()> + Send>;
-/// Reads the content from the machine. Returns no write if the file has it, unless the last write has failed.
+/// Reads the content from the machine, and returns its write. The second argument is whether the
+/// last write has failed. If it has not, content that the file already has needs no write.
 type Prepare<M> = Box<dyn FnMut(&M, bool) -> Option<Write> + Send>;
 
 /// A file, and when it is written.
 pub(in crate::node) struct KeptFile<M: Hosted> {
-    /// A number that changes whenever the content may have. It is read after each turn, and begins at 0.
+    /// A number that changes whenever the content may have. It is read after each turn, and begins
+    /// at 0.
     revision: fn(&M, &M::Waiters) -> u64,
     prepare: Prepare<M>,
     /// Time between a change and its write.
     pub delay: Duration,
     /// Minimum time between the start of a write and that of the next one.
     pub pause: fn(&M) -> Duration,
-    /// The reason in the warning of a stop that could not write the file. None if the loss is harmless.
+    /// The reason in the warning of a stop that could not write the file. None if the loss is
+    /// harmless.
     pub if_unwritten: Option<&'static str>,
 }
 
 impl<M: Hosted> KeptFile<M> {
-    /// `stored` is the content on disk, if it is known. While `content` returns None, the file stays as it is.
+    /// `stored` is the content on disk, if it is known. While `content` returns None, the file
+    /// stays as it is.
     pub fn new<T: Clone + PartialEq + Send + 'static>(
         revision: fn(&M, &M::Waiters) -> u64,
         mut stored: Option<T>,
@@ -47,23 +52,33 @@ impl<M: Hosted> KeptFile<M> {
     ) -> Self {
         let write = Arc::new(Mutex::new(write));
         let prepare = move |machine: &M, has_failed: bool| -> Option<Write> {
-            let content =
-                content(machine).filter(|new| has_failed || Some(new) != stored.as_ref())?;
+            let content = content(machine)?;
+            if !has_failed && Some(&content) == stored.as_ref() {
+                return None;
+            }
             stored = Some(content.clone());
             let write = Arc::clone(&write);
             Some(Box::new(move || lock(&write)(&content)))
         };
-        let (delay, pause) = (Duration::ZERO, |_: &M| Duration::ZERO);
-        Self { revision, prepare: Box::new(prepare), delay, pause, if_unwritten: None }
+
+        Self {
+            revision,
+            prepare: Box::new(prepare),
+            delay: Duration::ZERO,
+            pause: |_| Duration::ZERO,
+            if_unwritten: None,
+        }
     }
 }
 
+/// A file, and the state of its writes.
 struct Progress<M: Hosted> {
     file: KeptFile<M>,
     /// The revision that was seen last.
     seen: u64,
     /// The time of the next write, if one is needed.
     due: Option<Time>,
+    /// The end of the pause after the last write.
     not_before: Time,
     /// The write under way. Its result is whether it has succeeded.
     writing: Option<Task<bool>>,
@@ -71,6 +86,7 @@ struct Progress<M: Hosted> {
 }
 
 impl<M: Hosted> Progress<M> {
+    /// The time at which the next write begins. None if none is needed, or one is under way.
     fn next_write(&self) -> Option<Time> {
         if self.writing.is_some() {
             return None;
@@ -108,20 +124,27 @@ impl<M: Hosted> Keeper<M> {
         self.files.iter().filter_map(Progress::next_write).min()
     }
 
-    /// Notes the changes of a turn, and begins the writes that are due. The end of each arrives as [`Inbound::FileWritten`].
+    /// Notes the changes of a turn, and begins the writes that are due. The end of each arrives as
+    /// [`Inbound::FileWritten`].
     pub fn follow(&mut self, machine: &M, waiters: &M::Waiters, now: Time) {
         for (index, kept) in self.files.iter_mut().enumerate() {
             let revision = (kept.file.revision)(machine, waiters);
-            if std::mem::replace(&mut kept.seen, revision) != revision {
+            if revision != kept.seen {
+                kept.seen = revision;
                 kept.due.get_or_insert(now + kept.file.delay);
             }
-            if kept.next_write().is_none_or(|at| now < at) {
+            let is_due = kept.next_write().is_some_and(|at| at <= now);
+            if !is_due {
                 continue;
             }
+
+            // A new revision may still have the content that is on disk.
             kept.due = None;
             let Some(write) = (kept.file.prepare)(machine, kept.has_failed) else { continue };
             kept.not_before = now + (kept.file.pause)(machine);
-            let (platform, inbox) = (self.platform.clone(), self.inbox.clone());
+
+            let platform = self.platform.clone();
+            let inbox = self.inbox.clone();
             kept.writing = Some(task::spawn(async move {
                 let is_written = run(&platform, write).await;
                 let _ = inbox.send(Inbound::FileWritten { index, is_written }).await;
@@ -130,22 +153,31 @@ impl<M: Hosted> Keeper<M> {
         }
     }
 
+    /// Records the end of a write. A failed one is repeated after `RETRY_TIME`.
     pub fn write_ended(&mut self, now: Time, index: usize, is_written: bool) {
         let Some(kept) = self.files.get_mut(index) else { return };
         debug_assert!(kept.writing.is_some(), "a write has ended that was not begun");
-        (kept.writing, kept.has_failed) = (None, !is_written);
+        kept.writing = None;
+        kept.has_failed = !is_written;
         if !is_written {
-            (kept.due, kept.not_before) = (Some(now), now + RETRY_TIME);
+            kept.due = Some(now);
+            kept.not_before = now + RETRY_TIME;
         }
     }
 
-    /// Writes the last content of all files, once the inbox is closed. All together may take up to `limit`. Returns the warnings.
+    /// Writes the last content of all files at a stop, once the inbox is closed. All together may
+    /// take up to `limit`. Returns the warnings of the files that could not be written.
     pub async fn finish(&mut self, machine: &mut M, limit: Duration) -> Vec<&'static str> {
-        let (mut warnings, deadline) = (Vec::new(), Instant::now() + limit);
+        let mut warnings = Vec::new();
+        let deadline = Instant::now() + limit;
         for mut kept in std::mem::take(&mut self.files) {
             let machine = &mut *machine;
-            let (platform, if_unwritten) = (self.platform.clone(), kept.file.if_unwritten);
-            let last = async move {
+            let platform = self.platform.clone();
+            let if_unwritten = kept.file.if_unwritten;
+
+            let last_write = async move {
+                // A write that is under way has to end first, or its content could overtake the
+                // last one.
                 if let Some(writing) = kept.writing {
                     kept.has_failed = !writing.await.unwrap_or(false);
                 }
@@ -154,7 +186,7 @@ impl<M: Hosted> Keeper<M> {
                     None => true,
                 }
             };
-            if timeout_at(deadline, last).await != Ok(true) {
+            if timeout_at(deadline, last_write).await != Ok(true) {
                 warnings.extend(if_unwritten);
             }
         }

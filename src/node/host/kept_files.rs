@@ -1,6 +1,7 @@
 //! The small files that follow the state of a node. `keeper` writes them.
 //!
-//! The files of tags and of given seeds are not among them, because a caller waits for each of their writes.
+//! The files of tags and of given seeds are not among them, because a caller waits for each of
+//! their writes.
 
 use std::io;
 
@@ -14,7 +15,8 @@ pub(in crate::node) use of_peer::{lineage, logged, neighbours};
 /// Stores notes, and returns once they are on disk.
 pub(in crate::node) type KeepNotes = Box<dyn FnMut(&SeedNotes) -> io::Result<()> + Send>;
 
-/// The notes of a node about its seeds. `security` stores their identities, and `file` the rest. None if the node has neither.
+/// The notes of a node about its seeds. `security` stores their identities, and `file` the rest.
+/// None if the node has neither.
 pub(in crate::node) fn seed_notes<M: Hosted>(
     security: Option<Security>,
     mut file: Option<KeepNotes>,
@@ -22,13 +24,20 @@ pub(in crate::node) fn seed_notes<M: Hosted>(
     if security.is_none() && file.is_none() {
         return None;
     }
+
     let write = move |notes: &SeedNotes| {
-        // After a crash between the two, CONFIG counts as edited again, and sets the same pins.
+        // After a crash between the two writes, CONFIG counts as edited again, and pins the same
+        // identities.
         if let Some(security) = &security {
             security.keep_seeds(&notes.identities)?;
         }
-        file.iter_mut().try_for_each(|keep| keep(notes))
+        match &mut file {
+            Some(keep) => keep(notes),
+            None => Ok(()),
+        }
     };
+
+    // Revision 0 means that the notes have not changed since the start.
     let notes = |node: &M| (node.network().revision() > 0).then(|| node.network().notes());
     let mut kept = KeptFile::new(|node: &M, _| node.network().revision(), None, notes, write);
     kept.if_unwritten =
@@ -44,12 +53,15 @@ mod of_peer {
     use crate::proto::peer::PeerMachine;
     use crate::storage::{LineageFile, LoggedFile, NeighboursFile};
 
-    /// Time between a delivery and the write of the logged messages. After a crash, the messages of this time may be logged again.
+    /// Time between a delivery and the write of the logged messages. After a crash, the messages of
+    /// this time may be logged again.
     const LOGGED_DELAY: Duration = Duration::from_millis(500);
-    /// The pause after a write, for each pair of members. Each member writes at each join, and the lineage
-    /// lists all members, so a fleet that starts would spend its time on that. Ten members pause for 2 ms, and 100 for 0.2 s.
+    /// The pause after a write, for each pair of members. Each member writes at each join, and the
+    /// lineage lists all members, so a fleet that starts would spend its time on that. Ten members
+    /// pause for 2 ms, and 100 for 0.2 s.
     const PAUSE_PER_PAIR: Duration = Duration::from_micros(20);
-    /// The longest of those pauses. A restart may then lack the joins of this time, but it has older members to ask.
+    /// The longest of those pauses. A restart may then lack the joins of this time, but it has
+    /// older members to ask.
     const MAX_PAUSE: Duration = Duration::from_secs(10);
 
     fn pause_for_members(peer: &PeerMachine) -> Duration {
@@ -58,7 +70,8 @@ mod of_peer {
         (PAUSE_PER_PAIR * pairs).min(MAX_PAUSE)
     }
 
-    /// The numbers of the messages that a peer has logged, so that its next run does not log them again.
+    /// The numbers of the messages that a peer has logged, so that its next run does not log them
+    /// again.
     pub fn logged(file: LoggedFile) -> KeptFile<PeerMachine> {
         let text = |peer: &PeerMachine| Some(peer.logged_text());
         let write = move |text: &String| file.write(text);
@@ -68,8 +81,8 @@ mod of_peer {
         kept
     }
 
-    /// The lineage of a peer without seeds, so that it can tell its own network from others after a restart. It changes
-    /// when members join, and when the peer catches up.
+    /// The lineage of a peer without seeds, so that it can tell its own network from others after a
+    /// restart. It changes when members join, and when the peer catches up.
     pub fn lineage(file: LineageFile, stored: String) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
             |peer, waiters| peer.members_revision() + waiters.own_events,
@@ -77,18 +90,22 @@ mod of_peer {
             |peer| Some(peer.lineage()),
             move |text| file.write(text),
         );
-        // The text of a peer that is not ready may lack its founding, which has to reach the disk at once.
+        // The text of a peer that is not ready may lack its founding, which has to reach the disk
+        // at once.
         kept.pause = |peer| if peer.is_ready() { pause_for_members(peer) } else { Duration::ZERO };
         kept
     }
 
-    /// The neighbours of a peer without seeds. If all links are lost, the last ones stay in the file, because the peer dials them
-    /// after a restart.
+    /// The neighbours of a peer without seeds. If all links are lost, the last ones stay in the
+    /// file, because the peer dials them after a restart.
     pub fn neighbours(file: NeighboursFile) -> KeptFile<PeerMachine> {
         let mut kept = KeptFile::<PeerMachine>::new(
             |_, waiters| waiters.own_events,
             None,
-            |peer| Some(peer.neighbours()).filter(|neighbours| !neighbours.is_empty()),
+            |peer| {
+                let neighbours = peer.neighbours();
+                (!neighbours.is_empty()).then_some(neighbours)
+            },
             move |neighbours| file.write(neighbours),
         );
         kept.pause = pause_for_members;

@@ -1,4 +1,7 @@
 //! Ends the links of processes that have no network key any more, and keeps all others.
+//!
+//! The handshake proves one key. After it, and after each change of its keys, a process sends a
+//! proof of its other keys. A link stays open while its other side has proved an accepted key.
 
 use std::time::Duration;
 
@@ -12,8 +15,8 @@ use crate::proto::machine::Conn;
 use crate::proto::message::Envelope;
 use crate::task;
 
-/// Time that the other side of a link has to prove another key. Its proof is usually here long before,
-/// unless both sides got the new key at the same moment.
+/// Time that the other side of a link has to prove another key. Its proof is usually here long
+/// before, unless both sides got the new key at the same moment.
 const PROOF_TIME: Duration = Duration::from_secs(1);
 
 /// Reports each change of the keys to a host.
@@ -23,14 +26,18 @@ pub(super) fn follow<M: Hosted>(
 ) -> task::AbortOnDrop {
     let mut changes = security.key_changes();
     let following = async move {
-        while changes.changed().await.is_ok() && inbox.send(Inbound::KeysChanged).await.is_ok() {}
+        while changes.changed().await.is_ok() {
+            if inbox.send(Inbound::KeysChanged).await.is_err() {
+                break;
+            }
+        }
     };
     task::spawn(following).abort_on_drop()
 }
 
 impl<M: Hosted> Host<M> {
-    /// Proves this process's keys over these connections, and sets a deadline for those whose other side
-    /// has proved none of them.
+    /// Proves this process's keys over these connections, and sets a deadline for those whose other
+    /// side has proved none of them.
     pub(super) fn prove_keys(&mut self, mut conns: Vec<Conn>) {
         let Some(security) = self.conns.security.clone() else { return };
         for conn in &conns {
@@ -39,6 +46,7 @@ impl<M: Hosted> Host<M> {
                 self.send(&[*conn], &Envelope::KeyProof(proof));
             }
         }
+
         conns.retain(|conn| self.lacks_key(*conn));
         if !conns.is_empty() {
             let inbox = self.conns.inbox.clone();
@@ -49,14 +57,16 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Records the proof of its keys that the other side of a link has sent.
     pub(super) fn keys_proved(&mut self, conn: Conn, proof: &[[u8; 16]]) {
-        if let Some(admission) =
-            self.conns.open.get_mut(&conn).and_then(|link| link.admission.as_mut())
+        if let Some(link) = self.conns.open.get_mut(&conn)
+            && let Some(admission) = &mut link.admission
         {
             admission.proved(proof);
         }
     }
 
+    /// Closes those of these links that still lack an accepted key at their deadline.
     pub(super) fn end_unproved(&mut self, now: Time, conns: Vec<Conn>) {
         for conn in conns {
             if self.lacks_key(conn) {
@@ -65,10 +75,11 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Whether this is an encrypted link whose other side has proved none of the keys that this
+    /// process accepts now.
     fn lacks_key(&self, conn: Conn) -> bool {
+        let Some(security) = &self.conns.security else { return false };
         let admission = self.conns.open.get(&conn).and_then(|link| link.admission.as_ref());
-        admission
-            .zip(self.conns.security.as_ref())
-            .is_some_and(|(admission, keys)| !admission.holds(keys))
+        admission.is_some_and(|admission| !admission.holds(security))
     }
 }

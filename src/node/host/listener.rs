@@ -43,8 +43,9 @@ use crate::task;
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
 /// costs an attacker nothing. An honest caller sends its hello within a round trip.
 const MAX_HALF_OPEN: usize = 512;
-/// Number of connections after which the listener lets their tasks run. In a burst they would otherwise fill
-/// `MAX_HALF_OPEN` unread, and callers that have spoken would be closed as silent.
+/// Number of connections after which the listener lets their tasks run. In a burst they would
+/// otherwise fill `MAX_HALF_OPEN` unread, and callers that have sent their hello would be closed as
+/// silent.
 const ACCEPTED_AT_ONCE: u64 = 16;
 /// Maximum number of open connections from one address, excluding probes. A test may run a thousand
 /// peers on one machine, and they have to fit.
@@ -64,8 +65,9 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum log lines per second about failed connections. Further lines are only counted.
 const LINES_A_SECOND: u32 = 500;
 
-/// Maximum number of connections of HTTP clients. Each takes a descriptor and some memory, and clients keep them open for
-/// later requests. A shared port queues as many, so that a burst loses none that the server would take.
+/// Maximum number of connections of HTTP clients. Each takes a descriptor and some memory, and
+/// clients keep them open for later requests. A shared port queues as many, so that a burst loses
+/// none that the server would take.
 pub(crate) const MAX_CLIENTS: usize = 8_192;
 
 /// The maximum numbers of connections that a node accepts. A probe is always accepted. It only
@@ -88,6 +90,7 @@ const LIMITS: MaxConnections = MaxConnections {
 pub struct Port {
     listener: Listener,
     pub(crate) platform: Platform,
+    /// On a shared port, the queue for the connections that are not links.
     other: Option<mpsc::Sender<TcpStream>>,
     pub(crate) security: Option<Security>,
     pub(crate) log: Log,
@@ -136,7 +139,8 @@ impl Port {
         self
     }
 
-    /// Encrypts all links, incoming ones and those that the node opens. Needs the feature `encryption`.
+    /// Encrypts all links, incoming ones and those that the node opens. Needs the feature
+    /// `encryption`.
     #[cfg(feature = "encryption")]
     #[must_use]
     pub fn with_security(mut self, security: Security) -> Self {
@@ -155,8 +159,13 @@ impl Port {
     #[cfg(feature = "programs")]
     pub(crate) fn try_clone(&self) -> std::io::Result<Self> {
         let copy = Self::on(self.platform.clone(), Listener::Tcp(self.copy_of_socket()?));
-        let (other, security, log) = (self.other.clone(), self.security.clone(), self.log.clone());
-        Ok(Self { other, security, log, most: self.most, ..copy })
+        Ok(Self {
+            other: self.other.clone(),
+            security: self.security.clone(),
+            log: self.log.clone(),
+            most: self.most,
+            ..copy
+        })
     }
 
     #[cfg(feature = "programs")]
@@ -173,15 +182,24 @@ impl Port {
     /// callers dial again. Drop the future once the node has started.
     #[cfg(feature = "programs")]
     pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
-        let (listener, other) = (self.copy_of_socket()?, self.other.clone());
+        let listener = self.copy_of_socket()?;
+        let other = self.other.clone();
+        // Limits the connections whose first byte has not arrived.
         let slots = Arc::new(tokio::sync::Semaphore::new(MAX_HALF_OPEN));
+
         Ok(async move {
             while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-                let (Ok((stream, _)), Some(other)) = (listener.accept().await, other.clone())
-                else {
+                let Ok((stream, _)) = listener.accept().await else {
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     continue;
                 };
+                // A port that is not shared has only links.
+                let Some(other) = other.clone() else {
+                    drop(stream);
+                    tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
+                    continue;
+                };
+
                 task::spawn(async move {
                     if !handshake::is_link(&stream).await {
                         let _ = other.send(stream).await;
@@ -196,41 +214,55 @@ impl Port {
 /// Failed attempts to accept.
 #[derive(Debug, Default)]
 struct AcceptFailures {
-    told: Option<Instant>,
-    since: u64,
+    logged_at: Option<Instant>,
+    /// Number of failures since then.
+    unlogged: u64,
 }
 
 impl AcceptFailures {
     /// Counts one more failure. Returns the line to log, if it is time for one.
     fn count(&mut self, now: Instant, error: &std::io::Error) -> Option<String> {
-        self.since += 1;
-        if self.told.is_some_and(|told| now.duration_since(told) < ACCEPT_ERROR_INTERVAL) {
+        self.unlogged += 1;
+        if self.logged_at.is_some_and(|at| now.duration_since(at) < ACCEPT_ERROR_INTERVAL) {
             return None;
         }
-        self.told = Some(now);
-        let times = std::mem::take(&mut self.since);
+
+        self.logged_at = Some(now);
+        let times = std::mem::take(&mut self.unlogged);
         Some(format!("{error}; attempts={times} since this was last said; raise ulimit -n"))
     }
+}
+
+/// Counts log lines against `LINES_A_SECOND`.
+#[derive(Debug)]
+struct LineBudget {
+    second_began: Instant,
+    /// Number of lines in the present second.
+    lines: u32,
+    /// Number of lines that were left out since the last logged one.
+    left_out: u64,
 }
 
 /// Logs connections that have failed, with a limited number of lines a second.
 #[derive(Debug)]
 struct RefusalLog {
     log: NodeLog,
-    /// Start of the present second, lines logged in it, and lines left out so far.
-    budget: Mutex<(Instant, u32, u64)>,
-    told: Mutex<LogDedup>,
+    budget: Mutex<LineBudget>,
+    recently_logged: Mutex<LogDedup>,
 }
 
 impl RefusalLog {
     fn new(log: NodeLog) -> Self {
-        let budget = Mutex::new((Instant::now(), 0, 0));
-        Self { log, budget, told: Mutex::default() }
+        let budget = LineBudget { second_began: Instant::now(), lines: 0, left_out: 0 };
+        Self { log, budget: Mutex::new(budget), recently_logged: Mutex::default() }
     }
 
-    /// Whether to log this text about `from`. False if it was logged recently.
-    fn is_news(&self, what: &'static str, from: Addr, words: &str) -> bool {
-        lock(&self.told).should_log(self.log.clock().now(), what, from, words)
+    /// The severity of this text about `from`: a warning, or a debug line if it was logged
+    /// recently.
+    fn severity_of(&self, what: &'static str, from: Addr, words: &str) -> Severity {
+        let is_new =
+            lock(&self.recently_logged).should_log(self.log.clock().now(), what, from, words);
+        if is_new { Severity::Warn } else { Severity::Debug }
     }
 
     /// Logs why a connection from this address was closed during its handshake. A refusal is logged
@@ -238,61 +270,69 @@ impl RefusalLog {
     /// IP, because its source port changes.
     fn log_refusal(&self, from: Addr, error: &AcceptError) {
         let host = Addr::from(SocketAddr::new(from.ip(), 0));
-        let (severity, what, from, reason) = match error {
-            AcceptError::Refused(refused, who) => {
-                let (what, reason) = ("link refused", refused.words());
+        match error {
+            AcceptError::Refused(refused, caller) => {
                 // Deduplicate by reason as well as by caller. Otherwise callers on one host with
                 // alternating reasons would be logged every time.
-                let news = self.is_news(reason, who.unwrap_or(host), "");
-                let severity = if news { Severity::Warn } else { Severity::Debug };
-                (severity, what, who.unwrap_or(from), reason.to_owned())
+                let reason = refused.words();
+                let severity = self.severity_of(reason, caller.unwrap_or(host), "");
+                self.note(
+                    severity,
+                    "link refused",
+                    Some(caller.unwrap_or(from)),
+                    reason.to_owned(),
+                );
             }
-            AcceptError::NoVersion { by, .. } => {
-                let (what, reason) = ("link refused", error.to_string());
-                let news = self.is_news(what, by.unwrap_or(host), &reason);
-                let severity = if news { Severity::Warn } else { Severity::Debug };
-                (severity, what, by.unwrap_or(from), reason)
+            AcceptError::NoVersion { by: caller, .. } => {
+                let what = "link refused";
+                let reason = error.to_string();
+                let severity = self.severity_of(what, caller.unwrap_or(host), &reason);
+                self.note(severity, what, Some(caller.unwrap_or(from)), reason);
             }
             error => {
                 let severity = if error.is_silent() { Severity::Info } else { Severity::Warn };
-                (severity, "link closed", from, error.to_string())
+                self.note(severity, "link closed", Some(from), error.to_string());
             }
-        };
-        self.note(severity, what, Some(from), reason);
+        }
     }
 
+    /// Logs a line, unless this second has had `LINES_A_SECOND`. The next logged line gives the
+    /// number of those that were left out.
     fn note(&self, severity: Severity, what: &'static str, from: Option<Addr>, reason: String) {
         let mut budget = lock(&self.budget);
-        let (second, lines, left_out) = &mut *budget;
-        if second.elapsed() >= Duration::from_secs(1) {
-            (*second, *lines) = (Instant::now(), 0);
+        if budget.second_began.elapsed() >= Duration::from_secs(1) {
+            budget.second_began = Instant::now();
+            budget.lines = 0;
         }
-        *lines += 1;
-        if *lines > LINES_A_SECOND {
-            *left_out += 1;
+        budget.lines += 1;
+        if budget.lines > LINES_A_SECOND {
+            budget.left_out += 1;
             return;
         }
+
         let mut keys = vec![("reason", reason)];
         if let Some(from) = from {
             keys.insert(0, ("from", from.to_string()));
         }
-        let more = std::mem::take(left_out);
-        if more > 0 {
-            keys.push(("left-out", more.to_string()));
+        let left_out = std::mem::take(&mut budget.left_out);
+        if left_out > 0 {
+            keys.push(("left-out", left_out.to_string()));
         }
+
         drop(budget);
         self.log.note(severity, what, keys);
     }
 }
 
-/// Accepts connections until the host has ended or the task is aborted.
+/// Accepts connections until the host has ended or the task is aborted. Each connection gets a task
+/// for its handshake, which then passes it to the host's inbox.
 pub(in crate::node) async fn run<M: Hosted>(
     Port { mut listener, platform, other, security, log, most, .. }: Port,
     me: Addr,
     network: Network,
     inbox: mpsc::Sender<Inbound<M>>,
 ) {
-    let door = Arc::new(Acceptor {
+    let acceptor = Arc::new(Acceptor {
         half_open: Mutex::default(),
         network,
         security,
@@ -303,32 +343,37 @@ pub(in crate::node) async fn run<M: Hosted>(
         notes: RefusalLog::new(NodeLog::new(log, M::ROLE, me)),
     });
     let mut failures = AcceptFailures::default();
+
     for number in 1.. {
+        // In a burst, let the handshakes run. A seed also lets its host catch up, so that the votes
+        // of other seeds do not wait behind a crowd of callers.
         if number % ACCEPTED_AT_ONCE == 0 {
             tokio::task::yield_now().await;
             if M::ROLE == Role::Seed {
-                door.wait_for_host().await;
+                acceptor.wait_for_host().await;
             }
         }
+
         let stream = match platform.transport.accept(&mut listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(reason) = failures.count(Instant::now(), &error) {
-                    door.notes.note(Severity::Warn, "accept failed", None, reason);
+                    acceptor.notes.note(Severity::Warn, "accept failed", None, reason);
                 }
                 // Nothing signals that a file descriptor is free again, so retry after a pause.
                 tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                 continue;
             }
         };
-        if door.inbox.is_closed() {
+        if acceptor.inbox.is_closed() {
             return;
         }
-        door.make_room();
+
+        acceptor.make_room();
         // Hold the lock until the task is in `half_open`. Otherwise the task could finish before
         // the insert and leave a stale entry.
-        let mut half_open = lock(&door.half_open);
-        let opening = Arc::clone(&door).open(number, stream);
+        let mut half_open = lock(&acceptor.half_open);
+        let opening = Arc::clone(&acceptor).open(number, stream);
         half_open.insert(number, task::spawn(opening).abort_handle());
     }
 }
@@ -349,8 +394,9 @@ struct Acceptor<M: Hosted> {
 impl<M: Hosted> Acceptor<M> {
     /// Waits until the host has handled all inputs so far.
     ///
-    /// After a power cut a whole fleet calls each seed at once. If a seed began all those handshakes, the votes and
-    /// heartbeats of the other seeds would wait behind them, and time out. In the kernel's queue a caller costs nothing.
+    /// After a power cut a whole fleet dials each seed at once. If a seed began all those
+    /// handshakes, the votes and heartbeats of the other seeds would wait behind them, and time
+    /// out. In the kernel's queue a caller costs nothing.
     async fn wait_for_host(&self) {
         let (done, is_done) = oneshot::channel();
         let _ = self.inbox.send(Inbound::Look(Box::new(|_, _| _ = done.send(())))).await;
@@ -369,7 +415,7 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Runs the handshake on a new connection, or hands it to the other protocol if it is not a
-    /// link.
+    /// link. Until then the connection is in `half_open`, under its `number`.
     async fn open(self: Arc<Self>, number: u64, stream: Stream) {
         let from = Addr::from(stream.remote);
         if self.other.is_some()
@@ -379,18 +425,23 @@ impl<M: Hosted> Acceptor<M> {
             lock(&self.half_open).remove(&number);
             return self.pass_on(from, stream);
         }
-        // The caller may be patient, and cannot see that the answer was lost. It gets a reset once this side has given up.
+
+        // Limit the time for which sent bytes may stay unacknowledged. The caller may wait long for
+        // the answer, and cannot see that it was lost. It gets a reset once this side has given up.
         // The caller's first message lifts the limit.
         stream.read.limit_unacknowledged(Some(handshake::HELLO_TIMEOUT));
-        let said = handshake::read_greeting(stream, &self.network, self.security.as_ref()).await;
-        if let Ok((opened, hello)) = &said
+        let greeting =
+            handshake::read_greeting(stream, &self.network, self.security.as_ref()).await;
+        if let Ok((opened, hello)) = &greeting
             && hello.purpose == Purpose::Council
         {
-            // A seed sends no message over a connection that it has opened.
+            // A seed sends no message over a connection that it has opened to another seed, so lift
+            // the limit now.
             opened.stream.read.limit_unacknowledged(None);
         }
+
         lock(&self.half_open).remove(&number);
-        self.admit(from, said).await;
+        self.admit(from, greeting).await;
     }
 
     /// Counts a connection against the per-address and per-identity limits. Fails with the limit
@@ -399,6 +450,7 @@ impl<M: Hosted> Acceptor<M> {
         if hello.purpose == Purpose::Probe {
             return Ok(ConnectionSlots::default());
         }
+
         let address = Caller::Address(from.ip().to_canonical());
         let of_address = self.callers.acquire(address, self.most.of_address);
         let mut slots = vec![of_address.ok_or(Limit::OfAddress)?];
@@ -410,8 +462,8 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Passes a link to the host, or closes it and logs the reason.
-    async fn admit(&self, from: Addr, said: Result<(Established, Greeting), AcceptError>) {
-        match said {
+    async fn admit(&self, from: Addr, greeting: Result<(Established, Greeting), AcceptError>) {
+        match greeting {
             Ok((opened, hello)) => match self.acquire_slots(from, &hello) {
                 Ok(slots) => {
                     let _ = self.inbox.send(Inbound::Incoming { opened, hello, slots }).await;
@@ -424,7 +476,8 @@ impl<M: Hosted> Acceptor<M> {
 
     /// Passes a connection that is not a link to the server of the other protocol.
     fn pass_on(&self, from: Addr, stream: Stream) {
-        let Some((other, socket)) = self.other.as_ref().zip(stream.into_socket()) else { return };
+        let Some(other) = &self.other else { return };
+        let Some(socket) = stream.into_socket() else { return };
         // That server closes its queue at a stop, which is no overload.
         if matches!(other.try_send(socket), Err(TrySendError::Full(_))) {
             self.notes.log.over_limit(Limit::Unserved, Some(from));

@@ -1,9 +1,11 @@
 //! The log of a node: where its lines go, and the lines of a turn that are not written yet.
 //!
 //! A line is written before any other process can see its event, and before the followers of the
-//! log get the line. Only the lines of messages and claims may follow a moment later, while there are many.
+//! log get the line. Only the lines of messages and claims may follow a moment later, while there
+//! are many.
 //!
-//! This module also counts everything that is dropped because of a limit. Most of these cases get no line of their own.
+//! This module also counts everything that is dropped because of a limit. Most of these cases get
+//! no line of their own.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,11 +22,14 @@ use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::readiness::Readiness;
 use crate::proto::message::Role;
 
-/// Time for which routine lines are gathered while there are many. One write then serves all of them.
+/// Time for which routine lines are gathered while there are many. One write then serves all of
+/// them.
 const GATHER_TIME: Duration = Duration::from_millis(10);
-/// Time for which each write counts, and the sum of these times from which lines are gathered. So 32 writes may follow each
-/// other, and 50 a second. A write counts for longer than `GATHER_TIME`, so gathering goes on while lines keep coming.
+/// Time that each write is charged, which allows 50 writes a second. It is longer than
+/// `GATHER_TIME`, so gathering goes on while lines keep coming.
 const WRITE_COST: Duration = Duration::from_millis(20);
+/// Charged time that has not passed yet, from which lines are gathered. So 32 writes may follow
+/// each other.
 const WRITE_BURST: Duration = Duration::from_millis(640);
 /// Maximum number of lines that are gathered.
 const MAX_GATHERED: usize = 512;
@@ -37,9 +42,11 @@ pub(crate) struct Log {
     pub followed: Option<EventLog>,
     /// Counters of everything that was dropped because of a limit.
     pub dropped: Dropped,
-    /// Whether the node is that of `seed` or `peer`, and not embedded.
+    /// Whether the node runs in the program `seed` or `peer`, and is not embedded in an
+    /// application.
     pub is_of_program: bool,
-    /// Whether `gossip received` names the origin. That line is formatted at once, so a program that drops it does without.
+    /// Whether `gossip received` names the origin. That line is formatted at once, so a program
+    /// that drops it does without.
     pub names_origins: bool,
     pub clock: Clock,
 }
@@ -90,19 +97,25 @@ impl NodeLog {
 
     /// Writes lines with their wall-clock times, and then gives them to the followers.
     fn write(&self, lines: &mut Vec<(Time, Event)>) {
-        lines.retain_mut(|(_, event)| match event {
-            Event::OverLimit { .. } => {
-                let counted = self.log.dropped.count(self.log.clock.now(), event);
-                counted.map(|counted| *event = counted).is_some()
-            }
-            _ => true,
+        // Each drop because of a limit is counted, but only few get a line.
+        lines.retain_mut(|(_, event)| {
+            let Event::OverLimit { .. } = event else { return true };
+            let Some(counted) = self.log.dropped.count(self.log.clock.now(), event) else {
+                return false;
+            };
+            *event = counted;
+            true
         });
+
         if !lines.is_empty() {
             self.log.sink.write_timed(self.role, self.me, lines);
         }
+
         match &self.log.followed {
             Some(followed) => {
-                lines.drain(..).for_each(|(at, event)| followed.add(self.role, self.me, at, event))
+                for (at, event) in lines.drain(..) {
+                    followed.add(self.role, self.me, at, event);
+                }
             }
             None => lines.clear(),
         }
@@ -124,7 +137,8 @@ impl NodeLog {
         self.log.dropped.all()
     }
 
-    /// Gives the reason of a node's readiness in the words of its user.
+    /// Rewords the reason of an embedded node's readiness, so that its advice names the library's
+    /// settings instead of the programs'.
     pub fn worded(&self, mut state: Readiness) -> Readiness {
         if !self.log.is_of_program {
             state.reason = advice::for_library(&state.reason);
@@ -154,7 +168,7 @@ pub struct HostLog {
     waiting: Vec<(Time, Event)>,
     /// Whether a waiting line has to be written before its event can be seen.
     has_urgent: bool,
-    /// The time at which the last writes are paid for.
+    /// The time at which the `WRITE_COST` of all writes so far has passed.
     paid_until: Time,
     /// The time at which the gathered lines are written, if there are any.
     due: Option<Time>,
@@ -168,27 +182,33 @@ impl HostLog {
 
     /// Adds a line, which waits for the next [`HostLog::flush`].
     pub(in crate::node) fn push(&mut self, event: Event) {
-        self.has_urgent |= !(self.to.log.is_of_program && event.is_routine());
+        let may_be_gathered = self.to.log.is_of_program && event.is_routine();
+        self.has_urgent |= !may_be_gathered;
         self.waiting.push((self.to.log.clock.wall(), event));
     }
 
-    /// Writes the buffered lines, unless they are routine and many. Call this before their events can become visible to other
-    /// processes.
+    /// Writes the buffered lines, unless they are routine and many. Call this before their events
+    /// can become visible to other processes.
     pub(in crate::node) fn flush(&mut self) {
         if self.waiting.is_empty() {
             return;
         }
+
+        // After many recent writes, routine lines wait for `GATHER_TIME`, counted from the first of
+        // them.
         let now = self.to.log.clock.now();
         let is_busy = self.paid_until.since(now) > WRITE_BURST;
         let due = *self.due.get_or_insert(if is_busy { now + GATHER_TIME } else { now });
         if self.has_urgent || due <= now || self.waiting.len() >= MAX_GATHERED {
+            // Charge this write. The debt is capped, so that gathering ends soon after the load.
             self.paid_until = now.max(self.paid_until).min(now + WRITE_BURST) + WRITE_COST;
             self.flush_all();
         }
     }
 
     fn flush_all(&mut self) {
-        (self.has_urgent, self.due) = (false, None);
+        self.has_urgent = false;
+        self.due = None;
         self.to.write(&mut self.waiting);
     }
 

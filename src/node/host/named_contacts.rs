@@ -1,5 +1,5 @@
-//! Looks up the host names of a peer without seeds, for as long as it runs. No event reports a new DNS
-//! record.
+//! Looks up the host names of a peer without seeds, for as long as it runs. No event reports a new
+//! DNS record.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::proto::machine::config::Membership;
 use crate::proto::peer::PeerMachine;
 use crate::task;
 
-/// Initial and maximum pause between two lookups. Peers that start together appear in DNS one by one.
+/// Initial and maximum pause between two lookups. Peers that start together appear in DNS one by
+/// one.
 const LOOK_AGAIN: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
@@ -23,14 +24,16 @@ pub(in crate::node) fn follow_names(peer: &Handle<PeerMachine>, membership: &Mem
     }
 }
 
+/// Looks up one name again and again, with growing pauses.
 async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
     let mut round: u32 = 0;
     loop {
-        // A name server that is down changes nothing.
+        // A failed lookup sends no command, so a name server that is down changes nothing.
         let found = peer.platform().transport.look_up(name).await;
         let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
         let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
         peer.tell(|_| resolved).await?;
+
         tokio::time::sleep(LOOK_AGAIN.after(round)).await;
         round = round.saturating_add(1);
     }

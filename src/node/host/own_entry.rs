@@ -1,9 +1,9 @@
 //! Finds this seed's own entry in a seed list that contains host names.
 //!
 //! A seed is started with an IP address, but the list may identify it by host name. Exactly one
-//! entry must match. A seed that has run before knows its name from its disk. Another one waits until a
-//! listed name with the same port resolves to its address. This can take a while: the DNS record may not
-//! exist yet, or DNS or /etc/hosts may be stale.
+//! entry must match. A seed that has run before knows its name from its disk. Another one waits
+//! until a listed name with the same port resolves to its address. This can take a while: the DNS
+//! record may not exist yet, or DNS or /etc/hosts may be stale.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::storage::{Directory, SeedNotesFile, StorageError, read_own_name};
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// DNS timeout when checking that a seed listed by IP address is not also listed by name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of further lookups in which DNS may correct the name that it has just given. A minute outlasts
-/// the usual time to live of a stale answer.
+/// Number of further lookups in which DNS may correct the name that it has just given. A minute
+/// outlasts the usual time to live of a stale answer.
 #[cfg(feature = "programs")]
 const SECOND_LOOKS: u32 = 60;
 
@@ -33,18 +33,25 @@ const WAITING: &str = "waiting for a name that leads here";
 /// The entry of a seed, as its data directory has it.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
+    /// The host name under which the seed has run before.
     name: Option<Addr>,
     /// The seeds of the list that was last in force.
     seeds: Vec<Addr>,
 }
 
 impl Memory {
+    /// Reads the entry. It is empty if the seed has no data directory, or if that does not exist
+    /// yet.
     #[cfg(feature = "durable")]
     pub fn read(dir: Option<&Directory>) -> Result<Self, StorageError> {
-        let is_missing = |dir: &Directory| matches!(dir, Directory::Path(path) if !path.is_dir());
-        let Some(dir) = dir.filter(|dir| !is_missing(dir)) else { return Ok(Self::default()) };
-        let seeds = SeedNotesFile::open(dir)?.1.map(|notes| notes.seeds().to_vec());
-        Ok(Self { name: read_own_name(dir)?, seeds: seeds.unwrap_or_default() })
+        let Some(dir) = dir else { return Ok(Self::default()) };
+        if matches!(dir, Directory::Path(path) if !path.is_dir()) {
+            return Ok(Self::default());
+        }
+
+        let (_, notes) = SeedNotesFile::open(dir)?;
+        let seeds = notes.map(|notes| notes.seeds().to_vec()).unwrap_or_default();
+        Ok(Self { name: read_own_name(dir)?, seeds })
     }
 
     /// The stored name, if CONFIG lists it and not the address `me`.
@@ -53,11 +60,20 @@ impl Memory {
         self.name.filter(|name| name.port() == me.port() && is_listed(name) && !is_listed(&me))
     }
 
-    /// The entry of this seed in its last list. The others need it to agree on a list without it.
+    /// The entry of this seed in its last list. The other seeds need this seed to agree on a list
+    /// without it.
     pub fn former_entry(&self, me: Addr) -> Option<Addr> {
         let own = [me].into_iter().chain(self.name.filter(|name| name.port() == me.port()));
         own.into_iter().find(|entry| self.seeds.contains(entry))
     }
+}
+
+/// A host name of the seed list, and the result of its lookup.
+#[derive(Clone, Debug)]
+struct Lookup {
+    name: Addr,
+    /// Empty if the lookup has failed.
+    ips: Vec<IpAddr>,
 }
 
 /// Two entries of the list belong to this seed.
@@ -66,8 +82,8 @@ impl Memory {
 pub(crate) struct ListedTwice(pub Addr, pub Addr);
 
 /// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
-/// returns the `former` one, or else waits until a listed name resolves to this seed. `show_wait` gets the
-/// reason of that wait.
+/// returns the `former` one, or else waits until a listed name resolves to this seed. `show_wait`
+/// gets the reason of that wait.
 pub(crate) async fn find_myself(
     transport: &Transport,
     me: Addr,
@@ -76,6 +92,7 @@ pub(crate) async fn find_myself(
     log: &NodeLog,
     show_wait: impl Fn(&str),
 ) -> Result<Addr, ListedTwice> {
+    // A seed that is listed by its address only checks that no listed name resolves to it too.
     if network.seeds().contains(&me) {
         let names = timeout(LOOKUP_TIMEOUT, look_up_names(transport, me, network))
             .await
@@ -87,18 +104,22 @@ pub(crate) async fn find_myself(
             None => Ok(me),
         };
     }
-    let mut told = Vec::new();
+
+    let mut logged_keys = Vec::new();
     loop {
         let names = look_up_names(transport, me, network).await;
         if let Some(name) = decide(me, &names)?.or(former) {
             return Ok(name);
         }
+
+        // The wait is logged again only if the answers of DNS have changed.
         let keys = waits_for(me, &names);
-        if keys != told {
+        if keys != logged_keys {
             show_wait(&format!("waiting for a name that leads to {}", me.ip()));
             log.note(Severity::Warn, WAITING, keys.clone());
-            told = keys;
+            logged_keys = keys;
         }
+
         // Poll, because there is no notification when a DNS record changes.
         sleep(LOOK_AGAIN).await;
     }
@@ -108,7 +129,8 @@ pub(crate) async fn find_myself(
 pub(crate) async fn wait_for_name(transport: &Transport, name: Addr, log: &NodeLog) {
     let mut is_logged = false;
     while transport.look_up(name).await.is_err() {
-        if !std::mem::replace(&mut is_logged, true) {
+        if !is_logged {
+            is_logged = true;
             let advice = "the seed starts once its name has an address: look at DNS".to_owned();
             log.note(
                 Severity::Warn,
@@ -120,8 +142,9 @@ pub(crate) async fn wait_for_name(transport: &Transport, name: Addr, log: &NodeL
     }
 }
 
-/// Returns another name than `name` if DNS soon leads that one to the address `me`, and `may_change`.
-/// Otherwise it never returns.
+/// Watches DNS for a minute after a seed has taken its `name` from there, because that answer may
+/// have been stale. Returns another listed name if that one resolves to the address `me`, and
+/// `may_change` agrees. Otherwise it never returns.
 #[cfg(feature = "programs")]
 pub(crate) async fn corrected_name(
     (me, name): (Addr, Addr),
@@ -130,9 +153,9 @@ pub(crate) async fn corrected_name(
 ) -> Addr {
     for _ in 0..SECOND_LOOKS {
         sleep(LOOK_AGAIN).await;
-        let found =
-            decide(me, &look_up_names(&Transport::default(), me, network).await).ok().flatten();
-        if let Some(other) = found.filter(|other| *other != name)
+        let names = look_up_names(&Transport::default(), me, network).await;
+        if let Ok(Some(other)) = decide(me, &names)
+            && other != name
             && may_change().await
         {
             return other;
@@ -142,46 +165,45 @@ pub(crate) async fn corrected_name(
 }
 
 /// Resolves the listed host names that have the same port as this seed.
-async fn look_up_names(
-    transport: &Transport,
-    me: Addr,
-    network: &Network,
-) -> Vec<(Addr, Vec<IpAddr>)> {
-    let (port, seeds) = (me.port(), network.seeds());
+async fn look_up_names(transport: &Transport, me: Addr, network: &Network) -> Vec<Lookup> {
     let mut looked_up = Vec::new();
-    for name in seeds.iter().filter(|seed| seed.is_of_name() && seed.port() == port) {
+    for name in network.seeds().iter().filter(|seed| seed.is_of_name() && seed.port() == me.port())
+    {
         let found = transport.look_up(*name).await.unwrap_or_default();
-        looked_up.push((*name, found.into_iter().map(|at| at.ip()).collect()));
+        looked_up.push(Lookup { name: *name, ips: found.into_iter().map(|at| at.ip()).collect() });
     }
     looked_up
 }
 
 /// Returns the host name that resolves to this seed's IP address, if any. Fails if several do.
-fn decide(me: Addr, names: &[(Addr, Vec<IpAddr>)]) -> Result<Option<Addr>, ListedTwice> {
-    let is_here = |ip: &IpAddr| ip.to_canonical() == me.ip();
-    let mut mine = names.iter().filter(|(_, found)| found.iter().any(is_here));
-    match (mine.next(), mine.next()) {
-        (Some((one, _)), Some((other, _))) => Err(ListedTwice(*one, *other)),
-        (one, _) => Ok(one.map(|(name, _)| *name)),
+fn decide(me: Addr, names: &[Lookup]) -> Result<Option<Addr>, ListedTwice> {
+    let mut own =
+        names.iter().filter(|lookup| lookup.ips.iter().any(|ip| ip.to_canonical() == me.ip()));
+    let Some(first) = own.next() else { return Ok(None) };
+    match own.next() {
+        Some(second) => Err(ListedTwice(first.name, second.name)),
+        None => Ok(Some(first.name)),
     }
 }
 
 /// Returns the log fields for a waiting seed: the candidate names, their addresses, and advice. If
 /// some names are unresolved, only those are listed as candidates, since the rest point elsewhere.
-fn waits_for(me: Addr, names: &[(Addr, Vec<IpAddr>)]) -> Vec<(&'static str, String)> {
-    let (elsewhere, nowhere): (Vec<_>, Vec<_>) =
-        names.iter().partition(|(_, found)| !found.is_empty());
-    let likely = if nowhere.is_empty() { &elsewhere } else { &nowhere };
-    let likely: Vec<Addr> = likely.iter().map(|(name, _)| *name).collect();
-    let mut keys = vec![("names", Addr::join(&likely))];
-    if !elsewhere.is_empty() {
-        let leads = |(name, found): &&(Addr, Vec<IpAddr>)| {
-            let found: Vec<String> = found.iter().map(IpAddr::to_string).collect();
-            format!("{name}={}", found.join("+"))
-        };
-        let found: Vec<String> = elsewhere.iter().map(leads).collect();
+fn waits_for(me: Addr, names: &[Lookup]) -> Vec<(&'static str, String)> {
+    let (resolved, unresolved): (Vec<_>, Vec<_>) =
+        names.iter().partition(|lookup| !lookup.ips.is_empty());
+    let candidates = if unresolved.is_empty() { &resolved } else { &unresolved };
+    let candidates: Vec<Addr> = candidates.iter().map(|lookup| lookup.name).collect();
+    let mut keys = vec![("names", Addr::join(&candidates))];
+
+    if !resolved.is_empty() {
+        let mut found = Vec::new();
+        for Lookup { name, ips } in resolved {
+            let ips: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
+            found.push(format!("{name}={}", ips.join("+")));
+        }
         keys.push(("found", found.join(",")));
     }
+
     let advice = format!(
         "the seed starts once one of them leads to {}: look at DNS, and at /etc/hosts of this machine, which comes first",
         me.ip()
@@ -211,6 +233,7 @@ mod tests {
             (vec![(a, here()), (b, here())], Err(ListedTwice(a, b))),
         ];
         for (names, expected) in table {
+            let names: Vec<_> = names.into_iter().map(|(name, ips)| Lookup { name, ips }).collect();
             assert_eq!(decide(me, &names), expected, "{names:?}");
         }
     }
@@ -219,8 +242,8 @@ mod tests {
     fn a_waiting_seed_logs_its_name_and_the_resolved_addresses() {
         let name = |name| Addr::named(name, 5000).unwrap();
         let me = Addr::from(([10, 0, 0, 1], 5000));
-        let stale = (name("a.test"), vec!["127.0.1.1".parse().unwrap()]);
-        let absent = (name("b.test"), Vec::new());
+        let stale = Lookup { name: name("a.test"), ips: vec!["127.0.1.1".parse().unwrap()] };
+        let absent = Lookup { name: name("b.test"), ips: Vec::new() };
         let keys = waits_for(me, &[stale.clone(), absent]);
         assert_eq!(keys[0], ("names", "b.test:5000".to_owned()));
         assert_eq!(keys[1], ("found", "a.test:5000=127.0.1.1".to_owned()));

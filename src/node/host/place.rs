@@ -1,14 +1,20 @@
-//! Lets the start of a node wait for an earlier start or stop in the same place, whose caller has given up.
+//! Lets the start of a node wait for an earlier start or stop in the same place, whose caller has
+//! given up.
 //!
-//! Both go on for a while, and hold the data directory or the port meanwhile.
+//! Such a start or stop goes on for a while, and holds the data directory or the port meanwhile.
 
 use crate::proto::base::mutex::lock;
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-/// The places of this process that are in use, by their names.
-static PLACES: Mutex<Vec<(String, Weak<AsyncMutex<()>>)>> = Mutex::new(Vec::new());
+/// The places of this process that are in use.
+static PLACES: Mutex<Vec<NamedPlace>> = Mutex::new(Vec::new());
+
+struct NamedPlace {
+    name: String,
+    lock: Weak<AsyncMutex<()>>,
+}
 
 /// A data directory, an address, or a machine of a test. Clones are the same place.
 #[derive(Clone, Debug, Default)]
@@ -18,16 +24,20 @@ pub(crate) struct Place(Arc<AsyncMutex<()>>);
 pub(crate) type PlaceGuard = OwnedMutexGuard<()>;
 
 impl Place {
+    /// The place with this name. It is created if none is in use.
     pub fn named(name: String) -> Self {
         let mut places = lock(&PLACES);
-        places.retain(|(_, lock)| lock.strong_count() > 0);
+        places.retain(|place| place.lock.strong_count() > 0);
+
         let known =
-            places.iter().filter(|(other, _)| *other == name).find_map(|(_, lock)| lock.upgrade());
-        Self(known.unwrap_or_else(|| {
-            let lock = Arc::default();
-            places.push((name, Arc::downgrade(&lock)));
-            lock
-        }))
+            places.iter().filter(|place| place.name == name).find_map(|place| place.lock.upgrade());
+        if let Some(lock) = known {
+            return Self(lock);
+        }
+
+        let lock = Arc::default();
+        places.push(NamedPlace { name, lock: Arc::downgrade(&lock) });
+        Self(lock)
     }
 
     pub async fn lock(&self) -> PlaceGuard {

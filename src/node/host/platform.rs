@@ -1,8 +1,8 @@
 //! The connections, clock, random numbers and threads of a node. Its disk is in `disk`.
 //!
-//! The network of a test ([`crate::testing`]) replaces them, so that a run depends on its number alone. For the
-//! same reason nothing in a host may depend on the order of a hash map, an unbiased `select!` or a tokio `watch`
-//! with several receivers.
+//! The network of a test ([`crate::testing`]) replaces them, so that a run depends only on its
+//! random number. For the same reason nothing in a host may depend on the order of a hash map, an
+//! unbiased `select!` or a tokio `watch` with several receivers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -87,7 +87,8 @@ impl Platform {
         Ok((Listener::Tcp(listener), at))
     }
 
-    /// Runs work that may block on another thread. A simulated machine has no slow disk, and does it at once.
+    /// Runs work that may block on another thread. A simulated machine has no slow disk, and does
+    /// it at once.
     pub async fn unblock<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -104,9 +105,9 @@ impl Platform {
 
     /// Ends the node of a simulated machine at once.
     pub fn crash(&self) {
-        if let Some(host) =
-            self.simulated.as_ref().and_then(|simulated| lock(&simulated.running).take())
-        {
+        let Some(machine) = &self.simulated else { return };
+        let running = lock(&machine.running).take();
+        if let Some(host) = running {
             host.abort();
         }
     }

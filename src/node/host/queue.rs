@@ -29,10 +29,11 @@ const KEPT_CAPACITY: usize = 64 << 10;
 struct Unsent {
     /// Finished buffers, oldest first. Bytes already sent are removed from the front.
     pieces: VecDeque<Bytes>,
-    /// The buffer that collects small frames, sent after `pieces`. `sent` counts its bytes already
-    /// written.
+    /// The buffer that collects small frames, sent after `pieces`.
     last: Vec<u8>,
+    /// Number of bytes at the start of `last` that are written already.
     sent: usize,
+    /// Number of bytes that wait, in `pieces` and `last` together.
     len: usize,
 }
 
@@ -54,6 +55,7 @@ impl Unsent {
         self.len += bytes.len();
     }
 
+    /// Moves the unsent bytes of `last` to `pieces`, so that a shared piece can follow them.
     fn complete_last(&mut self) {
         if self.last.len() > self.sent {
             let mut piece = Bytes::from(std::mem::take(&mut self.last));
@@ -89,8 +91,11 @@ impl Unsent {
         write.try_write(&slices)
     }
 
+    /// Removes this many bytes from the front, because they were written. An emptied buffer gives
+    /// back its spare memory.
     fn advance(&mut self, mut written: usize) {
         self.len = self.len.saturating_sub(written);
+
         while let Some(first) = self.pieces.front_mut() {
             if written < first.len() {
                 first.advance(written);
@@ -102,6 +107,8 @@ impl Unsent {
         if self.pieces.is_empty() {
             self.pieces.shrink_to(MAX_PIECES);
         }
+
+        // The remaining bytes were written from `last`.
         self.sent += written;
         if self.sent >= self.last.len() {
             self.last.clear();
@@ -125,14 +132,15 @@ pub(super) enum Priority {
 pub(super) struct SendQueue {
     urgent: Unsent,
     data: Unsent,
-    /// Bytes left of the data frame that is being written, and the lengths of the data frames
-    /// behind it.
+    /// Bytes left of the data frame that is being written.
     frame_left: usize,
+    /// The lengths of the data frames behind that one.
     lengths: VecDeque<usize>,
     /// Encrypts the bytes, if the link is encrypted.
     sealer: Option<Sealer>,
-    /// The encrypted record that is being written, and how many of its bytes were sent.
+    /// The encrypted record that is being written.
     record: Vec<u8>,
+    /// Number of its bytes that were sent.
     record_sent: usize,
 }
 
@@ -148,8 +156,8 @@ impl SendQueue {
     }
 
     /// Adds a frame. Copies a small shared part, and shares a large one.
-    pub fn push(&mut self, frame: &Frame<'_>, way: Priority) {
-        match way {
+    pub fn push(&mut self, frame: &Frame<'_>, priority: Priority) {
+        match priority {
             Priority::Urgent => self.urgent.push(frame),
             Priority::Data => {
                 self.data.push(frame);
@@ -181,26 +189,26 @@ impl SendQueue {
     /// The lane to write from, and how many of its bytes to write before the lanes are checked
     /// again. None if nothing waits.
     fn next(&self) -> Option<(Priority, usize)> {
-        if self.urgent.len > 0 {
-            // Finish a partly written data frame first, because frames cannot be interleaved.
-            let begun = self.frame_left > 0;
-            Some(if begun {
-                (Priority::Data, self.frame_left)
-            } else {
-                (Priority::Urgent, self.urgent.len)
-            })
-        } else {
-            (self.data.len > 0).then_some((Priority::Data, self.data.len))
+        if self.urgent.len == 0 {
+            return (self.data.len > 0).then_some((Priority::Data, self.data.len));
         }
+
+        // Finish a partly written data frame first, because frames cannot be interleaved.
+        if self.frame_left > 0 {
+            return Some((Priority::Data, self.frame_left));
+        }
+        Some((Priority::Urgent, self.urgent.len))
     }
 
-    fn lane(&self, way: Priority) -> &Unsent {
-        match way {
+    fn lane(&self, priority: Priority) -> &Unsent {
+        match priority {
             Priority::Urgent => &self.urgent,
             Priority::Data => &self.data,
         }
     }
 
+    /// Encrypts and writes one record after another, until the queue is empty or the connection
+    /// would block.
     fn write_sealed(&mut self, write: &WriteHalf) -> io::Result<()> {
         loop {
             while let Some(unsent) = self.record.get(self.record_sent..)
@@ -210,20 +218,23 @@ impl SendQueue {
             }
             self.record.clear();
             self.record_sent = 0;
-            let Some((way, most)) = self.next() else {
+
+            let Some((priority, most)) = self.next() else {
                 self.record.shrink_to(KEPT_CAPACITY);
                 return Ok(());
             };
-            self.seal_record(way, most)?;
+            self.seal_record(priority, most)?;
         }
     }
 
     /// Encrypts the next bytes, up to the size of one record. This happens as late as possible. So
     /// many small frames share one record, and waiting pieces can be shared with other queues.
-    fn seal_record(&mut self, way: Priority, most: usize) -> io::Result<()> {
+    fn seal_record(&mut self, priority: Priority, most: usize) -> io::Result<()> {
         let Some(sealer) = &mut self.sealer else { return Ok(()) };
-        let lane = if way == Priority::Urgent { &self.urgent } else { &self.data };
+        let lane = if priority == Priority::Urgent { &self.urgent } else { &self.data };
         let most = most.min(MAX_RECORD);
+
+        // The sealer takes one slice, so several pieces have to be copied together.
         let taken = if lane.pieces.is_empty() {
             let next = lane.first(most).next().unwrap_or_default();
             sealer.seal(next, &mut self.record).map_err(io::Error::other)?;
@@ -233,35 +244,44 @@ impl SendQueue {
             sealer.seal(&next, &mut self.record).map_err(io::Error::other)?;
             next.len()
         };
-        self.advance(way, taken);
+
+        self.advance(priority, taken);
         Ok(())
     }
 
     fn write_plain(&mut self, write: &WriteHalf) -> io::Result<()> {
-        while let Some((way, most)) = self.next() {
-            let written = self.lane(way).write_to(write, most)?;
-            self.advance(way, written);
+        while let Some((priority, most)) = self.next() {
+            let written = self.lane(priority).write_to(write, most)?;
+            self.advance(priority, written);
         }
         Ok(())
     }
 
-    fn advance(&mut self, way: Priority, mut written: usize) {
-        match way {
+    /// Removes bytes from the front of a lane, because they were written or encrypted.
+    fn advance(&mut self, priority: Priority, written: usize) {
+        match priority {
             Priority::Urgent => self.urgent.advance(written),
             Priority::Data => {
                 self.data.advance(written);
-                while written > 0 {
-                    if self.frame_left == 0 {
-                        self.frame_left = self.lengths.pop_front().unwrap_or(written);
-                    }
-                    let of_frame = written.min(self.frame_left);
-                    self.frame_left -= of_frame;
-                    written -= of_frame;
-                }
-                if self.lengths.is_empty() {
-                    self.lengths.shrink_to(KEPT_CAPACITY / size_of::<usize>());
-                }
+                self.pass_data_frames(written);
             }
+        }
+    }
+
+    /// Moves `frame_left` on by this many bytes. An urgent frame may be written only where a data
+    /// frame ends.
+    fn pass_data_frames(&mut self, mut written: usize) {
+        while written > 0 {
+            if self.frame_left == 0 {
+                self.frame_left = self.lengths.pop_front().unwrap_or(written);
+            }
+            let of_frame = written.min(self.frame_left);
+            self.frame_left -= of_frame;
+            written -= of_frame;
+        }
+
+        if self.lengths.is_empty() {
+            self.lengths.shrink_to(KEPT_CAPACITY / size_of::<usize>());
         }
     }
 }

@@ -145,8 +145,8 @@ impl<M: Hosted> Handle<M> {
         self.address
     }
 
-    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if its
-    /// links are not encrypted.
+    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if
+    /// its links are not encrypted.
     pub fn key_fingerprints(&self) -> Vec<String> {
         self.security().map(Security::fingerprints).unwrap_or_default()
     }
@@ -174,7 +174,8 @@ impl<M: Hosted> Handle<M> {
         Arc::clone(&self.shared.post_room)
     }
 
-    /// Numbers a direct request. The caller needs the number before the host has the request, to cancel it.
+    /// Numbers a direct request. The caller needs the number before the host has the request, to
+    /// cancel it.
     pub(super) fn next_call(&self) -> RequestId {
         RequestId(self.shared.calls_made.fetch_add(1, Ordering::Relaxed) + 1)
     }
@@ -301,8 +302,8 @@ impl<M: Hosted> Handle<M> {
         .await
     }
 
-    /// Sends a request from a place that cannot wait, such as `drop`. It is sent at once if the inbox has room,
-    /// so that the caller's next request does not overtake it.
+    /// Sends a request from a place that cannot wait, such as `drop`. It is sent at once if the
+    /// inbox has room, so that the caller's next request does not overtake it.
     pub(in crate::node) fn post(
         &self,
         ask: impl FnOnce(&mut M::Waiters) -> Option<M::Command> + Send + 'static,
@@ -435,15 +436,18 @@ impl<M: Hosted> Node<M> {
     ) -> Result<Self, StorageError> {
         let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |notes| file.keep(notes)) });
         let (mut host, handle) = Self::prepare(machine, port, me, network, notes, files);
-        let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
-        let writer = start((
-            Box::new(move |batch| {
-                let _ = durable.blocking_send(Inbound::Durable(batch));
+
+        // The writer has a thread of its own, which may block while the inbox is full.
+        let durable_inbox = handle.inbox.clone();
+        let failed_inbox = handle.inbox.clone();
+        let writer = start(DiskReports {
+            durable: Box::new(move |batch| {
+                let _ = durable_inbox.blocking_send(Inbound::Durable(batch));
             }),
-            Box::new(move |error| {
-                let _ = failed.blocking_send(Inbound::DiskFailed(error));
+            failed: Box::new(move |error| {
+                let _ = failed_inbox.blocking_send(Inbound::DiskFailed(error));
             }),
-        ))?;
+        })?;
         host.writer = Some(writer);
         Ok(Self::spawn(host, handle))
     }
@@ -453,8 +457,8 @@ impl<M: Hosted> Node<M> {
         self.handle.address
     }
 
-    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if its
-    /// links are not encrypted.
+    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if
+    /// its links are not encrypted.
     pub fn key_fingerprints(&self) -> Vec<String> {
         self.handle.key_fingerprints()
     }
@@ -473,14 +477,15 @@ impl<M: Hosted> Node<M> {
         self.handle.look(look).await
     }
 
-    /// Sends the stop command, and waits until the node has ended. Returns the reason if it has failed.
+    /// Sends the stop command, and waits until the node has ended. Returns the reason if it has
+    /// failed.
     pub(crate) async fn end(self) -> Result<(), String> {
         self.handle.post(|waiting| Some(M::stop(waiting)));
         self.ending(async {}).await
     }
 
-    /// Waits for the end of a node that is told to stop, and then for `closed`. A task does that, so a start in the same place
-    /// waits too, also if the caller gives up.
+    /// Waits for the end of a node that is told to stop, and then for `closed`. A task does that,
+    /// so a start in the same place waits too, also if the caller gives up.
     pub(in crate::node) fn ending<F: Future<Output = ()> + Send + 'static>(
         mut self,
         closed: F,
@@ -503,7 +508,8 @@ impl<M: Hosted> Node<M> {
         self.ended().await
     }
 
-    /// Reads the machine after its last input. The receiver gets nothing if the node has ended already.
+    /// Reads the machine after its last input. The receiver gets nothing if the node has ended
+    /// already.
     #[cfg(feature = "programs")]
     pub(crate) async fn look_at_end<T: Send + 'static>(
         &self,
@@ -543,8 +549,8 @@ impl<M: Hosted> Node<M> {
     }
 
     /// Waits until the node has ended by itself. A seed does that when it is no longer in the seed
-    /// list. Afterwards the port is free. Further calls return the same result. [`wait`](Self::wait) is the
-    /// same with an error that implements `Error`, as anyhow needs.
+    /// list. Afterwards the port is free. Further calls return the same result.
+    /// [`wait`](Self::wait) is the same with an error that implements `Error`, as anyhow needs.
     ///
     /// # Errors
     ///
