@@ -159,9 +159,9 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
     let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let (me, network) = (listener.local_addr().unwrap().into(), Network::without_seeds("test"));
     let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 1);
-    let start = |(_, failed)| Ok(Box::new(FailsAtLast(failed)) as _);
-    let peer = Peer::run_durable(machine, listener.into(), me, network, (None, Vec::new()), start)
-        .unwrap();
+    let start = |host::disk::DiskReports { failed, .. }| Ok(Box::new(FailsAtLast(failed)) as _);
+    let peer =
+        Peer::run_durable(machine, listener.into(), me, network, None, Vec::new(), start).unwrap();
     assert_eq!(peer.leave_checked().await, Err("no space left".to_owned()));
 }
 

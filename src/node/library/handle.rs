@@ -292,6 +292,7 @@ impl<M: Hosted> Handle<M> {
         self.call(|answer| {
             let mut answer = Some(answer);
             Inbound::Until(Box::new(move |machine| {
+                // A caller that has given up ends the wait too.
                 if let Some(answer) = answer.take_if(|caller| caller.is_closed() || holds(machine))
                 {
                     let _ = answer.send(());
@@ -375,6 +376,7 @@ impl<M: Hosted> Node<M> {
         Self::spawn(host, handle)
     }
 
+    /// Runs a prepared host in a task.
     fn spawn(mut host: Host<M>, handle: Handle<M>) -> Self {
         let listener = host.listener_task.take();
         let heir = host.heir.clone();
@@ -383,6 +385,8 @@ impl<M: Hosted> Node<M> {
         Self { handle, task, outcome: None, listener, heir }
     }
 
+    /// Makes the host of a machine, which listens but does not run yet, and the first handle for
+    /// it. `notes` stores the node's notes about its seeds, and `files` are its other small files.
     fn prepare(
         machine: M,
         mut port: Port,
@@ -392,29 +396,33 @@ impl<M: Hosted> Node<M> {
         files: Vec<KeptFile<M>>,
     ) -> (Host<M>, Handle<M>) {
         port.security = port.security.take().map(Security::for_machine);
+
+        // The host takes the port, so first get the parts that the handles need.
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
-        let (security, platform) = (port.security.clone(), port.platform.clone());
+        let security = port.security.clone();
+        let platform = port.platform.clone();
         #[cfg(feature = "durable")]
         let given_seeds = port.given_seeds.take();
         let place = port.place.take();
-        // The notes come first, because a stop may run out of time.
+
+        // The notes come first, because a stop writes the files in this order and may run out of
+        // time.
         let files =
             kept_files::seed_notes(security.clone(), notes).into_iter().chain(files).collect();
         let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, files);
-        let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
+
         let inbox = inboxes.urgent.clone();
-        let (calls_made, runtime) = (AtomicU64::new(0), runtime::Handle::current());
         let shared = Shared {
             inboxes,
-            post_room,
-            calls_made,
+            post_room: Arc::new(Semaphore::new(MAX_POSTED as usize)),
+            calls_made: AtomicU64::new(0),
             log,
             security,
             #[cfg(feature = "durable")]
             given_seeds,
             place,
             platform,
-            runtime,
+            runtime: runtime::Handle::current(),
         };
         (host, Handle { address, inbox, shared: Arc::new(shared), is_ordered: true })
     }
@@ -431,7 +439,8 @@ impl<M: Hosted> Node<M> {
         port: Port,
         me: Addr,
         network: Network,
-        (notes, files): (Option<SeedNotesFile>, Vec<KeptFile<M>>),
+        notes: Option<SeedNotesFile>,
+        files: Vec<KeptFile<M>>,
         start: impl FnOnce(DiskReports) -> Result<Box<dyn DiskWriter<M::Change>>, StorageError>,
     ) -> Result<Self, StorageError> {
         let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |notes| file.keep(notes)) });
@@ -448,6 +457,7 @@ impl<M: Hosted> Node<M> {
                 let _ = failed_inbox.blocking_send(Inbound::DiskFailed(error));
             }),
         })?;
+
         host.writer = Some(writer);
         Ok(Self::spawn(host, handle))
     }
@@ -484,8 +494,9 @@ impl<M: Hosted> Node<M> {
         self.ending(async {}).await
     }
 
-    /// Waits for the end of a node that is told to stop, and then for `closed`. A task does that,
-    /// so a start in the same place waits too, also if the caller gives up.
+    /// Waits for the end of a node that has got the command to stop, and then for `closed`. A task
+    /// does that, and holds the lock of the node's place. So a start in the same place waits too,
+    /// even if this caller gives up.
     pub(in crate::node) fn ending<F: Future<Output = ()> + Send + 'static>(
         mut self,
         closed: F,
@@ -528,8 +539,11 @@ impl<M: Hosted> Node<M> {
 
     /// As [`kill`](Self::kill), and waits until the port and the data directory are free.
     pub async fn kill_and_wait(self) {
-        let (writer, platform) = (self.heir.ask_for_writer(), self.handle.platform().clone());
+        let writer = self.heir.ask_for_writer();
+        let platform = self.handle.platform().clone();
         self.task.abort();
+
+        // Dropping the disk writer waits for the disk, so that is done on a thread that may block.
         let closed = async move {
             // If the host has left no writer, this ends when the node is dropped.
             if let Ok(writer) = writer.await {
@@ -561,6 +575,8 @@ impl<M: Hosted> Node<M> {
             None => (&mut self.task).await.unwrap_or_else(|_| Err(ENDED.to_owned())),
         };
         self.outcome = Some(outcome.clone());
+
+        // The port is free only once the listener's task has ended.
         if let Some(listener) = &mut self.listener {
             let _ = listener.await;
             self.listener = None;

@@ -9,6 +9,8 @@ use super::handle::{Handle, Node, Stopped};
 use super::handle::{Loaded, StartError};
 use crate::net::secure::Security;
 #[cfg(feature = "durable")]
+use crate::node::callers::tag_keeper::TagKeeper;
+#[cfg(feature = "durable")]
 use crate::node::host::disk::Disk;
 use crate::node::host::inbox::Hosted;
 #[cfg(feature = "durable")]
@@ -73,7 +75,8 @@ pub(crate) struct Belongings {
 
 #[cfg(feature = "programs")]
 impl Belongings {
-    /// All but the store. They are read before the peer ends, because its tags and links end with a leave.
+    /// Reads all of this state except the store. Call it before the peer ends, because its tags and
+    /// links end with a leave.
     pub fn of(machine: &PeerMachine, me: Addr) -> Self {
         Self {
             store: None,
@@ -99,14 +102,15 @@ fn machine(
     notes: Option<SeedNotes>,
 ) -> PeerMachine {
     let has_seeds = config.network.has_seeds();
-    let (machine, mut pins) = (PeerMachine::new(config, platform.random()), Vec::new());
-    let machine = match security {
-        Some(security) => {
-            pins = security.known_seeds();
-            machine.signing(Arc::new(security.clone()))
-        }
-        None => machine,
-    };
+    let mut machine = PeerMachine::new(config, platform.random());
+
+    // The identities that this node has pinned for its seeds.
+    let mut pins = Vec::new();
+    if let Some(security) = security {
+        pins = security.known_seeds();
+        machine = machine.signing(Arc::new(security.clone()));
+    }
+
     if has_seeds { machine.recalling(notes, pins) } else { machine }
 }
 
@@ -127,7 +131,8 @@ impl Peer {
         Self::start_with(port.into(), config, Belongings::default())
     }
 
-    /// As [`Peer::start`], with the belongings of a peer that had another address.
+    /// As [`Peer::start`], with the state that this process's peer had at another address. The
+    /// default is no state.
     pub(crate) fn start_with(
         port: Port,
         mut config: PeerConfig,
@@ -135,8 +140,10 @@ impl Peer {
     ) -> Result<Self, InvalidConfig> {
         config.tags = tags.unwrap_or(config.tags);
         config.check()?;
-        let (me, network, membership) =
-            (config.me, config.network.clone(), config.membership.clone());
+
+        let me = config.me;
+        let network = config.network.clone();
+        let membership = config.membership.clone();
         let mut machine = machine(config, &port.platform, port.security.as_ref(), notes);
         if let Some(store) = store {
             machine = machine
@@ -145,6 +152,7 @@ impl Peer {
                 .with_lineage(&lineage)
                 .linked_before(neighbours);
         }
+
         let peer = Self::run(machine.logging_origins(port.log.names_origins), port, me, network);
         follow_names(&peer.handle, &membership);
         Ok(peer)
@@ -153,7 +161,8 @@ impl Peer {
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
     /// state. Needs the feature `durable`.
     ///
-    /// The usual way is [`Setup::peer`](crate::Setup::peer), which does not block while it reads the disk.
+    /// The usual way is [`Setup::peer`](crate::Setup::peer), which does not block while it reads
+    /// the disk.
     ///
     /// # Errors
     ///
@@ -172,7 +181,8 @@ impl Peer {
         Self::load(config, &port.platform, port.security.as_ref(), replica.into())?(port)
     }
 
-    /// The part of a start that reads the disk, and so blocks.
+    /// The part of a start that reads the disk, and so blocks. Returns the rest of the start, which
+    /// needs the port.
     #[cfg(feature = "durable")]
     pub(crate) fn load(
         mut config: PeerConfig,
@@ -181,26 +191,35 @@ impl Peer {
         Disk { dir, state, start_writer }: Disk<StoreState, StoreChange>,
     ) -> Result<Loaded<PeerMachine>, StartError> {
         config.check()?;
+
+        // The tags that an operator has stored are combined with those of the settings, so the
+        // result is checked again.
         let tags = TagsFile::open(&dir, config.tags)?;
         config.tags = tags.tags().clone();
         config.check()?;
-        let (me, network, membership) =
-            (config.me, config.network.clone(), config.membership.clone());
+
+        let me = config.me;
+        let network = config.network.clone();
+        let membership = config.membership.clone();
         let (notes_file, notes) = SeedNotesFile::open(&dir)?;
         let (logged_file, logged) = LoggedFile::open(&dir);
         let mut files = vec![kept_files::logged(logged_file)];
         let mut machine = machine(config, platform, security, notes)
             .with_logged(logged.as_deref())
             .recovered(state);
+
+        // Without seeds, a peer recognises its network by its lineage, and dials its last
+        // neighbours.
         if !network.has_seeds() {
-            let ((lineage_file, lineage), neighbours) =
-                (LineageFile::open(&dir)?, NeighboursFile::of(&dir));
-            machine = machine.with_lineage(&lineage).linked_before(neighbours.read()?);
+            let (lineage_file, lineage) = LineageFile::open(&dir)?;
+            let neighbours_file = NeighboursFile::of(&dir);
+            machine = machine.with_lineage(&lineage).linked_before(neighbours_file.read()?);
             files.extend([
                 kept_files::lineage(lineage_file, lineage),
-                kept_files::neighbours(neighbours),
+                kept_files::neighbours(neighbours_file),
             ]);
         }
+
         Ok(Box::new(move |port: Port| {
             let machine = machine.logging_origins(port.log.names_origins);
             let peer = Self::run_durable(
@@ -208,12 +227,14 @@ impl Peer {
                 port,
                 me,
                 network,
-                (Some(notes_file), files),
+                Some(notes_file),
+                files,
                 start_writer,
             )?;
+
+            // An operator's changes of the tags go to their file from now on.
             peer.handle.post(|waiting| {
-                waiting.tag_keeper =
-                    Arc::new(crate::node::callers::tag_keeper::TagKeeper::of(tags).into());
+                waiting.tag_keeper = Arc::new(TagKeeper::of(tags).into());
                 None
             });
             follow_names(&peer.handle, &membership);
@@ -221,14 +242,16 @@ impl Peer {
         }))
     }
 
-    /// Passes this peer's writes and messages to a member that stays, leaves the network, and stops.
-    /// Afterwards the port is free.
+    /// Passes this peer's writes and messages to a member that stays, leaves the network, and
+    /// stops. Afterwards the port is free.
     ///
-    /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on while the
-    /// transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of data that is left.
+    /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on
+    /// while the transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of
+    /// data that is left.
     ///
-    /// Once this future has been polled, the peer leaves, also if the future is dropped. A [`Setup`](crate::Setup) with
-    /// the same data directory, or without one at the same address, waits for that.
+    /// Once this future has been polled, the peer leaves, also if the future is dropped. A
+    /// [`Setup`](crate::Setup) with the same data directory, or without one at the same address,
+    /// waits for that.
     pub async fn leave(self) {
         let _ = self.leave_with_report().await;
     }
@@ -253,24 +276,29 @@ impl Peer {
         report.await.map_err(|_| Stopped)
     }
 
-    /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log too.
+    /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log
+    /// too.
     #[cfg(feature = "programs")]
     pub(crate) async fn leave_checked(self) -> Result<(), String> {
-        self.begin_leave().1.await
+        let (_report, ended) = self.begin_leave();
+        ended.await
     }
 
-    /// The same for a peer that starts again at another address with its store. So it warns of no writes.
+    /// As `leave_checked`, for a peer that starts again at another address with its store. So it
+    /// warns of no writes that are left.
     #[cfg(feature = "programs")]
     pub(crate) async fn leave_to_move(self) -> Result<(), String> {
         self.handle.post(|_| Some(crate::proto::machine::commands::ToPeerMachine::KeepStore));
         self.leave_checked().await
     }
 
-    /// Returns the report of the hand-over, and the end of the peer.
+    /// Makes the peer leave. Returns a receiver for the report of the hand-over, and a future for
+    /// the end of the peer.
     fn begin_leave(
         self,
     ) -> (oneshot::Receiver<LeaveReport>, impl Future<Output = Result<(), String>>) {
         let (left, report) = oneshot::channel();
+        // Further messages are refused, as are those that wait for room among the posted ones.
         self.handle.post_room().close();
         self.handle.post(|waiting| {
             waiting.left = Some(left);
@@ -288,8 +316,8 @@ impl Peer {
 }
 
 impl PeerHandle {
-    /// A handle whose claims, messages, requests and changes of tags have nothing to do with the store. They wait for no
-    /// writes, so a transfer of other programs does not delay them.
+    /// A handle whose claims, messages, requests and changes of tags have nothing to do with the
+    /// store. They wait for no writes, so a transfer of other programs does not delay them.
     ///
     /// - A message also passes the earlier ones of this peer.
     /// - The reply to a request waits for no writes either.
@@ -321,6 +349,7 @@ impl PeerHandle {
     /// Ends a hand-over at once, and waits until its warnings are logged.
     pub(crate) async fn leave_now(self) {
         let _ = self.tell(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
+        // The host flushes its log before each look.
         let _ = self.look(|_| ()).await;
     }
 }

@@ -24,18 +24,19 @@ pub enum ChangeError {
 impl<M: Hosted> Handle<M> {
     /// The identity of the node. None if its links are not encrypted.
     ///
-    /// A seed that has lost its data directory has a new one. The other nodes refuse it until they get that with
-    /// [`set_seeds`](Self::set_seeds).
+    /// A seed that has lost its data directory has a new one. The other nodes refuse it until they
+    /// get that with [`set_seeds`](Self::set_seeds).
     pub fn identity(&self) -> Option<Identity> {
         self.security().map(Security::identity)
     }
 
-    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data directory the new list outlasts a
-    /// restart, unless the list of the `Setup` has changed since. Without one, start with the new list: the seeds take
-    /// an old one for a request to undo the change.
+    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data
+    /// directory the new list outlasts a restart, unless the list of the `Setup` has changed since.
+    /// Without one, start with the new list: the seeds take an old one for a request to undo the
+    /// change.
     ///
-    /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from them. A seed's new
-    /// identity has to be given to a quorum of the other seeds as well.
+    /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from
+    /// them. A seed's new identity has to be given to a quorum of the other seeds as well.
     ///
     /// # Errors
     ///
@@ -50,17 +51,21 @@ impl<M: Hosted> Handle<M> {
             let why = "this network has no seeds; start its nodes with seeds() to get some";
             return Err(ChangeError::Invalid(why.to_owned()));
         }
+
+        // The list is stored before the machine gets it.
         #[cfg(feature = "durable")]
         if let Some(file) = self.given_seeds() {
             let kept = self.unblock(move || file.keep(texts)).await?;
             kept.map_err(|error| ChangeError::Invalid(error.to_string()))?;
         }
+
         let written = self.log().clock().wall().millis();
         Ok(self.tell_of_seeds(AboutSeeds::listing(&listed, written)).await?)
     }
 
-    /// Replaces the network keys. Links stay open as long as their two ends have a key in common. So give all nodes
-    /// the old and the new key first, and then the new one alone. Needs the feature `encryption`.
+    /// Replaces the network keys. Links stay open as long as their two ends have a key in common.
+    /// So give all nodes the old and the new key first, and then the new one alone. Needs the
+    /// feature `encryption`.
     ///
     /// # Errors
     ///
@@ -85,6 +90,7 @@ impl<M: Hosted> Handle<M> {
         self.tell_of_seeds(AboutSeeds::Config { read, identities: None }).await
     }
 
+    /// Passes a command about the seeds to the machine, without waiting until it is handled.
     pub(crate) async fn tell_of_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
         let tell = Box::new(|_: &mut M::Waiters| Some(news.into()));
         self.inbox.send(Inbound::Ask(tell)).await.map_err(|_| Stopped)

@@ -130,7 +130,9 @@ impl Seed {
     /// Outside of a tokio runtime.
     pub fn start(port: impl Into<Port>, config: SeedConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
-        let (me, network, port) = (config.me, config.network.clone(), port.into());
+        let me = config.me;
+        let network = config.network.clone();
+        let port = port.into();
         let machine = machine(config, &port.platform, port.security.as_ref(), None);
         Ok(Self::run(machine, port, me, network))
     }
@@ -138,7 +140,8 @@ impl Seed {
     /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
     /// feature `durable`.
     ///
-    /// The usual way is [`Setup::seed`](crate::Setup::seed), which does not block while it reads the disk.
+    /// The usual way is [`Setup::seed`](crate::Setup::seed), which does not block while it reads
+    /// the disk.
     ///
     /// # Errors
     ///
@@ -157,7 +160,8 @@ impl Seed {
         Self::load(config, &port.platform, port.security.as_ref(), store.into())?(port)
     }
 
-    /// The part of a start that reads the disk, and so blocks.
+    /// The part of a start that reads the disk, and so blocks. Returns the rest of the start, which
+    /// needs the port.
     #[cfg(feature = "durable")]
     pub(crate) fn load(
         config: SeedConfig,
@@ -174,28 +178,27 @@ impl Seed {
             last_holders,
             missed_holders,
         } = state;
-        // A seed that CONFIG no longer lists is needed to agree on its own removal.
-        let last = if config.forces_new_network { None } else { lists.lists.last() };
+
+        // A seed that CONFIG no longer lists starts if its last stored list has it. It is needed to
+        // agree on its own removal.
+        let last_list = if config.forces_new_network { None } else { lists.lists.last() };
         match config.check() {
-            Err(InvalidConfig::NotASeed(me)) if last.is_some_and(|list| list.contains(&me)) => {}
+            Err(InvalidConfig::NotASeed(me))
+                if last_list.is_some_and(|list| list.contains(&me)) => {}
             checked => checked?,
         }
-        let (me, network) = (config.me, config.network.clone());
+
+        let me = config.me;
+        let network = config.network.clone();
         let (file, notes) = SeedNotesFile::open(&dir)?;
         let machine = machine(config, platform, security, notes)
             .recovered(standing, founders, records)
             .with_claims(claims)
             .with_last_holders(last_holders, missed_holders)
             .with_lists(lists);
+
         Ok(Box::new(move |port| {
-            Ok(Self::run_durable(
-                machine,
-                port,
-                me,
-                network,
-                (Some(file), Vec::new()),
-                start_writer,
-            )?)
+            Ok(Self::run_durable(machine, port, me, network, Some(file), Vec::new(), start_writer)?)
         }))
     }
 

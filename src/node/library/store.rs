@@ -42,8 +42,8 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 /// peer's writes. If the peer has a disk, a write is durable before it is answered.
 ///
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
-/// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait). Then it
-/// fails with [`StoreError::Behind`].
+/// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait).
+/// Then it fails with [`StoreError::Behind`].
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -60,7 +60,7 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) peer: PeerHandle,
-    copies: Copies,
+    copies: Option<Copies>,
     /// The grants on which each request depends.
     grants: Vec<HeldName>,
     /// Whether a write that was applied and not confirmed fails with [`StoreError::Unconfirmed`].
@@ -68,7 +68,11 @@ pub struct Store {
 }
 
 /// The number of replicas that need a write before it is answered, and the time to wait for them.
-type Copies = Option<(usize, Duration)>;
+#[derive(Clone, Copy, Debug)]
+struct Copies {
+    count: usize,
+    within: Duration,
+}
 
 /// Ends the watch of a prefix when its follower is dropped.
 #[derive(Debug)]
@@ -124,9 +128,9 @@ impl Peer {
 }
 
 impl Store {
-    /// The same store, whose writes and deletes end only once `copies` replicas have them on disk, this one
-    /// included. Such a write outlasts the loss of this machine. Only neighbours confirm a write, so ask for
-    /// 2 or 3.
+    /// The same store, whose writes and deletes end only once `copies` replicas have them on disk,
+    /// this one included. Such a write outlasts the loss of this machine. Only neighbours confirm a
+    /// write, so ask for 2 or 3.
     ///
     /// After `within`, a write fails with [`StoreError::FewCopies`]. It is not taken back.
     ///
@@ -140,10 +144,12 @@ impl Store {
     /// ```
     #[must_use]
     pub fn copies(&self, copies: usize, within: Duration) -> Self {
-        Self { copies: (copies > 1).then_some((copies, within.min(MAX_WAIT))), ..self.clone() }
+        let wanted = Copies { count: copies, within: within.min(MAX_WAIT) };
+        Self { copies: (copies > 1).then_some(wanted), ..self.clone() }
     }
 
-    /// The same store, whose errors distinguish a refused write from one that may have taken effect.
+    /// The same store, whose errors distinguish a refused write from one that may have taken
+    /// effect.
     #[cfg(feature = "http")]
     pub(crate) fn reporting_unconfirmed(self) -> Self {
         Self { reports_unconfirmed: true, ..self }
@@ -155,7 +161,8 @@ impl Store {
         self
     }
 
-    /// The first grant for which this store refuses, with the writes of its last holders that are missing.
+    /// The first grant for which this store refuses, with the writes of its last holders that are
+    /// missing.
     pub(crate) async fn missing_for_holder(&self) -> Option<(HeldName, MissingWrites)> {
         let mut grants = self.grants.clone().into_iter();
         let first = move |peer: &PeerMachine| {
@@ -164,8 +171,8 @@ impl Store {
         self.peer.look(first).await.ok()?
     }
 
-    /// Lets the holder of this store go on without the writes that no member has. An outer lock keeps refusing, because
-    /// that is its own holder's decision.
+    /// Lets the holder of this store go on without the writes that no member has. An outer lock
+    /// keeps refusing, because that is its own holder's decision.
     pub(crate) async fn give_up_lost_writes(&self) -> Result<(), StoreError> {
         if let Some(held) = self.grants.last().cloned() {
             self.exchange(false, |token| ToPeerMachine::GiveUpLostWrites { held, token }).await?;
@@ -177,35 +184,40 @@ impl Store {
         self.exchange(false, |token| ToPeerMachine::GiveUpAllLostWrites { token }).await.map(drop)
     }
 
-    /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
-    /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
-    /// that answer needs all that its metadata requires.
+    /// Holds the reply to a write back until enough replicas have the state that it shows, if this
+    /// store asks for copies. Returns that reply, or an error if the copies were too few or too
+    /// late. The write is not taken back.
     async fn copied(&self, reply: Reply) -> Reply {
-        let Some((copies, within)) = self.copies else { return reply };
+        let Some(Copies { count, within }) = self.copies else { return reply };
+
+        // A key that is absent may have been deleted by an earlier attempt, so that answer needs
+        // all writes that its metadata requires. Otherwise the last write stands for all, because a
+        // replica applies them in order.
         let (writes, seen) = match &reply {
             Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
                 (seen.bound(), seen)
             }
+            Err(StoreError::NotFound(seen)) => (seen.bound(), seen),
             Ok(Done { edited, seen, .. }) => {
                 let last = edited.last().and_then(Edited::dot);
                 (last.map(|dot| (dot.replica.clone(), dot.count)).into_iter().collect(), seen)
             }
-            Err(StoreError::NotFound(seen)) => (seen.bound(), seen),
             Err(_) => return reply,
         };
         if writes.is_empty() {
             return reply;
         }
+
         let start = Instant::now();
-        match self.count_copies(writes, copies, within).await {
-            confirmed if confirmed >= copies => self.check_copied_in_time().await.and(reply),
-            copies => {
-                // A stop of the peer ends the wait early.
-                let waited =
-                    Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
-                Err(StoreError::FewCopies { copies, waited, seen: seen.clone() })
-            }
+        let confirmed = self.count_copies(writes, count, within).await;
+        if confirmed >= count {
+            return self.check_copied_in_time().await.and(reply);
         }
+
+        // A stop of the peer ends the wait early, so the error names the real wait, rounded up to
+        // milliseconds.
+        let waited = Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
+        Err(StoreError::FewCopies { copies: confirmed, waited, seen: seen.clone() })
     }
 
     /// Fails if the next holder may have begun before the copies of this holder's write were made.
@@ -214,18 +226,18 @@ impl Store {
         if grants.is_empty() {
             return Ok(());
         }
-        match self
-            .peer
-            .look(move |peer| grants.iter().all(|held| peer.are_copies_in_time(held)))
-            .await
-        {
+
+        let are_in_time =
+            self.peer.look(move |peer| grants.iter().all(|held| peer.are_copies_in_time(held)));
+        match are_in_time.await {
             Ok(true) => Ok(()),
             Ok(false) | Err(Stopped) => Err(StoreError::CopiedLate),
         }
     }
 
-    /// Waits until `copies` replicas have these writes, and returns their number. The machine waits in rounds, so
-    /// that it soon forgets a caller that has given up.
+    /// Waits until `copies` replicas have these writes, at most for the time `left`. Returns the
+    /// number of replicas that have them. The machine waits in rounds, so that it soon forgets a
+    /// caller that has given up.
     async fn count_copies(
         &self,
         writes: VersionVector,
@@ -233,16 +245,21 @@ impl Store {
         mut left: Duration,
     ) -> usize {
         loop {
-            let (writes, within, began) = (writes.clone(), left.min(COPIES_ROUND), Instant::now());
+            let writes = writes.clone();
+            let within = left.min(COPIES_ROUND);
+            let began = Instant::now();
             let ask = move |waiting: &mut PeerWaiters, answer| {
                 let request = waiting.next_request();
                 waiting.copied.insert(request, answer);
                 Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
             };
+            // If the peer has stopped, only its own copy is known.
             let confirmed = self.peer.ask(ask).await.unwrap_or(1);
             left -= within;
+
             // A peer that stops ends the round early.
-            if confirmed >= copies || left.is_zero() || began.elapsed() < within / 2 {
+            let has_ended_early = began.elapsed() < within / 2;
+            if confirmed >= copies || left.is_zero() || has_ended_early {
                 return confirmed;
             }
         }
@@ -255,19 +272,27 @@ impl Store {
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
         let is_write = request.writes();
+
         if !self.grants.is_empty() && seen.is_some() {
-            // The request of a holder cannot wait in the machine, because the claim may end meanwhile.
+            // The request of a holder cannot wait in the machine, because the claim may end
+            // meanwhile. So an empty list without the grants waits for the writes in `seen` first.
             let nothing = Listing { limit: Some(0), ..Listing::default() };
             self.send(Vec::new(), Request::List(nothing), seen.clone()).await?;
         }
+
         let reply = self.send(self.grants.clone(), request, seen).await;
         if is_write { self.copied(reply).await } else { reply }
     }
 
+    /// Passes a request to the machine. It fails unless this peer still has all the grants in
+    /// `held`.
     async fn send(&self, held: Vec<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
-        self.exchange(request.writes(), |token| match held.is_empty() {
-            true => PeerCommand::Store { token, request, seen }.into(),
-            false => ToPeerMachine::StoreAsHolder { held, token, request, seen },
+        self.exchange(request.writes(), |token| {
+            if held.is_empty() {
+                PeerCommand::Store { token, request, seen }.into()
+            } else {
+                ToPeerMachine::StoreAsHolder { held, token, request, seen }
+            }
         })
         .await
     }
@@ -284,17 +309,24 @@ impl Store {
             waiting.stored.insert(id, answer);
             Some(command(id.0))
         };
+
+        // Two errors leave open whether a write has taken effect: the machine has applied it
+        // without confirming it, or the peer has stopped during the request. All other outcomes are
+        // returned as they are.
         let error = match self.peer.ask(ask).await {
             Ok(Err(StoreError::Unconfirmed(error))) => *error,
             Ok(reply) => return reply,
             Err(Stopped) if was_running => StoreError::Stopped,
             Err(Stopped) => return Err(StoreError::Stopped),
         };
+
+        // Only the HTTP API gets the wrapper `Unconfirmed`. A program gets the inner error.
         let is_reported = is_write && self.reports_unconfirmed;
         Err(if is_reported { StoreError::Unconfirmed(Box::new(error)) } else { error })
     }
 
-    /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.
+    /// Writes values of a backup, all or none. With `adds` they become siblings of the present
+    /// values.
     #[cfg(feature = "http")]
     pub(crate) async fn restore(
         &self,
@@ -433,6 +465,8 @@ impl Store {
         if let Some(short) = self.short_list(&listing, seen.clone()).await? {
             return Ok(short);
         }
+
+        // A long list is made from a view, on another thread, so that it does not hold up the peer.
         let view = self.view(seen.clone()).await?;
         let list =
             move || (view.entries(&listing).collect(), view.seen_with(&listing, seen.as_ref()));
@@ -462,7 +496,12 @@ impl Store {
     pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
         self.settle(seen).await?;
         let view = self.peer.look(|peer| peer.replica().view()).await;
-        Ok(view.map_err(|Stopped| StoreError::Stopped)?.covered_by(&self.settle(None).await?))
+        let view = view.map_err(|Stopped| StoreError::Stopped)?;
+
+        // The view may have newer writes, so wait for the disk again. That metadata stands for the
+        // whole view.
+        let on_disk = self.settle(None).await?;
+        Ok(view.covered_by(&on_disk))
     }
 
     /// The metadata of a client after it was shown a list from a view.
@@ -472,7 +511,8 @@ impl Store {
         listing: &Listing,
         seen: Option<Seen>,
     ) -> Result<Seen, StoreError> {
-        let (view, listing) = (view.clone(), listing.clone());
+        let view = view.clone();
+        let listing = listing.clone();
         let seen = crate::task::spawn_blocking(move || view.seen_with(&listing, seen.as_ref()));
         seen.await.map_err(|_| StoreError::Stopped)
     }
@@ -487,8 +527,9 @@ impl Store {
         self.changes_showing(Some("".into()), last).await
     }
 
-    /// As [`Store::changes`], for a caller that shows its client only the keys with this prefix, or no change at all.
-    /// The next holder of a name waits for no other change (docs/design/order.md).
+    /// As [`Store::changes`], for a caller that shows its client only the keys with this prefix, or
+    /// no change at all. The next holder of a name waits for no other change
+    /// (docs/design/order.md).
     pub(crate) async fn changes_showing(
         &self,
         prefix: Option<Arc<str>>,
@@ -497,7 +538,7 @@ impl Store {
         self.follow(prefix, last, |follower, _| follower).await
     }
 
-    /// The same for a stream, which is woken only for the keys with this prefix.
+    /// As `changes_showing`, for an HTTP stream, which is woken only for the keys with this prefix.
     #[cfg(feature = "http")]
     pub(crate) async fn changes_of(
         &self,
@@ -511,17 +552,23 @@ impl Store {
         .await
     }
 
+    /// Adds a follower of the store's changes, and makes the machine report them. `finish` runs in
+    /// the host's task, with no change between the two, and makes the result of the follower.
     async fn follow<T: Send + 'static>(
         &self,
         prefix: Option<Arc<str>>,
         last: Option<u64>,
         finish: impl FnOnce(Follower<KeyChange>, &mut PeerWaiters) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let (random, peer) = (self.peer.platform().random(), self.peer.clone());
+        let random = self.peer.platform().random();
+        let peer = self.peer.clone();
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
+            // Changes are kept only from the first follower on.
             let changes = waiting
                 .changes
                 .get_or_insert_with(|| Recent::numbered_by(random, MAX_CHANGES, MAX_CHANGE_BYTES));
+
+            // Dropping the follower drops the watcher, which ends the watch at the machine.
             let watcher = Watcher { peer, prefix: prefix.clone() };
             let follower = changes.follow(last).owning(watcher);
             let _ = answer.send(finish(follower, waiting));
@@ -579,8 +626,8 @@ mod tests {
         let network = Network::without_seeds("test");
         let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 7);
         let start = |_| Ok(Box::new(Slow) as _);
-        let node = Node::run_durable(machine, port.into(), me, network, (None, Vec::new()), start)
-            .unwrap();
+        let node =
+            Node::run_durable(machine, port.into(), me, network, None, Vec::new(), start).unwrap();
         let (peer, store) = (node.handle(), node.store());
         let write = tokio::spawn(async move {
             store.put("colour", Value::new(&"blue".into()).unwrap(), None).await
