@@ -7,7 +7,8 @@ use std::task::{Context, Poll, ready};
 
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// At most one future that has not completed. The mutex is never locked: it only makes the owner `Sync`.
+/// At most one future that has not completed. The mutex is never locked: it only makes the owner
+/// `Sync`.
 #[derive(Default)]
 pub struct InFlight<T>(Mutex<Option<BoxedFuture<T>>>);
 

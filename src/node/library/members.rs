@@ -21,16 +21,17 @@ use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 
-/// Time for which a new member is left out while no tags of it have arrived. Its record comes from the seeds, and
-/// its tags over links that it has yet to open. A member without tags sends none.
+/// Time for which a new member is left out while no tags of it have arrived. Its record comes from
+/// the seeds, and its tags over links that it has yet to open. A member without tags sends none.
 const TAGS_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which the round trips are copied. Pings measure them about as often.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A [`Stream`] of the members with their tags, this peer included. Cheap to clone.
 ///
-/// Once the peer is [ready](crate::Peer::ready), the value has all members that the peer knows. A member that joins
-/// later appears together with the tags of its start, or after 2 s if none have arrived.
+/// Once the peer is [ready](crate::Peer::ready), the value has all members that the peer knows. A
+/// member that joins later appears together with the tags of its start, or after 2 s if none have
+/// arrived.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -49,13 +50,14 @@ pub struct Members(latest::Receiver<Listed>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// It rises with each restart of the member, however quick. So a cache or a scheduler can tell that the member
-    /// has lost its memory. It also rises if the member has to refute a suspicion or its death.
+    /// It rises with each restart of the member, however quick. So a cache or a scheduler can tell
+    /// that the member has lost its memory. It also rises if the member has to refute a suspicion
+    /// or its death.
     pub incarnation: Incarnation,
     /// Its tags.
     pub tags: TagMap,
-    /// The time of a message to it and back, without waits in queues. It is known only for the neighbours of this
-    /// peer.
+    /// The time of a message to it and back, without waits in queues. It is known only for the
+    /// neighbours of this peer.
     pub round_trip: Option<Duration>,
 }
 
@@ -77,8 +79,8 @@ impl Members {
         self.0.get().details
     }
 
-    /// The latest state, once a member has come, gone, restarted or changed its tags since the last call. The first
-    /// call does not wait. None once the peer has stopped. Cancel safe.
+    /// The latest state, once a member has come, gone, restarted or changed its tags since the last
+    /// call. The first call does not wait. None once the peer has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Arc<BTreeMap<Addr, TagMap>>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
@@ -107,34 +109,46 @@ impl MemberValues {
         }
     }
 
+    /// The earliest end of a wait for tags.
     pub fn wake_at(&self) -> Option<Time> {
-        self.values.iter().flat_map(|value| value.awaited.values()).map(|(end, _)| *end).min()
+        self.values.iter().flat_map(|value| value.awaited.values()).map(|wait| wait.until).min()
     }
 
-    /// `was_ready` is whether the peer is ready, or has been.
+    /// Brings all values up to date after a turn, and gives each new caller its own. `was_ready` is
+    /// whether the peer is ready, or has been.
     pub fn end_turn(&mut self, machine: &PeerMachine, now: Time, was_ready: bool) {
         self.values.retain(|value| value.listed.has_receivers());
+
         let mut answers = Vec::new();
         for caller in self.callers.drain(..) {
             let (value, members) = MemberValue::new(machine, now);
             self.values.push(value);
             answers.push((caller, members));
         }
+
         for value in &mut self.values {
             value.end_waits(now, was_ready);
             value.copy_round_trips(machine, now);
         }
+
+        // The callers are answered last, so that they see an up-to-date value at once.
         for (caller, members) in answers {
             let _ = caller.send(members);
         }
     }
 }
 
+/// The wait for the tags of a member, which is left out meanwhile.
+struct TagWait {
+    until: Time,
+    incarnation: Incarnation,
+}
+
 /// The value of one [`Members`] and its clones.
 struct MemberValue {
     listed: latest::Sender<Listed>,
-    /// The members whose tags may be on their way, each with the end of that wait.
-    awaited: SortedMap<Addr, (Time, Incarnation)>,
+    /// The members whose tags may be on their way.
+    awaited: SortedMap<Addr, TagWait>,
     me: Addr,
     /// Whether it has shown all members of a ready peer.
     was_whole: bool,
@@ -143,18 +157,19 @@ struct MemberValue {
 }
 
 impl MemberValue {
+    /// Makes a value with the present members, and the stream that follows it.
     fn new(machine: &PeerMachine, now: Time) -> (Self, Members) {
         let listed = latest::Sender::new(Listed::default());
         let members = Members(listed.subscribe());
         // The first call of `next` does not wait, also if there is no member yet.
         listed.set(Listed::default());
-        let (awaited, round_trips) = (SortedMap::new(), SortedMap::new());
+
         let mut value = Self {
             listed,
-            awaited,
+            awaited: SortedMap::new(),
             me: machine.address(),
             was_whole: false,
-            round_trips,
+            round_trips: SortedMap::new(),
             round_trips_due: now,
         };
         for (member, record) in machine.members().members() {
@@ -164,20 +179,27 @@ impl MemberValue {
         (value, members)
     }
 
+    /// Follows a change of one member: removes it, shows it, or leaves it out while its tags may be
+    /// on their way.
     fn apply(&mut self, now: Time, MemberDiff { address, before, after, .. }: &MemberDiff) {
         let Some(incarnation) = after.alive().map(|record| record.incarnation) else {
             return self.remove(*address);
         };
-        // A member that had tags will probably have some in its next run too.
-        let expects_tags = before
-            .alive()
-            .is_none_or(|old| old.incarnation != incarnation && !before.tags.is_empty());
+
+        // A new member may have tags. One that had tags will probably have some in its next run
+        // too.
+        let expects_tags = match before.alive() {
+            None => true,
+            Some(old) => old.incarnation != incarnation && !before.tags.is_empty(),
+        };
+
         if expects_tags {
             self.started(now, *address, incarnation, after.tags.clone());
-        } else if let Some((_, awaited)) = self.awaited.get_mut(address)
+        } else if let Some(wait) = self.awaited.get_mut(address)
             && after.tags.is_empty()
         {
-            *awaited = incarnation;
+            // The wait goes on, and keeps its end.
+            wait.incarnation = incarnation;
         } else {
             self.show(*address, incarnation, after.tags.clone());
         }
@@ -187,12 +209,13 @@ impl MemberValue {
     fn started(&mut self, now: Time, member: Addr, incarnation: Incarnation, tags: TagMap) {
         if tags.is_empty() && member != self.me {
             self.remove(member);
-            self.awaited.insert(member, (now + TAGS_DELAY, incarnation));
+            self.awaited.insert(member, TagWait { until: now + TAGS_DELAY, incarnation });
         } else {
             self.show(member, incarnation, tags);
         }
     }
 
+    /// Lists a member with these tags. The streams are woken only if that is a change.
     fn show(&mut self, address: Addr, incarnation: Incarnation, tags: TagMap) {
         self.awaited.remove(&address);
         let member =
@@ -219,27 +242,37 @@ impl MemberValue {
         });
     }
 
-    /// Shows the members whose tags have not come in time. A peer that gets ready has fetched the tags of all.
+    /// Shows the members whose tags have not come in time. A peer that gets ready has fetched the
+    /// tags of all.
     fn end_waits(&mut self, now: Time, is_ready: bool) {
         let shows_all = is_ready && !self.was_whole;
         self.was_whole |= is_ready;
-        let over = self.awaited.iter().filter(|(_, (end, _))| shows_all || *end <= now);
-        let over: Vec<_> = over.map(|(member, (_, incarnation))| (*member, *incarnation)).collect();
+
+        let over: Vec<_> = self
+            .awaited
+            .iter()
+            .filter(|(_, wait)| shows_all || wait.until <= now)
+            .map(|(member, wait)| (*member, wait.incarnation))
+            .collect();
         for (member, incarnation) in over {
             self.show(member, incarnation, TagMap::new());
         }
     }
 
-    /// A change of a round trip wakes nobody.
+    /// Copies the round trips of the neighbours into the details, once in `ROUND_TRIP_INTERVAL`.
+    /// That wakes no stream.
     fn copy_round_trips(&mut self, machine: &PeerMachine, now: Time) {
         if now < self.round_trips_due {
             return;
         }
         self.round_trips_due = now + ROUND_TRIP_INTERVAL;
+
         let before = std::mem::replace(&mut self.round_trips, machine.round_trips().collect());
         if before == self.round_trips {
             return;
         }
+
+        // A former neighbour loses its round trip.
         self.listed.update(|listed| {
             let details = Arc::make_mut(&mut listed.details);
             for address in before.keys().chain(self.round_trips.keys()) {
@@ -255,7 +288,8 @@ impl MemberValue {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// The members with their tags, as a value that stays up to date. Keep it, and call [`Members::now`] at each use.
+        /// The members with their tags, as a value that stays up to date. Keep it, and call
+        /// [`Members::now`] at each use.
         ///
         /// # Errors
         ///

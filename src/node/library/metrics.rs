@@ -1,4 +1,5 @@
-//! The metrics of a node. No label has an address, because each peer that ever ran would add a series.
+//! The metrics of a node. No label has an address, because each peer that ever ran would add a
+//! series.
 //!
 //! All values of the machine are copied between two of its inputs, so they are consistent.
 
@@ -36,7 +37,8 @@ pub struct Metric {
     pub help: &'static str,
     /// Whether it only rises.
     pub kind: MetricKind,
-    /// The name and the value of its label. All values of one label follow each other, and are present from the start.
+    /// The name and the value of its label. All values of one label follow each other, and are
+    /// present from the start.
     pub label: Option<(&'static str, &'static str)>,
     /// The present value.
     pub value: u64,
@@ -60,17 +62,18 @@ impl MetricKind {
         Metric { name, help, kind: self, label: None, value }
     }
 
-    /// One metric for each value of a label. With all present, an alert can tell zero from a misspelt name.
+    /// One metric for each value of a label. With all present, an alert can tell zero from a
+    /// misspelt name.
     pub(crate) fn family(
         self,
         (name, help, label): (&'static str, &'static str, &'static str),
         values: impl IntoIterator<Item = (&'static str, u64)>,
     ) -> impl Iterator<Item = Metric> {
-        values.into_iter().map(move |(of, value)| Metric {
+        values.into_iter().map(move |(label_value, value)| Metric {
             name,
             help,
             kind: self,
-            label: Some((label, of)),
+            label: Some((label, label_value)),
             value,
         })
     }
@@ -90,8 +93,10 @@ fn number(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
+/// Reads the values of a peer's metrics. Each row has a name, a help text and the value.
 fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
-    let (gossip, store) = (peer.counters(), peer.replica().counters());
+    let gossip = peer.counters();
+    let store = peer.replica().counters();
     Sample {
         gauges: gauges_of_peer(peer, now),
         obstacle: peer.obstacle(),
@@ -122,13 +127,18 @@ fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
     }
 }
 
+/// The values of a peer that rise and fall. Each row has a name, a help text and the value.
 fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
+    // The clock of another process counts while that is a member or a seed. Only neighbours report
+    // a corrected clock.
     let neighbours = peer.neighbours();
     let is_member = |process: &Addr| {
         peer.members().alive(process).is_some() || peer.network().seeds().contains(process)
     };
     let skew = peer.clocks().present(now, is_member, |process| neighbours.contains(process));
-    let (store, (held, waiting)) = (peer.replica().store(), peer.claim_counts());
+
+    let store = peer.replica().store();
+    let (held, waiting) = peer.claim_counts();
     vec![
         ("registered", "Whether a quorum of seeds has accepted it", peer.is_registered().into()),
         ("members", "Members as this peer knows them", number(peer.members().size())),
@@ -196,13 +206,17 @@ fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Plain> {
     ]
 }
 
+/// Reads the values of a seed's metrics. Each row has a name, a help text and the value.
 fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
+    // The clock of another process counts while that is a member or a seed.
     let is_member = |process: &Addr| {
         seed.registry().alive(process).is_some() || seed.network().seeds().contains(process)
     };
-    // Each member has a connection to each seed.
+    // Each member has a connection to each seed, over which it reports a corrected clock.
     let skew = seed.clocks().present(now, is_member, |_| true);
-    let of = |status| seed.registry().iter().filter(|(_, record)| record.status == status).count();
+
+    let count_of =
+        |status| seed.registry().iter().filter(|(_, record)| record.status == status).count();
     let (held, waiting) = seed.claim_counts();
     Sample {
         gauges: vec![
@@ -220,8 +234,8 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
             ),
             ("claims_held", "Locks for which this seed has voted", number(held)),
             ("claims_waiting", "Peers that wait for a lock at this seed", number(waiting)),
-            ("members_dead", "Records of members voted dead", number(of(Status::Dead))),
-            ("members_left", "Records of members that left", number(of(Status::Left))),
+            ("members_dead", "Records of members voted dead", number(count_of(Status::Dead))),
+            ("members_left", "Records of members that left", number(count_of(Status::Left))),
         ],
         counters: Vec::new(),
         obstacle: seed.obstacle(),
@@ -229,15 +243,16 @@ fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
     }
 }
 
-/// Adds the values that both kinds of node have.
+/// Turns a machine's sample into metrics, and adds those that both kinds of node have: readiness,
+/// traffic and drops.
 fn complete<M: Hosted>(
     node: &Handle<M>,
     Sample { mut gauges, mut counters, obstacle, incomplete }: Sample,
 ) -> Vec<Metric> {
     use MetricKind::{Counter, Gauge};
 
-    let (obstacle, traffic) =
-        (obstacle.map(|obstacle| obstacle.kind), &node.platform().transport.traffic);
+    let obstacle = obstacle.map(|obstacle| obstacle.kind);
+    let traffic = &node.platform().transport.traffic;
     gauges.push(("ready", "Whether the node is ready", obstacle.is_none().into()));
     counters.extend([
         (
@@ -256,8 +271,11 @@ fn complete<M: Hosted>(
             traffic.received.load(Ordering::Relaxed),
         ),
     ]);
+
     let mut all: Vec<Metric> = gauges.into_iter().map(|row| Gauge.metric(row)).collect();
     all.extend(counters.into_iter().map(|row| Counter.metric(row)));
+
+    // These have a label, and one metric for each of its values.
     all.extend(Gauge.family(
         ("not_ready", "1 for the reason for which the node is not ready", "reason"),
         ObstacleKind::LABELS.map(|(kind, label)| (label, u64::from(obstacle == Some(kind)))),

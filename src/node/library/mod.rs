@@ -1,4 +1,5 @@
-//! The types that an application uses: a running node, its handles, and the handles of each feature.
+//! The types that an application uses: a running node, its handles, and the handles of each
+//! feature.
 
 // These come first, so that rustdoc lists `start` before the other methods.
 pub(super) mod peer;

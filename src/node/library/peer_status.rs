@@ -46,9 +46,9 @@ impl PeerStatus {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members and
-        /// their tags, and its store has the data that other peers had. Without seeds there is no
-        /// registration. No time limit ends the wait; [`Peer::readiness`] gives its reason.
+        /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members
+        /// and their tags, and its store has the data that other peers had. Without seeds there is
+        /// no registration. No time limit ends the wait; [`Peer::readiness`] gives its reason.
         ///
         /// # Errors
         ///
@@ -75,8 +75,8 @@ also_on_node!(
             self.look(PeerStatus::of).await
         }
 
-        /// Replaces the tags of this peer: short name-value pairs such as `role=web`. All members get
-        /// the change. Names and values together are limited to 512 bytes.
+        /// Replaces the tags of this peer: short name-value pairs such as `role=web`. All members
+        /// get the change. Names and values together are limited to 512 bytes.
         ///
         /// # Errors
         ///

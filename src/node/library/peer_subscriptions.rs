@@ -23,8 +23,9 @@ use crate::proto::membership::tags::TagMap;
 
 /// A [`Stream`] of the messages that a peer delivers.
 ///
-/// The messages of one member come in the order in which it has published them, and after its earlier writes. So a
-/// read of the store finds those writes, unless the message [is incomplete](Self::is_incomplete).
+/// The messages of one member come in the order in which it has published them, and after its
+/// earlier writes. So a read of the store finds those writes, unless the message [is
+/// incomplete](Self::is_incomplete).
 ///
 /// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
 /// [`Received::Missed`].
@@ -50,16 +51,17 @@ impl Messages {
         self.0.next().await
     }
 
-    /// Whether a message of this stream was delivered although earlier writes or messages of its publisher were missing.
-    /// It has waited for those until they stopped arriving
-    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too late for its turn is
-    /// incomplete too. The stream remembers that for the last 65,536 messages that were read.
+    /// Whether a message of this stream was delivered although earlier writes or messages of its
+    /// publisher were missing. It has waited for those until they stopped arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too
+    /// late for its turn is incomplete too. The stream remembers that for the last 65,536 messages
+    /// that were read.
     pub fn is_incomplete(&self, message: &Delivery) -> bool {
         self.why_incomplete(message).is_some()
     }
 
-    /// Why a message [is incomplete](Self::is_incomplete). A program that only reads the store need not mind
-    /// any reason but [`Incomplete::Writes`].
+    /// Why a message [is incomplete](Self::is_incomplete). A program that only reads the store need
+    /// not mind any reason but [`Incomplete::Writes`].
     pub fn why_incomplete(&self, message: &Delivery) -> Option<Incomplete> {
         self.0.with_backlog(|backlog| backlog.mark_of(&message.id))
     }
@@ -87,8 +89,8 @@ impl Stream for Messages {
 /// A [`Stream`] of the membership events of a peer.
 ///
 /// They follow the changes of the members in [`Peer::status`]. The peer's own first join is
-/// [`MemberEvent::Registered`]. If it is later listed as gone and returns, it gets the same events as for
-/// another member.
+/// [`MemberEvent::Registered`]. If it is later listed as gone and returns, it gets the same events
+/// as for another member.
 ///
 /// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
 /// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
@@ -144,8 +146,8 @@ impl Stream for MemberEvents {
 pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
 
 impl TagChanges {
-    /// The next member whose tags have changed, with its present tags. It may be this peer. A member
-    /// that has left or died has no tags. None once the peer has stopped.
+    /// The next member whose tags have changed, with its present tags. It may be this peer. A
+    /// member that has left or died has no tags. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<(Addr, TagMap)> {
         self.0.next().await
     }
@@ -171,13 +173,19 @@ pub(crate) struct MemberDiffs(Subscription<ChangeBacklog<Arc<MemberDiff>>>);
 
 #[cfg(feature = "http")]
 impl MemberDiffs {
-    /// The next change, or the number of changes in a gap. The changes after a gap are all newer than
-    /// it. None once the peer has stopped. Cancel safe.
+    /// The next change, or the number of changes in a gap. The changes after a gap are all newer
+    /// than it. None once the peer has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<Arc<MemberDiff>, u64>> {
         let diff = self.0.next().await?;
-        self.0.with_backlog(|backlog| match std::mem::take(&mut backlog.missed) {
-            0 => Some(Ok(diff)),
-            missed => Some(Err(missed + 1 + from_fn(|| backlog.pop()).count() as u64)),
+        self.0.with_backlog(|backlog| {
+            let missed = std::mem::take(&mut backlog.missed);
+            if missed == 0 {
+                return Some(Ok(diff));
+            }
+
+            // This change and the unread ones may be older than the gap, so they become part of it.
+            let unread = from_fn(|| backlog.pop()).count() as u64;
+            Some(Err(missed + 1 + unread))
         })
     }
 }
@@ -185,9 +193,10 @@ impl MemberDiffs {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Subscribes to the messages without a topic that arrive from now on. A peer that joins fetches
-        /// those of the last hour from its neighbours. The first subscription gets them, also if it is made
-        /// after [`Peer::ready`]. Its earliest messages then name their publisher in [`Delivery::from`].
+        /// Subscribes to the messages without a topic that arrive from now on. A peer that joins
+        /// fetches those of the last hour from its neighbours. The first subscription gets them,
+        /// also if it is made after [`Peer::ready`]. Its earliest messages then name their
+        /// publisher in [`Delivery::from`].
         ///
         /// # Errors
         ///
@@ -205,9 +214,9 @@ also_on_node!(
             self.subscribe(Some(topic.into())).await
         }
 
-        /// As [`Peer::messages`], but only for messages that are published from now on. No two clocks
-        /// have to agree for that. So a message may count as new if it was published earlier by less than
-        /// the time that its origin's quickest recent message has taken to this peer.
+        /// As [`Peer::messages`], but only for messages that are published from now on. No two
+        /// clocks have to agree for that. So a message may count as new if it was published earlier
+        /// by less than the time that its origin's quickest recent message has taken to this peer.
         ///
         /// # Errors
         ///
@@ -228,8 +237,8 @@ also_on_node!(
             self.subscribe_to_new(Some(topic.into())).await
         }
 
-        /// Subscribes to future membership events, with suspicions and links. The usual way to follow the members is
-        /// [`Peer::members`].
+        /// Subscribes to future membership events, with suspicions and links. The usual way to
+        /// follow the members is [`Peer::members`].
         ///
         /// # Errors
         ///
@@ -247,7 +256,8 @@ also_on_node!(
             self.member_events().await
         }
 
-        /// Subscribes to future changes of members' tags. The usual way to follow them is [`Peer::members`].
+        /// Subscribes to future changes of members' tags. The usual way to follow them is
+        /// [`Peer::members`].
         ///
         /// # Errors
         ///
@@ -286,6 +296,8 @@ impl PeerHandle {
         .await
     }
 
+    /// Subscribes to a topic. Its first subscription begins with the messages that the peer has
+    /// fetched when it joined.
     async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_machine(move |machine, waiting, now| {
             let earlier = waiting.history.take(machine, &topic, waiting.ready_since, now);

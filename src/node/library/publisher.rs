@@ -37,9 +37,14 @@ impl Publisher {
     ///
     /// If the payload is too long, or the peer is busy, is leaving or has stopped.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
-        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let payload = payload.into();
+        let is_ordered = self.0.is_ordered;
         let publish = move |waiting: &mut PeerWaiters, answer| {
-            (!waiting.is_stopping).then(|| waiting.publish(payload, is_ordered, Some(answer)))
+            // Dropping `answer` makes the caller get `Leaving`.
+            if waiting.is_stopping {
+                return None;
+            }
+            Some(waiting.publish(payload, is_ordered, Some(answer)))
         };
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
@@ -58,9 +63,9 @@ impl Publisher {
         Ok(self.publish(payload).await?)
     }
 
-    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
-    /// these calls publishes as fast as the network passes the messages on. Callers are served in order.
-    /// With a topic, use [`Publisher::publish_to_waiting`].
+    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A
+    /// loop of these calls publishes as fast as the network passes the messages on. Callers are
+    /// served in order. With a topic, use [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -69,9 +74,15 @@ impl Publisher {
         &self,
         payload: impl Into<Bytes>,
     ) -> Result<MessageId, PublishError> {
-        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let payload = payload.into();
+        let is_ordered = self.0.is_ordered;
+
+        // The bytes of all waiting messages are bounded, so wait for a share of them.
         let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
         let _room = room.map_err(|_| PublishError::Leaving)?;
+
+        // The host publishes the message once the machine has room. At a stop it drops `answer`
+        // instead.
         let publish = move |waiting: &mut PeerWaiters, answer| {
             if !waiting.is_stopping {
                 waiting.posted.push_back(Posted {
@@ -86,9 +97,9 @@ impl Publisher {
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
 
-    /// Publishes a payload of up to 1 MiB under a topic, and returns the message's id. Subscribers get it with
-    /// [`Peer::messages_of`]. This is the usual way to publish: it waits while the network is slower than its callers,
-    /// and serves them in order.
+    /// Publishes a payload of up to 1 MiB under a topic, and returns the message's id. Subscribers
+    /// get it with [`Peer::messages_of`]. This is the usual way to publish: it waits while the
+    /// network is slower than its callers, and serves them in order.
     ///
     /// # Errors
     ///
@@ -102,24 +113,30 @@ impl Publisher {
         Ok(self.publish_waiting(payload).await?)
     }
 
-    /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
-    /// 32 MiB of posted messages wait in their order. If the peer stops before that ends, they are lost
-    /// and it warns. It is for code that cannot wait; the usual way is [`Publisher::publish_to_waiting`].
+    /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up
+    /// to 32 MiB of posted messages wait in their order. If the peer stops before that ends, they
+    /// are lost and it warns. It is for code that cannot wait; the usual way is
+    /// [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
-    /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing was
-    /// published, and the caller may try again.
+    /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing
+    /// was published, and the caller may try again.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
-        let (payload, is_ordered) = (payload.into(), self.0.is_ordered);
+        let payload = payload.into();
+        let is_ordered = self.0.is_ordered;
+
+        // The bytes of all waiting messages are bounded. The peer closes the semaphore when it
+        // leaves.
         let room = self.0.post_room().try_acquire_many_owned(room_for(&payload)?);
         let _room = room.map_err(|error| match error {
             TryAcquireError::Closed => PublishError::Leaving,
             TryAcquireError::NoPermits => PublishError::Busy,
         })?;
+
         let publish = Box::new(move |waiting: &mut PeerWaiters| {
             waiting.posted.push_back(Posted { payload, is_ordered, answer: None, _room });
-            // The command to stop has overtaken this message.
+            // If the command to stop has overtaken this message, the machine has to count one more.
             waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
@@ -131,8 +148,9 @@ impl Publisher {
 
 #[cfg(feature = "http")]
 impl Publisher {
-    /// Publishes payloads in their order, and ends once the peer has had no room for `patience`. Each turn of the peer
-    /// gets one burst, so that a long list holds up no other work.
+    /// Publishes payloads in their order, and gives up once the peer has had no room for
+    /// `patience`. Returns the ids of those that were accepted, and why the rest was not. Each turn
+    /// of the peer gets one burst, so that a long list holds up no other work.
     pub(crate) async fn publish_all(
         &self,
         payloads: &[Bytes],
@@ -142,23 +160,31 @@ impl Publisher {
 
         use crate::proto::message::burst::MAX_BURST;
 
-        let (mut ids, mut progress) = (Vec::new(), Instant::now());
+        let mut ids = Vec::new();
+        let mut last_progress = Instant::now();
         while let Some(burst) = payloads[ids.len()..].chunks(MAX_BURST).next() {
-            let (payloads, is_ordered) = (burst.to_vec(), self.0.is_ordered);
+            let payloads = burst.to_vec();
+            let is_ordered = self.0.is_ordered;
             let publish = move |waiting: &mut PeerWaiters, answer| {
-                let request = (!waiting.is_stopping).then(|| waiting.next_request())?;
+                if waiting.is_stopping {
+                    return None;
+                }
+                let request = waiting.next_request();
                 waiting.accepted.insert(request, answer);
                 Some(ToPeerMachine::PublishAll { request, payloads, is_ordered })
             };
-            let (new, rest) =
+
+            // The peer may accept only the start of a burst. The next round begins with the rest.
+            let (accepted, rest) =
                 self.0.ask(publish).await.unwrap_or((Vec::new(), Err(PublishError::Leaving)));
-            if !new.is_empty() {
-                progress = Instant::now();
+            if !accepted.is_empty() {
+                last_progress = Instant::now();
             }
-            ids.extend(new);
+            ids.extend(accepted);
+
             match rest {
                 Ok(()) => {}
-                Err(PublishError::Busy) if progress.elapsed() < patience => {
+                Err(PublishError::Busy) if last_progress.elapsed() < patience => {
                     sleep(crate::node::callers::waiters::POSTED_RETRY).await
                 }
                 Err(error) => return (ids, Err(error)),
@@ -193,8 +219,9 @@ impl Peer {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only if it can
-        /// keep it until it has been passed on. The usual way, [`Publisher::publish_to_waiting`], waits for that.
+        /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only
+        /// if it can keep it until it has been passed on. The usual way,
+        /// [`Publisher::publish_to_waiting`], waits for that.
         ///
         /// # Errors
         ///
@@ -204,8 +231,8 @@ also_on_node!(
         }
 
         /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
-        /// receive it ([`Peer::messages_of`]). Unlike the usual way, [`Publisher::publish_to_waiting`], it fails while
-        /// the peer is busy.
+        /// receive it ([`Peer::messages_of`]). Unlike the usual way,
+        /// [`Publisher::publish_to_waiting`], it fails while the peer is busy.
         ///
         /// # Errors
         ///

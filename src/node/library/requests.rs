@@ -23,8 +23,8 @@ use crate::proto::machine::commands::ReplyTo;
 use crate::proto::message::call::{CallKind, REPLY_TIMEOUT, Undelivered};
 use crate::proto::peer::PeerMachine;
 
-/// Time in the queue after which the host is asked whether a request's caller still waits. A program
-/// that keeps up does not pay for that question.
+/// Time in the queue after which the host is asked whether a request's caller still waits. A
+/// program that keeps up does not pay for that question.
 const RECHECK_AFTER: Duration = Duration::from_millis(10);
 
 /// Why a request has no reply.
@@ -50,6 +50,17 @@ fn input_of(command: CallCommand) -> Inbound<PeerMachine> {
 #[derive(Debug)]
 struct SendOnDrop(Option<(PeerHandle, CallCommand)>);
 
+impl SendOnDrop {
+    fn new(peer: &PeerHandle, command: CallCommand) -> Self {
+        Self(Some((peer.clone(), command)))
+    }
+
+    /// Discards the command, because the request has had its reply.
+    fn disarm(&mut self) {
+        self.0 = None;
+    }
+}
+
 impl Drop for SendOnDrop {
     fn drop(&mut self) {
         if let Some((peer, command)) = self.0.take() {
@@ -69,12 +80,25 @@ pub struct Request {
     reply_to: ReplyTo,
     deadline: Instant,
     peer: PeerHandle,
+    /// Notifies the caller if the program drops the request without a reply.
     unanswered: SendOnDrop,
 }
 
 impl Request {
-    /// Whether this peer's store may lack writes that the sender had made before. A request waits for those, unless
-    /// they stop arriving ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
+    fn new(queued: QueuedRequest, peer: &PeerHandle, kind: CallKind) -> Self {
+        let QueuedRequest { reply_to, from, payload, is_incomplete, arrived, .. } = queued;
+        let unanswered = match kind {
+            CallKind::Program => SendOnDrop::new(peer, CallCommand::Dropped { to: reply_to }),
+            // A query without an answer ends at its own time limit.
+            CallKind::Query => SendOnDrop(None),
+        };
+        let deadline = arrived + reply_to.limit;
+        Self { from, payload, is_incomplete, reply_to, deadline, peer: peer.clone(), unanswered }
+    }
+
+    /// Whether this peer's store may lack writes that the sender had made before. A request waits
+    /// for those, unless they stop arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
     pub fn is_incomplete(&self) -> bool {
         self.is_incomplete
     }
@@ -90,11 +114,13 @@ impl Request {
     ///
     /// If the reply is longer than a message may be, or this peer has stopped.
     pub async fn reply(mut self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
-        let (payload, to) = (payload.into(), self.reply_to);
+        let payload = payload.into();
+        let to = self.reply_to;
         if payload.len() > MAX_PAYLOAD {
             return Err(RequestError::TooLong(payload.len()));
         }
-        self.unanswered.0 = None;
+        self.unanswered.disarm();
+
         // This method cannot be called again, so the reply is sent also if the caller gives up.
         let (done, is_done) = oneshot::channel();
         self.peer.post(move |_| {
@@ -143,6 +169,7 @@ impl Requests {
 impl Stream for Requests {
     type Item = Request;
 
+    /// Returns the next queued request whose caller still waits, and discards the others.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Self { queue, first, check, peer, kind } = &mut *self;
         loop {
@@ -152,36 +179,31 @@ impl Stream for Requests {
             let Some(&QueuedRequest { reply_to, arrived, .. }) = first.as_ref() else {
                 return Poll::Ready(None);
             };
-            let is_open = || {
-                let peer = peer.clone();
-                async move {
-                    peer.look(move |machine| machine.is_reply_awaited(reply_to)).await == Ok(true)
-                }
-            };
+
+            // Only a request that has been in the queue for a while is worth a question to the
+            // host. It stays in `first` until the answer is here.
             let waited = arrived.elapsed();
-            let is_awaited = waited < reply_to.limit
-                && (waited < RECHECK_AFTER || ready!(check.poll(cx, is_open)));
+            let is_awaited = if waited >= reply_to.limit {
+                false
+            } else if waited < RECHECK_AFTER {
+                true
+            } else {
+                ready!(check.poll(cx, || is_reply_awaited(peer.clone(), reply_to)))
+            };
             check.cancel();
-            if let Some(QueuedRequest { from, payload, is_incomplete, .. }) = first.take()
+
+            if let Some(queued) = first.take()
                 && is_awaited
             {
-                let (deadline, peer) = (arrived + reply_to.limit, peer.clone());
-                // A query without an answer ends at its own time limit.
-                let dropped = (*kind == CallKind::Program)
-                    .then(|| (peer.clone(), CallCommand::Dropped { to: reply_to }));
-                let unanswered = SendOnDrop(dropped);
-                return Poll::Ready(Some(Request {
-                    from,
-                    payload,
-                    is_incomplete,
-                    reply_to,
-                    deadline,
-                    peer,
-                    unanswered,
-                }));
+                return Poll::Ready(Some(Request::new(queued, peer, *kind)));
             }
         }
     }
+}
+
+/// Whether the caller of a request still waits for the reply. False if this peer has stopped.
+async fn is_reply_awaited(peer: PeerHandle, reply_to: ReplyTo) -> bool {
+    peer.look(move |machine| machine.is_reply_awaited(reply_to)).await == Ok(true)
 }
 
 impl Drop for Requests {
@@ -198,16 +220,17 @@ impl Drop for Requests {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
-        /// MiB. The log and `GET /events` do not mention them.
+        /// Sends a request to the program at another member, and returns its reply. Each may be up
+        /// to 1 MiB. The log and `GET /events` do not mention them.
         ///
-        /// Requests to one member share a connection, so a small one may wait behind large ones. They may
-        /// arrive in any order, and none is sent twice. Dropping the future cancels the request.
+        /// Requests to one member share a connection, so a small one may wait behind large ones.
+        /// They may arrive in any order, and none is sent twice. Dropping the future cancels the
+        /// request.
         ///
         /// # Errors
         ///
-        /// If there is no reply within 5 s, or 1,024 other requests wait for replies from that member.
-        /// The other program may still have received the request, unless
+        /// If there is no reply within 5 s, or 1,024 other requests wait for replies from that
+        /// member. The other program may still have received the request, unless
         /// [`RequestError::is_undelivered`].
         pub async fn request(
             &self,
@@ -231,7 +254,8 @@ also_on_node!(
             Ok(self.request_reply(to, payload, limit).await?.payload)
         }
 
-        /// As [`Peer::request_within`], and also shows whether the other member's earlier writes have arrived.
+        /// As [`Peer::request_within`], and also shows whether the other member's earlier writes
+        /// have arrived.
         ///
         /// # Errors
         ///
@@ -270,14 +294,16 @@ impl PeerHandle {
         payload: Bytes,
         limit: Duration,
     ) -> Result<Result<Reply, CallError>, Stopped> {
-        let (request, is_ordered) = (self.next_call(), self.is_ordered);
-        let mut guard = SendOnDrop(Some((self.clone(), CallCommand::Cancel { request })));
+        let request = self.next_call();
+        let is_ordered = self.is_ordered;
+        let mut guard = SendOnDrop::new(self, CallCommand::Cancel { request });
+
         let reply = self.ask(move |waiting, answer| {
             waiting.replied.insert(request, answer);
             Some(CallCommand::Call { request, to, kind, payload, limit, is_ordered }.into())
         });
         let reply = reply.await;
-        guard.0 = None;
+        guard.disarm();
         reply
     }
 
@@ -301,6 +327,7 @@ impl PeerHandle {
         .await
     }
 
+    /// Subscribes to the incoming requests of one kind, in place of an earlier subscription.
     async fn take_requests(&self, kind: CallKind) -> Result<Requests, Stopped> {
         let inbox = self.inbox.clone();
         let refuse = move |to, why| {
@@ -308,15 +335,21 @@ impl PeerHandle {
             let _ = inbox.try_send(input_of(CallCommand::Refuse { requests: vec![to], why }));
         };
         let (sender, queue) = RequestQueue::new(refuse.clone());
+
         let take = move |waiting: &mut PeerWaiters| {
-            // The machine now passes on both kinds. A queue without a receiver refuses the other one.
+            // After `Serve` the machine passes on both kinds. A kind without a subscriber gets a
+            // queue without a receiver, which refuses each request.
             for kind in [CallKind::Program, CallKind::Query] {
-                waiting.queue_of(kind).get_or_insert_with(|| RequestQueue::new(refuse.clone()).0);
+                waiting.queue_of(kind).get_or_insert_with(|| {
+                    let (refusing, _) = RequestQueue::new(refuse.clone());
+                    refusing
+                });
             }
             *waiting.queue_of(kind) = Some(sender);
             Some(CallCommand::Serve.into())
         };
         self.tell(take).await?;
+
         Ok(Requests { queue, first: None, check: InFlight::default(), peer: self.clone(), kind })
     }
 }

@@ -14,8 +14,8 @@ use crate::proto::machine::commands::Delivery;
 use crate::proto::machine::delivery::Incomplete;
 use crate::proto::message::topic::{TopicFilter, topic_of};
 
-/// A [`Stream`] of the messages of several topics, each with its topic. It has the order and the limits of
-/// [`Messages`](crate::Messages).
+/// A [`Stream`] of the messages of several topics, each with its topic. It has the order and the
+/// limits of [`Messages`](crate::Messages).
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -28,7 +28,9 @@ use crate::proto::message::topic::{TopicFilter, topic_of};
 /// for expected in ["room/7", "news"] {
 ///     let (topic, received) = chat.next().await.ok_or("the peer has stopped")?;
 ///     assert_eq!(topic, expected);
-///     assert!(matches!(received, Received::Message(message) if message.gossip.payload == "hello"));
+///     assert!(
+///         matches!(received, Received::Message(message) if message.gossip.payload == "hello")
+///     );
 /// }
 /// # Ok(()) }
 /// ```
@@ -36,7 +38,8 @@ use crate::proto::message::topic::{TopicFilter, topic_of};
 pub struct TopicMessages(Subscription<MessageBacklog>);
 
 impl TopicMessages {
-    /// The next topic and message. The topic of [`Received::Missed`] is empty. None once the peer has stopped.
+    /// The next topic and message. The topic of [`Received::Missed`] is empty. None once the peer
+    /// has stopped.
     pub async fn next(&mut self) -> Option<(String, Received)> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
@@ -66,8 +69,9 @@ impl Stream for TopicMessages {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// As [`Peer::new_messages`], for the messages whose topic is one of `topics` or begins with one of `prefixes`.
-        /// The peer checks each message against each such subscription, so prefer a few with many topics.
+        /// As [`Peer::new_messages`], for the messages whose topic is one of `topics` or begins
+        /// with one of `prefixes`. The peer checks each message against each such subscription, so
+        /// prefer a few with many topics.
         ///
         /// # Errors
         ///

@@ -26,8 +26,8 @@ fn read<T: DeserializeOwned>(key: &str, value: &Value) -> Result<T, StoreError> 
         .map_err(|error| StoreError::Type { key: key.into(), reason: error.to_string() })
 }
 
-/// These methods take no causal context. A write replaces all values that this peer has of its key, and a read
-/// takes the first of concurrent values, which is the same at each peer.
+/// These methods take no causal context. A write replaces all values that this peer has of its key,
+/// and a read takes the first of concurrent values, which is the same at each peer.
 impl Store {
     /// Writes a value of any type that serde can write as JSON.
     ///
@@ -113,16 +113,28 @@ impl Store {
         Ok(found.and_then(|found| found.versions.into_iter().next()).map(|version| version.value))
     }
 
+    /// Starts a task that follows the key `name`, or all keys with that prefix. It ends when the
+    /// receiver is dropped.
     async fn watch(
         &self,
         name: Arc<str>,
         is_prefix: bool,
     ) -> Result<mpsc::Receiver<Result<Current, StoreError>>, StoreError> {
-        // The watch reads each value anew, and that shows it.
+        // The watch reads each value anew. Only that read counts as showing a write to the program,
+        // not the change.
         let changes = self.changes_showing(None, None).await.map_err(|_| StoreError::Stopped)?;
         let (items, receiver) = mpsc::channel(1);
-        let (store, stale, shown) = (self.clone(), SortedSet::new(), SortedMap::new());
-        let watch = Watch { store, name, is_prefix, changes, is_lost: true, stale, shown };
+        let watch = Watch {
+            store: self.clone(),
+            name,
+            is_prefix,
+            changes,
+            // So the first items are the present values.
+            is_lost: true,
+            stale: SortedSet::new(),
+            shown: SortedMap::new(),
+        };
+
         self.peer.spawn(async move {
             tokio::select! {
                 biased;
@@ -142,12 +154,16 @@ struct Watch {
     changes: Follower<KeyChange>,
     /// Whether any key may have changed.
     is_lost: bool,
+    /// The keys that have to be read again.
     stale: SortedSet<Arc<str>>,
-    /// The last item of each key. A prefix keeps no absent ones.
+    /// The content id of the last item of each key, or None if it was absent. A prefix keeps no
+    /// absent keys.
     shown: SortedMap<Arc<str>, Option<Cid>>,
 }
 
 impl Watch {
+    /// Sends items until the peer stops or a read fails. A value is read only once the channel has
+    /// room for it.
     async fn run(mut self, items: &mpsc::Sender<Result<Current, StoreError>>) {
         while let Ok(room) = items.reserve().await {
             match self.next().await {
@@ -162,45 +178,67 @@ impl Watch {
         }
     }
 
+    /// Waits until a watched key differs from its last item, and returns it with its present value.
     async fn next(&mut self) -> Result<Current, StoreError> {
         loop {
-            if self.is_lost && self.is_prefix {
-                let listing = Listing { prefix: self.name.to_string(), ..Listing::default() };
-                let present =
-                    self.store.list(listing, None).await?.0.into_iter().map(|(key, _)| key);
-                self.stale.extend(present.chain(self.shown.keys().cloned()));
-            } else if self.is_lost {
-                self.stale.insert(Arc::clone(&self.name));
+            if self.is_lost {
+                self.mark_all_stale().await?;
+                self.is_lost = false;
             }
-            self.is_lost = false;
+
+            // A key stays stale until it is read, so that a failed read is repeated.
             while let Some(key) = self.stale.iter().next().cloned() {
                 let value = self.store.first_value(&key).await?;
                 self.stale.remove(&key);
-                let item = Some(value.as_ref().map(Value::cid))
-                    .filter(|value| value.is_some() || !self.is_prefix);
-                let before = match item {
-                    Some(item) => self.shown.insert(Arc::clone(&key), item),
-                    None => self.shown.remove(&key),
-                };
-                if before != item {
+                if self.record(&key, value.as_ref()) {
                     return Ok((key, value));
                 }
             }
+
             let news = self.changes.next().await.ok_or(StoreError::Stopped)?;
             self.is_lost = news.missed != Missed::Nothing;
-            let keys = news.items.iter().map(|(_, change)| &change.key);
-            let is_watched = |key: &&Arc<str>| {
-                **key == self.name || self.is_prefix && key.starts_with(&*self.name)
-            };
-            self.stale.extend(keys.filter(is_watched).cloned());
+            for (_, change) in &news.items {
+                if self.is_watched(&change.key) {
+                    self.stale.insert(Arc::clone(&change.key));
+                }
+            }
         }
+    }
+
+    /// Marks each watched key to be read again. That includes the keys shown so far, which may have
+    /// been deleted.
+    async fn mark_all_stale(&mut self) -> Result<(), StoreError> {
+        if !self.is_prefix {
+            self.stale.insert(Arc::clone(&self.name));
+            return Ok(());
+        }
+
+        let listing = Listing { prefix: self.name.to_string(), ..Listing::default() };
+        let (entries, _) = self.store.list(listing, None).await?;
+        let present = entries.into_iter().map(|(key, _)| key);
+        self.stale.extend(present.chain(self.shown.keys().cloned()));
+        Ok(())
+    }
+
+    /// Records the present value of a key. Returns whether it differs from the last item of that
+    /// key.
+    fn record(&mut self, key: &Arc<str>, value: Option<&Value>) -> bool {
+        let cid = value.map(Value::cid);
+        if cid.is_none() && self.is_prefix {
+            return self.shown.remove(key).is_some();
+        }
+        self.shown.insert(Arc::clone(key), cid) != Some(cid)
+    }
+
+    fn is_watched(&self, key: &str) -> bool {
+        if self.is_prefix { key.starts_with(&*self.name) } else { key == &*self.name }
     }
 }
 
 /// A [`Stream`] of keys with their values, or None once they are deleted.
 ///
-/// A slow reader skips values, and always ends with the present ones. A value that is no `T` is an error, after which
-/// the stream goes on.
+/// A slow reader skips values, and always ends with the present ones. A value that is no `T` is an
+/// error, after which the stream goes on.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
