@@ -17,8 +17,8 @@ use crate::proto::message::topic::TopicFilter;
 
 /// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
 const MAX_UNTAKEN: usize = 65_536;
-/// Maximum bytes queued for one subscriber to messages, members or tags. It has room for the joins of
-/// the largest network.
+/// Maximum bytes queued for one subscriber to messages, members or tags. It has room for the joins
+/// of the largest network.
 const MAX_UNTAKEN_BYTES: usize = 32 << 20;
 /// Maximum number of unread changes of members or tags that are all kept. Beyond it, a change
 /// replaces the previous one of its kind about the same member.
@@ -43,7 +43,8 @@ pub enum Received {
     /// A message. Each one is delivered once, including those of the peer itself.
     Message(Delivery),
     /// This many messages were left out, because the program or the peer's link was too slow. The
-    /// topics of messages that did not reach the peer are unknown, so each subscriber is sent their count.
+    /// topics of messages that did not reach the peer are unknown, so each subscriber is sent their
+    /// count.
     Missed(u64),
 }
 
@@ -53,35 +54,57 @@ pub struct MessageBacklog {
     items: VecDeque<Received>,
     bytes: usize,
     /// If set, messages that were published before this time are left out.
-    since: Option<(Time, Arc<()>)>,
+    since: Option<Time>,
+    /// The host counts this as a subscriber to new messages for as long as this value exists.
+    _entry: Option<Arc<()>>,
     /// If set, messages of other topics are left out.
     pub(crate) filter: Option<TopicFilter>,
-    /// The last messages that were incomplete with their reasons, and the same in their order.
-    incomplete: (HashMap<MessageId, Incomplete>, VecDeque<MessageId>),
+    /// The last messages that were incomplete, with their reasons.
+    incomplete: HashMap<MessageId, Incomplete>,
+    /// The keys of `incomplete`, oldest first.
+    incomplete_order: VecDeque<MessageId>,
 }
 
 impl MessageBacklog {
-    /// Leaves out the messages that were published before `now`. The host counts the subscriber while it keeps `entry`.
+    /// Leaves out the messages that were published before `now`. The host counts the subscriber
+    /// while it keeps `entry`.
     pub fn skip_old(&mut self, now: Time, entry: Arc<()>) {
-        self.since = Some((now, entry));
+        self.since = Some(now);
+        self._entry = Some(entry);
     }
 
+    /// Why a message was incomplete. None if it was complete, or is forgotten.
     pub fn mark_of(&self, id: &MessageId) -> Option<Incomplete> {
-        self.incomplete.0.get(id).copied()
+        self.incomplete.get(id).copied()
     }
 
-    /// Remembers why a message is incomplete for as long as it is unread, or among the last ones that were read.
+    /// Remembers why a message is incomplete for as long as it is unread, or among the last ones
+    /// that were read.
     fn mark(&mut self, id: MessageId, mark: Incomplete) {
-        let (all, in_order) = &mut self.incomplete;
-        all.insert(id, mark);
-        in_order.push_back(id);
-        if in_order.len() > 2 * MAX_UNTAKEN
-            && let Some(oldest) = in_order.pop_front()
+        self.incomplete.insert(id, mark);
+        self.incomplete_order.push_back(id);
+        if self.incomplete_order.len() > 2 * MAX_UNTAKEN
+            && let Some(oldest) = self.incomplete_order.pop_front()
         {
-            all.remove(&oldest);
+            self.incomplete.remove(&oldest);
         }
     }
 
+    /// Whether the subscriber wants this delivery, by its time of publication and its topic.
+    fn wants(&self, delivered: &Delivered) -> bool {
+        let gossip = &delivered.message.gossip;
+        let began = self.since.unwrap_or(Audience::WITH_HISTORY);
+        let published = delivered.at.saturating_sub(Duration::from_millis(gossip.age));
+
+        // A message may be delivered twice, for subscribers that began at different times. Each
+        // gets one of the two.
+        if !delivered.audience.has(began) || published < began {
+            return false;
+        }
+        self.filter.as_ref().is_none_or(|filter| filter.matches(&gossip.payload))
+    }
+
+    /// Counts messages that the subscriber does not get. Consecutive gaps become one item.
     pub fn add_missed(&mut self, more: u64) {
         match self.items.back_mut() {
             Some(Received::Missed(count)) => *count = count.saturating_add(more),
@@ -94,24 +117,24 @@ impl Backlog for MessageBacklog {
     type In = Delivered;
     type Out = Received;
 
-    fn push(&mut self, Delivered { message: delivery, at, mark, audience }: Delivered) {
-        let began = self.since.as_ref().map_or(Audience::WITH_HISTORY, |(since, _)| *since);
-        if !audience.has(began)
-            || at.saturating_sub(Duration::from_millis(delivery.gossip.age)) < began
-            || self.filter.as_ref().is_some_and(|filter| !filter.matches(&delivery.gossip.payload))
-        {
+    fn push(&mut self, delivered: Delivered) {
+        if !self.wants(&delivered) {
             return;
         }
-        let bytes = self.bytes + delivery.gossip.payload.len();
-        if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
-            self.bytes = bytes;
-            if let Some(mark) = mark {
-                self.mark(delivery.id, mark);
-            }
-            self.items.push_back(Received::Message(delivery));
-        } else {
+
+        let Delivered { message, mark, .. } = delivered;
+        let bytes = self.bytes + message.gossip.payload.len();
+        let has_room = self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES;
+        if !has_room {
             self.add_missed(1);
+            return;
         }
+
+        self.bytes = bytes;
+        if let Some(mark) = mark {
+            self.mark(message.id, mark);
+        }
+        self.items.push_back(Received::Message(message));
     }
 
     fn pop(&mut self) -> Option<Received> {
@@ -157,15 +180,18 @@ impl Change for MemberEvent {
     }
 }
 
+/// A member and its new tags.
 impl Change for (Addr, TagMap) {
     type Subject = Addr;
 
     fn subject(&self) -> Addr {
-        self.0
+        let (member, _) = self;
+        *member
     }
 
     fn bytes(&self) -> usize {
-        CHANGE_BYTES + bytes_of(&self.1)
+        let (_, tags) = self;
+        CHANGE_BYTES + bytes_of(tags)
     }
 }
 
@@ -189,8 +215,8 @@ fn bytes_of(tags: &TagMap) -> usize {
     tags.len() * TAG_BYTES + tags::size_of(tags)
 }
 
-/// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the present
-/// state. A full one drops the oldest.
+/// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the
+/// present state. A full one drops the oldest.
 pub struct ChangeBacklog<C: Change> {
     changes: SortedMap<u64, C>,
     /// The number of the latest unread change of each subject.
@@ -203,8 +229,13 @@ pub struct ChangeBacklog<C: Change> {
 
 impl<C: Change> Default for ChangeBacklog<C> {
     fn default() -> Self {
-        let (changes, latest) = Default::default();
-        Self { changes, latest, numbers_used: 0, bytes: 0, missed: 0 }
+        Self {
+            changes: SortedMap::new(),
+            latest: HashMap::new(),
+            numbers_used: 0,
+            bytes: 0,
+            missed: 0,
+        }
     }
 }
 
@@ -214,15 +245,21 @@ impl<C: Change> Backlog for ChangeBacklog<C> {
 
     fn push(&mut self, change: C) {
         self.numbers_used += 1;
-        if let Some(previous) = self.latest.insert(change.subject(), self.numbers_used)
+        let previous = self.latest.insert(change.subject(), self.numbers_used);
+
+        // In a long backlog, this change replaces the previous one of its subject.
+        if let Some(previous) = previous
             && self.changes.len() >= MAX_UNMERGED
             && let Some(obsolete) = self.changes.remove(&previous)
         {
             self.bytes -= obsolete.bytes();
             self.missed += 1;
         }
+
         self.bytes += change.bytes();
         self.changes.insert(self.numbers_used, change);
+
+        // A full backlog drops its oldest changes.
         while self.bytes > MAX_UNTAKEN_BYTES && self.pop().is_some() {
             self.missed += 1;
         }

@@ -34,7 +34,8 @@ impl Validity {
     }
 }
 
-/// The last holder of a granted name, whether the grant is incomplete, and the writes that it has waited for.
+/// The last holder of a granted name, whether the grant is incomplete, and the writes that it has
+/// waited for.
 #[derive(Clone, Debug, Default)]
 pub struct Inherited {
     pub last_holder: LastHolder,
@@ -57,19 +58,22 @@ pub enum Lookup {
     Watch(mpsc::Sender<Found>),
 }
 
-/// The name that a command claims or renews, and its caller.
-type Claimant = (Arc<str>, oneshot::Sender<Result<Grant, ClaimError>>);
+/// A caller that claims or renews a name.
+pub struct Claimant {
+    pub name: Arc<str>,
+    pub answer: oneshot::Sender<Result<Grant, ClaimError>>,
+}
 
 #[derive(Default)]
 pub struct ClaimWaiters {
-    /// The callers by their request.
+    /// The callers that wait for a grant or a renewal, by their request.
     pub granted: SortedMap<RequestId, Claimant>,
     pub lookups: SortedMap<RequestId, Lookup>,
     /// The callers that end a claim.
     pub ending: SortedMap<RequestId, oneshot::Sender<bool>>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
     held: SortedMap<(Arc<str>, FencingToken), latest::Sender<Validity>>,
-    /// That of the grant which comes next.
+    /// The machine reports this just before a grant. It waits here for that grant.
     inherited: Inherited,
 }
 
@@ -79,6 +83,7 @@ impl ClaimWaiters {
         log.flush();
         match reply {
             ClaimReply::Claimed { request, result } => self.answer(request, result),
+            // A grant and each renewal report the new end of the claim.
             ClaimReply::Valid { name, token, until } => {
                 let validity = Validity { clock, until };
                 let held = self.held.entry((name, token));
@@ -87,10 +92,13 @@ impl ClaimWaiters {
             ClaimReply::Inherited { last_holder, is_incomplete, past, .. } => {
                 self.inherited = Inherited { last_holder, is_incomplete, past };
             }
-            // The name may stay taken for the time that was left.
+            // Dropping the sender notifies the holder. The name may stay taken for the time that
+            // was left.
             ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),
             ClaimReply::Ended { request, was_held } => {
-                let _ = self.ending.remove(&request).map(|caller| caller.send(was_held));
+                if let Some(caller) = self.ending.remove(&request) {
+                    let _ = caller.send(was_held);
+                }
             }
             ClaimReply::Found { request, claims } => self.found(request, claims),
         }
@@ -99,8 +107,8 @@ impl ClaimWaiters {
     /// Answers the caller of a claim or a renewal.
     fn answer(&mut self, id: RequestId, result: Result<FencingToken, ClaimError>) {
         let inherited = std::mem::take(&mut self.inherited);
-        let Some((name, caller)) = self.granted.remove(&id) else { return };
-        let _ = caller.send(result.and_then(|token| {
+        let Some(Claimant { name, answer }) = self.granted.remove(&id) else { return };
+        let _ = answer.send(result.and_then(|token| {
             let held = self.held.get(&(name, token)).ok_or(ClaimError::Over)?;
             Ok(Grant { token, validity: held.subscribe(), inherited })
         }));
@@ -120,7 +128,9 @@ impl ClaimWaiters {
             Some(Lookup::Once(caller)) => drop(caller.send(found)),
             Some(Lookup::Watch(caller)) => {
                 let is_taken = caller.try_send(found).is_ok();
-                self.lookups.extend(is_taken.then_some((id, Lookup::Watch(caller))));
+                if is_taken {
+                    self.lookups.insert(id, Lookup::Watch(caller));
+                }
             }
             None => {}
         }

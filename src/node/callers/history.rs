@@ -1,4 +1,5 @@
-//! The messages that a peer has fetched when it joined, for a program that subscribes only afterwards.
+//! The messages that a peer has fetched when it joined, for a program that subscribes only
+//! afterwards.
 //!
 //! They stay in the peer's own list, so they cost no memory in a program that never subscribes.
 
@@ -15,15 +16,17 @@ type Topic = Option<Arc<str>>;
 
 #[derive(Default)]
 pub struct History {
-    /// The topics that have had a subscription, for as long as messages from before the join may be held.
+    /// The topics that have had a subscription, for as long as messages from before the join may be
+    /// held.
     taken: SortedSet<Topic>,
 }
 
 impl History {
-    /// The deliveries with which the first subscription to a topic begins.
+    /// The deliveries with which the first subscription to a topic begins. A later subscription
+    /// gets none.
     ///
-    /// They are the messages of others that were published before this peer was ready. The later ones of the same
-    /// publishers follow, because a gap in a publisher's order would go unnoticed.
+    /// They are the messages of others that were published before this peer was ready. The later
+    /// ones of the same publishers follow, because a gap in a publisher's order would go unnoticed.
     pub fn take(
         &mut self,
         machine: &PeerMachine,
@@ -31,16 +34,23 @@ impl History {
         ready_since: Option<Time>,
         now: Time,
     ) -> Vec<Delivered> {
+        // Some time after the join, the list holds no earlier message any more.
         let joined = ready_since.unwrap_or(now);
         if now.since(joined) > MAX_AGE + AGE_ERROR {
             self.taken.clear();
             return Vec::new();
         }
-        if !self.taken.insert(topic.clone()) {
+
+        let is_first_subscription = self.taken.insert(topic.clone());
+        if !is_first_subscription {
             return Vec::new();
         }
-        let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
-        let (mut publishers, mut earlier) = (SortedSet::new(), Vec::new());
+
+        let list = machine.rumors().list();
+        let deliveries = machine.rumors().deliveries();
+        // The origins that have a message in `earlier`.
+        let mut publishers = SortedSet::new();
+        let mut earlier = Vec::new();
         for (message, mark) in deliveries.with_history(list) {
             let origin = message.origin;
             let is_own =
@@ -49,7 +59,10 @@ impl History {
             if !is_early && !publishers.contains(&origin.tag) {
                 continue;
             }
-            let (mut gossip, whole) = (message.outgoing(now), message.payload());
+
+            // A subscriber gets the payload without the topic in front of it.
+            let mut gossip = message.outgoing(now);
+            let whole = message.payload();
             let (own_topic, payload) = topic_of(&whole).unzip();
             if own_topic == topic.as_deref() {
                 publishers.insert(origin.tag);

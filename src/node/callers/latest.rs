@@ -1,7 +1,7 @@
 //! A value whose changes any number of tasks follow, like tokio's `watch`.
 //!
-//! That one wakes its receivers in a random order, so a test would not repeat itself. It also cannot be polled, as
-//! a `Stream` has to.
+//! tokio's wakes its receivers in a random order, so a test would not repeat itself. It also cannot
+//! be polled, as a `Stream` has to.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,10 +23,13 @@ struct State<T> {
 
 type Shared<T> = Arc<Mutex<State<T>>>;
 
+/// Releases the lock, and then wakes the receivers that wait.
 fn wake_all<T>(mut state: MutexGuard<'_, State<T>>) {
     let waiting = std::mem::take(&mut state.waiting);
     drop(state);
-    waiting.into_values().for_each(Waker::wake);
+    for waker in waiting.into_values() {
+        waker.wake();
+    }
 }
 
 /// Changes the value. The receivers are notified when this is dropped.

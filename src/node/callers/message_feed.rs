@@ -1,9 +1,10 @@
 //! Reads the messages of a peer in the order of their delivery, for a client that can resume.
 //!
-//! The messages stay in the peer's own list, so a reader that falls behind costs no memory. It misses
-//! those that the list has dropped meanwhile.
+//! The messages stay in the peer's own list, so a reader that falls behind costs no memory. It
+//! misses those that the list has dropped meanwhile.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -18,7 +19,6 @@ use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::machine::delivery::{Audience, Incomplete};
 use crate::proto::message::topic::TopicFilter;
 use crate::proto::peer::PeerMachine;
-use std::ops::Range;
 
 /// Maximum number of positions that are read at once. The peer handles no input meanwhile.
 const MAX_BATCH_POSITIONS: u64 = 4_096;
@@ -43,7 +43,7 @@ pub struct Cursor {
     read: ReadMarks,
     /// Those read before the reader reached this run. The peer may fetch them again.
     read_before: ReadMarks,
-    /// Number of messages that had not reached the peer, when the reader was last told.
+    /// Number of messages that had not reached the peer, as last reported to the reader.
     unfetched: u64,
 }
 
@@ -58,7 +58,8 @@ impl Cursor {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { run, position, read, read_before, unfetched, .. } = self;
-        let [began, reached] = [self.began, self.reached].map(Time::micros);
+        let began = self.began.micros();
+        let reached = self.reached.micros();
         write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}-{unfetched:x}")
     }
 }
@@ -106,16 +107,21 @@ struct Reader {
     filter: Option<Arc<TopicFilter>>,
     /// Gaps before this position are older than the reader.
     counts_from: u64,
+    /// Whether it could not resume at its position, and the client has not been notified yet.
+    is_lost: bool,
+    /// Whether the list has to be read, whatever has arrived.
+    is_behind: bool,
 }
 
 impl Reader {
-    /// Returns the reader, and whether it has lost track of its position.
+    /// Places a new reader in the peer's list of deliveries. `start` may be the cursor of a client
+    /// that resumes.
     fn new(
         machine: &PeerMachine,
         now: Time,
         start: Start,
         filter: Option<Arc<TopicFilter>>,
-    ) -> (Self, bool) {
+    ) -> Self {
         let run = machine.started().micros();
         let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
         let oldest = Cursor {
@@ -125,24 +131,36 @@ impl Reader {
             ..Cursor::default()
         };
         let fresh = Cursor { position: next, began: now, reached: now, ..oldest.clone() };
-        let (cursor, counts_from, is_lost) = match start {
-            Start::Now => (fresh, next, false),
-            Start::Oldest => (oldest, next, false),
+
+        let mut counts_from = next;
+        let mut is_lost = false;
+        let cursor = match start {
+            Start::Now => fresh,
+            Start::Oldest => oldest,
+            // The cursor is from this run, so the reader has missed whatever was dropped behind it.
             Start::After(Some(last)) if last.run == run && last.position <= next => {
-                let position = last.position;
-                (last, position, false)
+                counts_from = last.position;
+                last
             }
+            // A position of another run means nothing here. The reader goes through the whole list,
+            // and its marks leave out the messages that it has had.
             Start::After(Some(Cursor { began, read, .. })) => {
-                let (began, read_before) = (began.min(now), read.clone());
-                (Cursor { began, reached: now, read, read_before, ..oldest }, next, true)
+                is_lost = true;
+                let read_before = read.clone();
+                Cursor { began: began.min(now), reached: now, read, read_before, ..oldest }
             }
-            Start::After(None) => (fresh, next, true),
+            // The client's cursor cannot be read.
+            Start::After(None) => {
+                is_lost = true;
+                fresh
+            }
         };
-        (Self { cursor, filter, counts_from }, is_lost)
+
+        Self { cursor, filter, counts_from, is_lost, is_behind: true }
     }
 
-    /// Whether the reader wants this message. Its age alone does not show that it is new, because a copy
-    /// may have waited on a link.
+    /// Whether the reader wants this message. Its age alone does not show that it is new, because a
+    /// copy may have waited on a link.
     fn wants(&self, message: &HeldMessage<'_>) -> bool {
         let Cursor { began, reached, read_before, .. } = &self.cursor;
         let is_new = match read_before.was_read(&message.origin.tag, message.published()) {
@@ -153,29 +171,42 @@ impl Reader {
         is_new && self.filter.as_ref().is_none_or(|filter| filter.matches(&message.payload()))
     }
 
-    /// Reads on. Also returns whether the end of the list is reached.
-    fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> (Batch<T>, bool) {
-        let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
+    /// Reads the next batch from the peer's list, and moves the cursor past it. The batch also
+    /// counts the messages that this reader will never get. It is short, because the peer handles
+    /// no input meanwhile.
+    fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> Batch<T> {
+        let list = machine.rumors().list();
+        let deliveries = machine.rumors().deliveries();
         let Range { start, end } = deliveries.numbers();
+
+        // The reader has missed the deliveries that were dropped before it came to them, and the
+        // messages that the peer has failed to fetch since the last batch.
         let first = self.cursor.position.max(start);
+        let dropped = first.saturating_sub(self.cursor.position.max(self.counts_from));
         let unfetched = machine.rumors().missed();
-        let mut missed = first.saturating_sub(self.cursor.position.max(self.counts_from))
-            + unfetched.saturating_sub(std::mem::replace(&mut self.cursor.unfetched, unfetched));
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let mut missed = dropped + unfetched.saturating_sub(self.cursor.unfetched);
+        self.cursor.unfetched = unfetched;
         self.cursor.position = first;
+
+        let mut messages = Vec::new();
+        let mut bytes = 0;
         for position in first..end.min(first + MAX_BATCH_POSITIONS) {
             self.cursor.position = position + 1;
             if !deliveries.is_for(position, self.cursor.began) {
                 continue;
             }
             let Some((message, mark)) = deliveries.get(list, position) else {
+                // The list has dropped the message. That is no loss if it is older than the reader.
                 missed += u64::from(position >= self.counts_from);
                 continue;
             };
+
+            // The messages that were read in an earlier run are now too old to come again. Without
+            // their marks the ids of events get shorter.
             if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
-                // Those messages are too old to come again, and the ids get shorter.
                 self.cursor.read_before = ReadMarks::default();
             }
+
             if self.wants(&message) {
                 self.cursor.read.add(&message.origin.tag, message.published());
                 messages.push((self.cursor.clone(), copy(machine, message, mark)));
@@ -185,24 +216,30 @@ impl Reader {
                 break;
             }
         }
+
+        self.is_behind = self.cursor.position < end;
         let missed = if missed == 0 { Missed::Nothing } else { Missed::Some(missed) };
-        (Batch { missed, messages }, self.cursor.position >= end)
+        Batch { missed, messages }
     }
 }
 
 /// Copies the parts of a message that a client gets, and whether its delivery was incomplete.
 type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, Option<Incomplete>) -> T;
 
+/// The moment at which a feed was opened.
+struct Opening {
+    time: Time,
+    /// The number of the next delivery at that time.
+    end: u64,
+}
+
 /// The messages of a peer for one client.
 pub struct MessageFeed {
     peer: PeerHandle,
     reader: Reader,
     wakeup: Wakeup,
-    /// Whether the list has to be read, whatever has arrived.
-    is_behind: bool,
-    is_lost: bool,
-    /// The time of the opening and the number of the next delivery then, until the reader has come that far.
-    opening: Option<(Time, u64)>,
+    /// Set until the reader has come as far as the list went at the opening.
+    opening: Option<Opening>,
     /// Set if it wants only new messages. The host counts it meanwhile.
     _entry: Option<Arc<()>>,
 }
@@ -214,61 +251,77 @@ impl MessageFeed {
         start: Start,
         filter: Option<Arc<TopicFilter>>,
     ) -> Result<Self, Stopped> {
+        // This runs between two inputs of the machine, so no delivery falls between the reader's
+        // position and its wakeup.
         let opened = peer.with_machine(move |machine, waiting, now| {
-            let (streams, end) = (&mut waiting.message_streams, waiting.deliveries);
+            let streams = &mut waiting.message_streams;
             let wakeup = match &filter {
-                Some(filter) => streams.add_filtered_stream(filter, end),
-                None => streams.add_stream(Arc::default(), end),
+                Some(filter) => streams.add_filtered_stream(filter, waiting.deliveries),
+                None => streams.add_stream(Arc::default(), waiting.deliveries),
             };
-            let opening = Some((now, machine.rumors().deliveries().numbers().end));
-            let (reader, is_lost) = Reader::new(machine, now, start, filter);
+            let opening = Opening { time: now, end: machine.rumors().deliveries().numbers().end };
+            let reader = Reader::new(machine, now, start, filter);
+
+            // A reader that wants no history is registered, so that new messages do not wait for
+            // that history.
             let began = reader.cursor.began;
             let entry =
                 (began != Audience::WITH_HISTORY).then(|| waiting.add_new_subscriber(began));
-            (reader, is_lost, wakeup, opening, entry)
+            (reader, wakeup, opening, entry)
         });
-        let (reader, is_lost, wakeup, opening, _entry) = opened.await?;
-        Ok(Self { peer, reader, wakeup, is_behind: true, is_lost, opening, _entry })
+
+        let (reader, wakeup, opening, _entry) = opened.await?;
+        Ok(Self { peer, reader, wakeup, opening: Some(opening), _entry })
     }
 
-    /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its
-    /// position.
+    /// The cursor behind the last batch. None until a batch has reported that the reader has lost
+    /// its position.
     pub fn cursor(&self) -> Option<&Cursor> {
-        (!self.is_lost).then_some(&self.reader.cursor)
+        (!self.reader.is_lost).then_some(&self.reader.cursor)
     }
 
     /// Returns the time of the opening, once: when all that was delivered before it has been taken.
     pub fn take_synced(&mut self) -> Option<Time> {
         let position = self.cursor()?.position;
-        self.opening.take_if(|(_, end)| *end <= position).map(|(time, _)| time)
+        self.opening.take_if(|opening| opening.end <= position).map(|opening| opening.time)
     }
 
     /// Waits until there may be something to [take](Self::take). Cancel safe.
     pub async fn wait(&mut self) -> Result<(), Stopped> {
-        if self.is_lost || self.is_behind || self.wakeup.wait().await {
-            Ok(())
-        } else {
-            Err(Stopped)
-        }
+        if self.has_to_read() || self.wakeup.wait().await { Ok(()) } else { Err(Stopped) }
     }
 
-    /// Moves past the messages of other topics, if no wanted one is among them. Returns whether there were any.
+    /// Whether there is something to take even without a new delivery.
+    fn has_to_read(&self) -> bool {
+        self.reader.is_lost || self.reader.is_behind
+    }
+
+    /// Moves past the messages of other topics, if no wanted one is among them. Returns whether
+    /// there were any.
     pub fn skip(&mut self) -> bool {
-        let position = &mut self.reader.cursor.position;
-        let next = self.wakeup.skip_from(*position).filter(|_| !self.is_lost && !self.is_behind);
-        next.is_some_and(|next| std::mem::replace(position, next) != next)
+        if self.has_to_read() {
+            return false;
+        }
+
+        let position = self.reader.cursor.position;
+        let Some(next) = self.wakeup.skip_from(position) else { return false };
+        self.reader.cursor.position = next;
+        next != position
     }
 
     /// Reads the next messages. The batch may be empty.
     pub async fn take<T: Send + 'static>(&mut self, copy: Copier<T>) -> Result<Batch<T>, Stopped> {
-        if std::mem::take(&mut self.is_lost) {
+        if self.reader.is_lost {
+            self.reader.is_lost = false;
             return Ok(Batch { missed: Missed::Unknown, messages: Vec::new() });
         }
         self.skip();
+
+        // The host's task reads with a copy of the reader, and returns that with the batch.
         let mut reader = self.reader.clone();
         let read = self.peer.look(move |machine| (reader.read(machine, copy), reader));
-        let ((batch, is_at_end), reader) = read.await?;
-        (self.reader, self.is_behind) = (reader, !is_at_end);
+        let (batch, reader) = read.await?;
+        self.reader = reader;
         Ok(batch)
     }
 }

@@ -1,7 +1,7 @@
 //! Which messages a reader may have had, in a form that fits the id of an event.
 //!
-//! A time of publication is by the origin's clock, so it is the same at every peer and after every delay.
-//! It orders only the messages of one origin.
+//! A time of publication is by the origin's clock, so it is the same at every peer and after every
+//! delay. It orders only the messages of one origin.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,11 +12,19 @@ use crate::proto::message::Tag;
 /// Maximum number of origins with a mark of their own. Each takes about 13 bytes in every id.
 const MAX_MARKS: usize = 16;
 
-/// The latest time of publication among the messages that were read, for each origin.
+/// The latest time of publication among the messages of one origin that were read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Mark {
+    published: Time,
+    /// The start of the origin's tag.
+    origin: u32,
+}
+
+/// How far a reader has come in the messages of each origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadMarks {
-    /// The latest marks, in ascending order, each with the start of its origin's tag.
-    latest: Vec<(Time, u32)>,
+    /// The latest marks, in ascending order.
+    latest: Vec<Mark>,
     /// The latest mark of all other origins.
     others: Time,
 }
@@ -36,19 +44,25 @@ fn short(&[a, b, c, d, ..]: &Tag) -> u32 {
 }
 
 impl ReadMarks {
+    /// Records that the reader has had a message.
     pub fn add(&mut self, origin: &Tag, published: Time) {
-        let origin = short(origin);
-        let old = self.latest.iter().position(|(_, of)| *of == origin);
-        let mark = (old.map_or(published, |at| self.latest.remove(at).0.max(published)), origin);
+        let mut mark = Mark { published, origin: short(origin) };
+        if let Some(index) = self.latest.iter().position(|old| old.origin == mark.origin) {
+            let old = self.latest.remove(index);
+            mark.published = published.max(old.published);
+        }
         self.latest.insert(self.latest.partition_point(|other| *other < mark), mark);
+
+        // The origin with the earliest mark joins the others.
         if self.latest.len() > MAX_MARKS {
-            self.others = self.others.max(self.latest.remove(0).0);
+            let earliest = self.latest.remove(0);
+            self.others = self.others.max(earliest.published);
         }
     }
 
     pub fn was_read(&self, origin: &Tag, published: Time) -> WasRead {
-        match self.latest.iter().find(|(_, of)| *of == short(origin)) {
-            Some((mark, _)) if published <= *mark => WasRead::Yes,
+        match self.latest.iter().find(|mark| mark.origin == short(origin)) {
+            Some(mark) if published <= mark.published => WasRead::Yes,
             _ if published <= self.others => WasRead::Unknown,
             _ => WasRead::No,
         }
@@ -60,9 +74,9 @@ impl fmt::Display for ReadMarks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.others.micros())?;
         let mut before = 0;
-        for (mark, origin) in &self.latest {
-            write!(f, ".{origin:x}_{:x}", mark.millis() - before)?;
-            before = mark.millis();
+        for Mark { published, origin } in &self.latest {
+            write!(f, ".{origin:x}_{:x}", published.millis() - before)?;
+            before = published.millis();
         }
         Ok(())
     }
@@ -74,11 +88,15 @@ impl FromStr for ReadMarks {
     fn from_str(text: &str) -> Result<Self, ()> {
         let mut parts = text.split('.');
         let others = Time::from_micros(hex(parts.next().ok_or(())?)?);
-        let (mut latest, mut micros) = (Vec::new(), 0_u64);
+
+        // Each mark is written as the milliseconds since the mark before it.
+        let mut latest = Vec::new();
+        let mut micros = 0_u64;
         for part in parts.take(MAX_MARKS) {
             let (origin, step) = part.split_once('_').ok_or(())?;
             micros = micros.saturating_add(hex(step)?.saturating_mul(1_000));
-            latest.push((Time::from_micros(micros), hex(origin)?.try_into().map_err(drop)?));
+            let origin = hex(origin)?.try_into().map_err(drop)?;
+            latest.push(Mark { published: Time::from_micros(micros), origin });
         }
         Ok(Self { latest, others })
     }

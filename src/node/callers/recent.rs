@@ -6,7 +6,6 @@
 //! different, random number. So if a follower resumes at another replica or after a restart, it is
 //! notified that it may have missed items.
 
-use crate::proto::base::mutex::lock;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -16,11 +15,19 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 
 use super::latest;
+use crate::proto::base::mutex::lock;
+
+#[derive(Debug)]
+struct Entry<T> {
+    /// The sequence number.
+    number: u64,
+    bytes: usize,
+    item: Arc<T>,
+}
 
 #[derive(Debug)]
 struct RecentItems<T> {
-    /// Each entry is (sequence number, size in bytes, item).
-    items: VecDeque<(u64, usize, Arc<T>)>,
+    items: VecDeque<Entry<T>>,
     bytes: usize,
     most: usize,
     most_bytes: usize,
@@ -37,22 +44,38 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 
 impl<T> RecentItems<T> {
     /// The items from number `first` on.
-    fn from(&self, first: u64) -> impl Iterator<Item = &(u64, usize, Arc<T>)> {
-        self.items.range(self.items.partition_point(|(number, ..)| *number < first)..)
+    fn from(&self, first: u64) -> impl Iterator<Item = &Entry<T>> {
+        self.items.range(self.items.partition_point(|entry| entry.number < first)..)
     }
 
-    /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is reported.
+    /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is
+    /// reported.
     fn batch(&self, first: u64, most_bytes: usize) -> (Vec<(u64, Arc<T>)>, usize) {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for (number, size, item) in self.from(first) {
-            let is_full = bytes + size > most_bytes;
-            if batch.last().is_some_and(|(last, _)| last + 1 < *number || is_full) {
-                break;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for entry in self.from(first) {
+            // The first item is taken whatever its size.
+            if let Some((last, _)) = batch.last() {
+                let follows_gap = last + 1 < entry.number;
+                let is_full = bytes + entry.bytes > most_bytes;
+                if follows_gap || is_full {
+                    break;
+                }
             }
-            bytes += size;
-            batch.push((*number, Arc::clone(item)));
+            bytes += entry.bytes;
+            batch.push((entry.number, Arc::clone(&entry.item)));
         }
         (batch, bytes)
+    }
+
+    /// Drops the oldest items while there are too many items or bytes. The latest one always stays.
+    fn trim(&mut self) {
+        while self.items.len() > 1
+            && (self.items.len() > self.most || self.bytes > self.most_bytes)
+            && let Some(oldest) = self.items.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+        }
     }
 }
 
@@ -60,6 +83,7 @@ impl<T> RecentItems<T> {
 #[derive(Debug)]
 pub(crate) struct Recent<T> {
     kept: Arc<Mutex<RecentItems<T>>>,
+    /// The number of the latest item, on which followers wait.
     newest: Arc<latest::Sender<u64>>,
     /// The number of the first item in this run of the node.
     first: u64,
@@ -90,13 +114,9 @@ impl<T> Recent<T> {
         let mut kept = lock(&self.kept);
         let number = self.next();
         kept.bytes = kept.bytes.saturating_add(bytes);
-        kept.items.push_back((number, bytes, Arc::new(item)));
-        while kept.items.len() > 1
-            && (kept.items.len() > kept.most || kept.bytes > kept.most_bytes)
-            && let Some((_, bytes, _)) = kept.items.pop_front()
-        {
-            kept.bytes -= bytes;
-        }
+        kept.items.push_back(Entry { number, bytes, item: Arc::new(item) });
+        kept.trim();
+
         // The number is published under the lock. Otherwise the next item could get the same
         // number, and a follower would miss one of them.
         self.newest.set(number);
@@ -115,30 +135,35 @@ impl<T> Recent<T> {
 
     /// The items that are still kept, from this number on.
     pub fn from(&self, first: u64) -> Vec<(u64, Arc<T>)> {
-        lock(&self.kept).from(first).map(|(number, _, item)| (*number, Arc::clone(item))).collect()
+        lock(&self.kept).from(first).map(|entry| (entry.number, Arc::clone(&entry.item))).collect()
     }
 
     /// Follows the items from now on, or from after the one with the number `last`. If that number
     /// is from another run of the node, the follower gets everything that is still kept.
     pub fn follow(&self, last: Option<u64>) -> Follower<T> {
-        let now = self.next();
-        let next = last.map_or(now, |last| last.saturating_add(1));
-        let is_lost = !(self.first..=now).contains(&next);
+        let end = self.next();
+        let next = last.map_or(end, |last| last.saturating_add(1));
+        let is_lost = !(self.first..=end).contains(&next);
         self.follow_from(if is_lost { self.first } else { next }, is_lost)
     }
 
     /// Follows the items, starting with up to `many` of the most recent.
     pub fn follow_newest(&self, many: u64) -> Follower<T> {
         let kept = lock(&self.kept);
-        let now = self.next();
-        let oldest = kept.items.front().map_or(now, |(number, ..)| *number);
+        let end = self.next();
+        let oldest = kept.items.front().map_or(end, |entry| entry.number);
         drop(kept);
-        self.follow_from(now.saturating_sub(many).max(oldest), false)
+        self.follow_from(end.saturating_sub(many).max(oldest), false)
     }
 
     fn follow_from(&self, next: u64, is_lost: bool) -> Follower<T> {
-        let (kept, newest) = (self.kept.clone(), self.newest.subscribe());
-        Follower { kept, newest, next, is_lost, _guard: None }
+        Follower {
+            kept: self.kept.clone(),
+            newest: self.newest.subscribe(),
+            next,
+            is_lost,
+            _guard: None,
+        }
     }
 }
 
@@ -197,7 +222,8 @@ impl<T> Follower<T> {
         self.next
     }
 
-    /// Whether the follower has resumed with a number from another run, and has not been told yet.
+    /// Whether the follower has resumed with a number from another run, and no batch has reported
+    /// that yet.
     #[cfg(feature = "http")]
     pub(crate) fn is_lost(&self) -> bool {
         self.is_lost
@@ -209,12 +235,14 @@ impl<T> Follower<T> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Waits until there is something to [take](Self::take). False once the node has stopped. Cancel safe.
+    /// Waits until there is something to [take](Self::take). False once the node has stopped.
+    /// Cancel safe.
     #[cfg(feature = "http")]
     pub(crate) async fn wait(&mut self) -> bool {
         poll_fn(|cx| self.poll_news(cx)).await
     }
 
+    /// Polls until there is an item or a gap to report. False once the node has stopped.
     fn poll_news(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         // A follower that always finds items would keep other tasks from running.
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
@@ -235,15 +263,22 @@ impl<T> Follower<T> {
 
     /// Takes the next batch of about `most_bytes`, which may be empty. Also returns its bytes.
     pub(crate) fn take(&mut self, most_bytes: usize) -> (News<T>, usize) {
+        // Both are read under the lock, so that no item is added between them.
         let kept = lock(&self.kept);
-        let ((items, bytes), end) = (kept.batch(self.next, most_bytes), self.newest.get() + 1);
+        let (items, bytes) = kept.batch(self.next, most_bytes);
+        let end = self.newest.get() + 1;
         drop(kept);
+
         let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
-        let missed = match (std::mem::take(&mut self.is_lost), gap) {
-            (true, _) => Missed::Unknown,
-            (false, 0) => Missed::Nothing,
-            (false, gap) => Missed::Some(gap),
+        let missed = if self.is_lost {
+            Missed::Unknown
+        } else if gap == 0 {
+            Missed::Nothing
+        } else {
+            Missed::Some(gap)
         };
+
+        self.is_lost = false;
         self.next = items.last().map_or(end, |(last, _)| last + 1);
         (News { missed, items }, bytes)
     }
@@ -256,7 +291,8 @@ impl<T> Stream for Follower<T> {
         if !ready!(self.poll_news(cx)) {
             return Poll::Ready(None);
         }
-        Poll::Ready(Some(self.take(MAX_BATCH_BYTES).0))
+        let (news, _) = self.take(MAX_BATCH_BYTES);
+        Poll::Ready(Some(news))
     }
 }
 

@@ -28,6 +28,7 @@ pub struct QueuedRequest {
     pub payload: Bytes,
     pub is_incomplete: bool,
     pub arrived: Instant,
+    /// Its share of `MAX_REQUEST_BYTES`.
     _room: OwnedSemaphorePermit,
 }
 
@@ -50,7 +51,8 @@ pub struct RequestQueue {
 }
 
 impl RequestQueue {
-    /// Returns both ends of a queue. `refuse` gets each request that is not queued, with the reason.
+    /// Returns both ends of a queue. `refuse` gets each request that is not queued, with the
+    /// reason.
     pub fn new(
         refuse: impl Fn(ReplyTo, Undelivered) + Send + 'static,
     ) -> (Self, mpsc::Receiver<QueuedRequest>) {
@@ -59,12 +61,14 @@ impl RequestQueue {
         (Self { requests, room, refuse: Box::new(refuse) }, receiver)
     }
 
-    /// Queues a request, or refuses it.
+    /// Queues a request. It is refused if too many requests or bytes wait, or if the program has
+    /// dropped its end.
     pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes, is_incomplete: bool) {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
             return (self.refuse)(reply_to, Undelivered::Other(FULL.to_owned()));
         };
+
         let request = QueuedRequest {
             reply_to,
             from,

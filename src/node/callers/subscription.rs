@@ -1,7 +1,7 @@
 //! Subscriptions: queues from the host to the program, which never block the host.
 //!
-//! A [`Backlog`] bounds what one subscriber has not read. A dropped subscription is removed at once,
-//! so it costs neither memory nor time.
+//! A [`Backlog`] bounds what one subscriber has not read. A dropped subscription is removed at
+//! once, so it costs neither memory nor time.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -45,7 +45,8 @@ impl<B: Backlog> Subscribers<B> {
     /// Adds a subscription to a topic, or to the items without one.
     pub fn subscribe(&mut self, topic: Option<Arc<str>>) -> Subscription<B> {
         self.numbers_used += 1;
-        let (number, shared) = (self.numbers_used, Arc::default());
+        let number = self.numbers_used;
+        let shared = Arc::default();
         lock(&self.topics).entry(topic.clone()).or_default().insert(number, Arc::clone(&shared));
         Subscription { shared, topics: Arc::downgrade(&self.topics), topic, number }
     }
@@ -60,7 +61,8 @@ impl<B: Backlog> Subscribers<B> {
         if topics.is_empty() {
             return;
         }
-        for shared in topics.get(&topic.map(Arc::from)).into_iter().flat_map(SortedMap::values) {
+        let Some(of_topic) = topics.get(&topic.map(Arc::from)) else { return };
+        for shared in of_topic.values() {
             update(shared, |shared| shared.backlog.push(item.clone()));
         }
     }
@@ -100,12 +102,14 @@ impl<B: Backlog> Subscription<B> {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<B::Out>> {
         // Without this, a subscriber with a long backlog would keep other tasks from running.
         let budget = ready!(tokio::task::coop::poll_proceed(cx));
+
         let mut shared = lock(&self.shared);
         let item = shared.backlog.pop();
         if item.is_some() || shared.is_closed {
             budget.made_progress();
             return Poll::Ready(item);
         }
+
         shared.waker = Some(cx.waker().clone());
         Poll::Pending
     }

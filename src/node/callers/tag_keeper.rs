@@ -1,5 +1,5 @@
-//! The one editor of this peer's tags. It makes one change at a time. An operator's change is on disk before other
-//! members get it.
+//! The one editor of this peer's tags. It makes one change at a time. An operator's change is on
+//! disk before other members get it.
 
 // Only HTTP stores tags, or gives them a time to live.
 #![cfg_attr(not(feature = "http"), allow(dead_code))]
@@ -40,16 +40,22 @@ impl TagKeeper {
         Self { file: Some(file), ..Self::default() }
     }
 
+    /// Writes the tags to their file, if there is one, and waits for the disk.
     #[cfg(feature = "durable")]
     async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
-        // The caller of an earlier write has its answer already.
+        // An earlier write may have outlasted its time limit. Its caller has had its answer, so
+        // only wait for it.
         let _ = self.written().await;
-        if let Some((file, tags)) = self.file.clone().zip(Some(tags.clone())) {
+
+        if let Some(file) = self.file.clone() {
+            let tags = tags.clone();
             self.writing = Some(crate::task::spawn_blocking(|| file.replaced(tags)));
         }
         self.written().await
     }
 
+    /// Waits for the write under way, if there is one. If this future is dropped, the write stays
+    /// in `writing`.
     #[cfg(feature = "durable")]
     async fn written(&mut self) -> std::io::Result<()> {
         let Some(writing) = &mut self.writing else { return Ok(()) };
@@ -96,15 +102,19 @@ impl TagEdit {
     fn apply(self, tags: &mut TagMap, ends: &mut Ends) {
         let now = Instant::now();
         match self {
-            Self::Replace(new) => (*tags, *ends) = (new, Ends::new()),
+            Self::Replace(new) => {
+                *tags = new;
+                *ends = Ends::new();
+            }
             Self::Patch { patch, ttl } => {
                 for (name, value) in patch {
                     tags.remove(&name);
                     ends.remove(&name);
-                    if let (Some(ttl), Some(_)) = (ttl, &value) {
+                    let Some(value) = value else { continue };
+                    if let Some(ttl) = ttl {
                         ends.insert(name.clone(), now + ttl);
                     }
-                    tags.extend(value.map(|value| (name, value)));
+                    tags.insert(name, value);
                 }
             }
         }
@@ -135,42 +145,58 @@ impl Handle<PeerMachine> {
         self.spawn(async move { peer.apply_edit(edit, lasting).await })
     }
 
+    /// Changes this peer's tags, and returns the new ones. The tags whose time to live is over are
+    /// removed first. A change that is to be stored is on disk before other members get it.
     pub(in crate::node) async fn apply_edit(
         &self,
         edit: TagEdit,
         lasting: Lasting,
     ) -> Result<TagMap, TagError> {
         let stalls_at = Instant::now() + DISK_STALL;
+
+        // The lock lets only one change run at a time.
         let keeper = self.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
         let mut keeper = keeper.lock().await;
-        let (mut tags, mut ends) = (self.own_tags().await?, keeper.ends.clone());
-        let (now, count) = (Instant::now(), tags.len());
+        let mut tags = self.own_tags().await?;
+        let mut ends = keeper.ends.clone();
+
+        let now = Instant::now();
+        let count = tags.len();
         tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
         ends.retain(|name, _| tags.contains_key(name));
         if tags.len() < count {
-            // No program has ended these tags, so their end depends on no write.
+            // No program has ended these tags, so their removal is published unordered: it waits
+            // for no write.
             self.publish_tags(tags.clone(), false).await?;
         }
+
         edit.apply(&mut tags, &mut ends);
         check_tags(&tags)?;
+
+        // Tags with a time to live do not outlast this run.
         if lasting == Lasting::Stored {
             let mut untimed = tags.clone();
             untimed.retain(|name, _| !ends.contains_key(name));
             let stored = timeout_at(stalls_at, keeper.store(&untimed)).await;
             stored.map_err(|_| TagError::Stalled)??;
         }
+
         self.publish_tags(tags.clone(), self.is_ordered).await?;
-        keeper.expiry = ends.values().min().copied().map(|end| {
-            let peer = self.clone();
-            let expire = async move {
-                sleep_until(end).await;
-                let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
-                drop(peer.spawn_edit(nothing, Lasting::ThisRun));
-            };
-            self.spawn(expire).abort_on_drop()
-        });
+        keeper.expiry = ends.values().min().map(|end| self.expire_at(*end));
         keeper.ends = ends;
         Ok(tags)
+    }
+
+    /// Starts a task that makes an empty edit at `end`, which removes the tags that have expired.
+    fn expire_at(&self, end: Instant) -> AbortOnDrop {
+        let peer = self.clone();
+        let expire = async move {
+            sleep_until(end).await;
+            // The edit gets a task of its own, because it replaces this one and so aborts it.
+            let nothing = TagEdit::Patch { patch: SortedMap::new(), ttl: None };
+            drop(peer.spawn_edit(nothing, Lasting::ThisRun));
+        };
+        self.spawn(expire).abort_on_drop()
     }
 
     /// The tags of this peer. A peer that is leaving counts as stopped.
@@ -195,10 +221,16 @@ impl Handle<PeerMachine> {
     #[cfg(feature = "programs")]
     pub(crate) async fn timed_tags(&self) -> Result<Vec<TimedTag>, Stopped> {
         let keeper = self.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
-        let (keeper, tags) = (keeper.lock().await, self.own_tags().await?);
-        let timed =
-            |(name, value): (Arc<str>, _)| Some((name.clone(), value, *keeper.ends.get(&name)?));
-        Ok(tags.into_iter().filter_map(timed).collect())
+        let keeper = keeper.lock().await;
+        let tags = self.own_tags().await?;
+
+        let mut timed = Vec::new();
+        for (name, value) in tags {
+            if let Some(end) = keeper.ends.get(&name) {
+                timed.push((name, value, *end));
+            }
+        }
+        Ok(timed)
     }
 
     /// Sets the timed tags that this process had at an earlier address.
@@ -207,7 +239,7 @@ impl Handle<PeerMachine> {
         for (name, value, end) in tags {
             let ttl = Some(end.saturating_duration_since(Instant::now()));
             let edit = TagEdit::Patch { patch: [(name, Some(value))].into(), ttl };
-            // They have fitted beside the other tags before.
+            // The result is ignored, because these tags have fitted beside the other ones before.
             let _ = self.apply_edit(edit, Lasting::ThisRun).await;
         }
     }

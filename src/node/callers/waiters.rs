@@ -1,5 +1,5 @@
-//! The callers in this process that wait for answers of its peer, and the subscribers to messages and
-//! events.
+//! The callers in this process that wait for answers of its peer, and the subscribers to messages
+//! and events.
 //!
 //! Each answer, message or event is sent only after the log lines about it are written. A program
 //! that does not take its messages delays no other.
@@ -49,7 +49,8 @@ pub(in crate::node) const POSTED_RETRY: Duration = Duration::from_millis(10);
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
-/// The messages that the first payloads of a list have become, and why the others have not.
+/// The result of publishing a list of payloads: the ids of the first ones, which were accepted, and
+/// why the others were not.
 pub type Accepted = (Vec<MessageId>, Result<(), PublishError>);
 
 /// A message that waits for room.
@@ -62,14 +63,22 @@ pub struct Posted {
     pub _room: OwnedSemaphorePermit,
 }
 
+impl Posted {
+    /// Whether its caller has waited for the result, and has given up.
+    fn is_abandoned(&self) -> bool {
+        self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
+}
+
 /// Callers that wait for answers of a peer, by their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
     pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
     pub accepted: SortedMap<RequestId, oneshot::Sender<Accepted>>,
+    /// The messages that wait until the peer has room, in their order.
     pub posted: VecDeque<Posted>,
-    /// Whether the peer was told to stop, so that no message is added to `posted`.
+    /// Whether the peer has got the command to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
     pub left: Option<oneshot::Sender<LeaveReport>>,
     pub copied: SortedMap<RequestId, oneshot::Sender<usize>>,
@@ -84,7 +93,8 @@ pub struct PeerWaiters {
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
     pub(in crate::node) member_values: MemberValues,
-    /// The start of each subscriber that wants only new messages. Its entry ends with the subscriber.
+    /// The start of each subscriber that wants only new messages. Its entry ends with the
+    /// subscriber.
     new_subscribers: Vec<(Time, Weak<()>)>,
     /// The earliest of those times, until the machine has got it.
     new_since: Option<Time>,
@@ -92,6 +102,7 @@ pub struct PeerWaiters {
     calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
     queries: Option<RequestQueue>,
+    /// The one value that all routers of the HTTP API share.
     #[cfg(feature = "http")]
     pub of_routers: Option<Box<dyn std::any::Any + Send>>,
     /// Wakes the streams that read messages from the peer's list.
@@ -114,8 +125,8 @@ pub struct PeerWaiters {
 }
 
 impl PeerWaiters {
-    /// Notes a subscriber that wants the messages from `began` on, so that it waits for no earlier ones. It counts until
-    /// the result is dropped.
+    /// Registers a subscriber that wants the messages from `began` on, so that those do not wait
+    /// for earlier ones. The subscriber counts until the result is dropped.
     pub fn add_new_subscriber(&mut self, began: Time) -> Arc<()> {
         let subscriber = Arc::new(());
         self.new_subscribers.retain(|(_, subscriber)| subscriber.strong_count() > 0);
@@ -131,11 +142,16 @@ impl PeerWaiters {
         is_ordered: bool,
         answer: Option<oneshot::Sender<Published>>,
     ) -> ToPeerMachine {
-        let id @ RequestId(token) = self.next_request();
-        self.published.extend(answer.map(|answer| (id, answer)));
-        match is_ordered {
-            true => PeerCommand::Publish { token, payload }.into(),
-            false => ToPeerMachine::PublishUnordered { token, payload },
+        let request = self.next_request();
+        if let Some(answer) = answer {
+            self.published.insert(request, answer);
+        }
+
+        let RequestId(token) = request;
+        if is_ordered {
+            PeerCommand::Publish { token, payload }.into()
+        } else {
+            ToPeerMachine::PublishUnordered { token, payload }
         }
     }
 
@@ -169,7 +185,9 @@ fn answer<T>(
 
 /// Sends a change of a member to each kind of subscriber.
 fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
-    diff.events().for_each(|event| waiting.watchers.send(None, &event));
+    for event in diff.events() {
+        waiting.watchers.send(None, &event);
+    }
     if diff.before.tags != diff.after.tags {
         waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
     }
@@ -204,21 +222,28 @@ impl Hosted for PeerMachine {
         waiting.member_values.end_turn(self, now, waiting.ready_since.is_some());
     }
 
+    /// Returns the next command that the callers have left for the machine: first a new start time
+    /// of the subscribers, and then the oldest posted message, if the peer has room for it.
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
         if let Some(time) = waiting.new_since.take() {
             return Some(ToPeerMachine::NewSince(time));
         }
-        while waiting.posted.front()?.answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
+
+        // The message of a caller that has given up is not published.
+        while waiting.posted.front()?.is_abandoned() {
             waiting.posted.pop_front();
         }
-        waiting
-            .posted
-            .front()
-            .filter(|first| self.can_publish(now, first.payload.len(), first.is_ordered))?;
+
+        let first = waiting.posted.front()?;
+        if !self.can_publish(now, first.payload.len(), first.is_ordered) {
+            return None;
+        }
         let Posted { payload, is_ordered, answer, .. } = waiting.posted.pop_front()?;
         Some(waiting.publish(payload, is_ordered, answer))
     }
 
+    /// Passes an output of the machine to the caller that waits for it, or to the subscribers of
+    /// its kind. The log is flushed first, so that a program sees an event only after its line.
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
             ToHost::Published { token, result } => {
@@ -260,6 +285,8 @@ impl Hosted for PeerMachine {
                 waiting.member_values.apply(clock.now(), &diff);
                 notify_watchers(waiting, &diff);
             }
+            // These messages have not reached the peer. Their topics are unknown, so each
+            // subscriber gets the count.
             ToHost::Missed(count) => {
                 #[cfg(feature = "http")]
                 waiting.message_streams.add_gap(waiting.deliveries);
@@ -270,17 +297,22 @@ impl Hosted for PeerMachine {
     }
 }
 
+/// Passes a delivered message to its subscribers, and wakes the HTTP streams of its topic.
 fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivered) {
+    // A subscriber to several topics gets the payload with its topic in front.
     if !waiting.filtered_subscribers.is_empty() {
         log.flush();
         waiting.filtered_subscribers.send(None, &delivered);
     }
-    let gossip = &mut delivered.message.gossip;
-    let whole = gossip.payload.clone();
-    let topic = topic_of(&whole).map(|(topic, payload)| {
-        gossip.payload = payload;
-        topic
-    });
+
+    // The other subscribers get the payload alone.
+    let whole = delivered.message.gossip.payload.clone();
+    let mut topic = None;
+    if let Some((name, payload)) = topic_of(&whole) {
+        topic = Some(name);
+        delivered.message.gossip.payload = payload;
+    }
+
     waiting.deliveries += 1;
     #[cfg(feature = "http")]
     waiting.message_streams.add_message(topic, waiting.deliveries, whole.len());
@@ -290,20 +322,25 @@ fn deliver(waiting: &mut PeerWaiters, log: &mut HostLog, mut delivered: Delivere
     }
 }
 
-/// Passes changes of the store to its followers.
+/// Passes changes of the store to its followers. `missed` earlier changes were left out, and leave
+/// a gap.
 fn add_changes(waiting: &mut PeerWaiters, log: &mut HostLog, changes: Vec<KeyChange>, missed: u64) {
     let Some(kept) = &waiting.changes else { return };
     log.flush();
+
     if missed > 0 {
         kept.skip(missed);
         #[cfg(feature = "http")]
         waiting.change_streams.add_gap(kept.next());
     }
+
     for change in changes {
-        let (_key, bytes) = (Arc::clone(&change.key), change.size());
+        #[cfg(feature = "http")]
+        let key = Arc::clone(&change.key);
+        let bytes = change.size();
         kept.add(change, bytes);
         #[cfg(feature = "http")]
-        waiting.change_streams.add_change(&_key, kept.next(), bytes);
+        waiting.change_streams.add_change(&key, kept.next(), bytes);
     }
 }
 

@@ -1,6 +1,8 @@
-//! Wakes only the streams that an item is for, so that a busy topic or key costs the followers of quiet ones nothing.
+//! Wakes only the streams that an item is for, so that a busy topic or key costs the followers of
+//! quiet ones nothing.
 //!
-//! Items are numbered. A stream that was not woken can move its position past them without reading any.
+//! Items are numbered. A stream that was not woken can move its position past them without reading
+//! any.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use super::latest;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::topic::TopicFilter;
 
-/// Number of items after which all streams are woken, so that each sends its position. It is a sixteenth of the
-/// items that are kept, so a client that resumes at once has missed nothing.
+/// Number of items after which all streams are woken, so that each sends its position. It is a
+/// sixteenth of the items that are kept, so a client that resumes at once has missed nothing.
 pub const MAX_PASSED_ITEMS: u64 = 1_024;
 /// Bytes of items after which all streams are woken: a sixteenth of the bytes that are kept.
 pub const MAX_PASSED_BYTES: usize = 1 << 20;
@@ -20,6 +22,8 @@ pub const MAX_PASSED_BYTES: usize = 1 << 20;
 /// For each filter, the number after that of the last item which it has matched.
 type Filters = SortedMap<Arc<str>, latest::Sender<u64>>;
 
+/// Subscribes to the matches of a filter. A new filter begins at `end`, as if each earlier item had
+/// matched.
 fn follow(filters: &mut Filters, filter: &Arc<str>, end: u64) -> latest::Receiver<u64> {
     filters.entry(Arc::clone(filter)).or_insert_with(|| latest::Sender::new(end)).subscribe()
 }
@@ -33,8 +37,10 @@ pub struct Wakers {
     names: Filters,
     /// The number after that of the last item.
     end: Arc<AtomicU64>,
-    /// Number and bytes of the items since all streams were last woken.
-    passed: (u64, usize),
+    /// Number of items since all streams were last woken.
+    passed_items: u64,
+    /// Bytes of those items.
+    passed_bytes: usize,
 }
 
 impl Wakers {
@@ -87,12 +93,17 @@ impl Wakers {
         }
     }
 
+    /// Counts an item that each stream may move past. After many items all streams are woken, so
+    /// that each sends its position to its client.
     fn pass(&mut self, end: u64, bytes: usize) {
         // A stream reads this first, so the item has to be noted at its filters by now.
         self.end.store(end, Ordering::SeqCst);
-        self.passed = (self.passed.0 + 1, self.passed.1 + bytes);
-        if self.passed.0 >= MAX_PASSED_ITEMS || self.passed.1 >= MAX_PASSED_BYTES {
-            self.passed = (0, 0);
+
+        self.passed_items += 1;
+        self.passed_bytes += bytes;
+        if self.passed_items >= MAX_PASSED_ITEMS || self.passed_bytes >= MAX_PASSED_BYTES {
+            self.passed_items = 0;
+            self.passed_bytes = 0;
             self.remove_unused();
             for streams in self.all() {
                 streams.update(|_| true);
@@ -104,12 +115,14 @@ impl Wakers {
 /// One stream's end of [`Wakers`].
 #[derive(Debug)]
 pub struct Wakeup {
+    /// For each filter of the stream, the number after that of its last match.
     matched: Vec<latest::Receiver<u64>>,
     end: Arc<AtomicU64>,
 }
 
 impl Wakeup {
-    /// Waits for a matching item or a gap, or for many other items. False once the node has stopped. Cancel safe.
+    /// Waits for a matching item or a gap, or for many other items. False once the node has
+    /// stopped. Cancel safe.
     pub async fn wait(&mut self) -> bool {
         poll_fn(|cx| {
             // All filters are polled, so that one gap wakes the stream only once.
@@ -124,10 +137,12 @@ impl Wakeup {
         .await
     }
 
-    /// The position to which a stream can move without reading. None if a matching item may come before it.
+    /// The position to which a stream can move without reading. None if a matching item may come
+    /// before it.
     pub fn skip_from(&self, position: u64) -> Option<u64> {
         let end = self.end.load(Ordering::SeqCst);
-        self.matched.iter().all(|filter| filter.get() <= position).then_some(end.max(position))
+        let has_read_all_matches = self.matched.iter().all(|filter| filter.get() <= position);
+        has_read_all_matches.then_some(end.max(position))
     }
 }
 

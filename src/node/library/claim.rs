@@ -10,7 +10,7 @@ use super::handle::Stopped;
 use super::handle::also_on_node;
 use super::peer::{Peer, PeerHandle};
 use super::store::Store;
-use crate::node::callers::claim_waiters::{Grant, Inherited, Lookup, Validity};
+use crate::node::callers::claim_waiters::{Claimant, Grant, Inherited, Lookup, Validity};
 use crate::node::callers::latest;
 use crate::node::callers::waiters::PeerWaiters;
 use crate::proto::base::mutex::lock;
@@ -25,16 +25,19 @@ use crate::task;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
-/// Interval at which [`Claim::lost`] reads the clock. A timer may stand still while the machine sleeps.
+/// Interval at which [`Claim::lost`] reads the clock. A timer may stand still while the machine
+/// sleeps.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
-/// A lock that this peer holds, identified by its name. No other member holds it, until the claim is released or lost.
+/// A lock that this peer holds, identified by its name. No other member holds it, until the claim
+/// is released or lost.
 ///
 /// The name is released when this value is dropped. The peer loses it if no quorum of seeds has
 /// answered for most of the lease, or if it leaves.
 ///
-/// A name is granted once this peer's store has what the last holders wrote, unless the claim
-/// [is incomplete](Self::is_incomplete). [`Claim::store`] checks that, and the claim itself, at each request.
+/// A name is granted once this peer's store has what the last holders wrote, unless the claim [is
+/// incomplete](Self::is_incomplete). [`Claim::store`] checks that, and the claim itself, at each
+/// request.
 ///
 /// ```
 #[doc = include_str!("../../example_setup.txt")]
@@ -64,7 +67,8 @@ pub struct Claim {
 #[derive(Debug)]
 struct CancelOnDrop {
     peer: PeerHandle,
-    /// The number that the host has given to the command. None once it is cancelled, or is to be kept.
+    /// The number that the host has given to the command. None once it is cancelled, or is to be
+    /// kept.
     command: Mutex<Option<Arc<OnceLock<RequestId>>>>,
     /// Whether the program has got its grant.
     is_granted: bool,
@@ -78,6 +82,8 @@ impl CancelOnDrop {
         (Self { peer: peer.clone(), command, is_granted: false }, number)
     }
 
+    /// Keeps the guard from cancelling. Returns the cell of the command's number, unless it was
+    /// disarmed before.
     fn disarm(&self) -> Option<Arc<OnceLock<RequestId>>> {
         lock(&self.command).take()
     }
@@ -86,20 +92,22 @@ impl CancelOnDrop {
         lock(&self.command).is_some()
     }
 
+    /// Ends the claim or watch at the machine, at most once.
     fn cancel(&self) {
         let Some(command) = self.disarm() else { return };
         let is_granted = self.is_granted;
         self.peer.post(move |waiting| {
+            // Without a number, the host has never got the command.
             let request = *command.get()?;
             waiting.claims.lookups.remove(&request);
-            Some(
-                if is_granted {
-                    ClaimCommand::Cancel { request }
-                } else {
-                    ClaimCommand::Abandon { request }
-                }
-                .into(),
-            )
+
+            // A grant that the program has not got counts as work that was not begun.
+            let command = if is_granted {
+                ClaimCommand::Cancel { request }
+            } else {
+                ClaimCommand::Abandon { request }
+            };
+            Some(command.into())
         });
     }
 }
@@ -127,52 +135,56 @@ impl Claim {
         &self.name
     }
 
-    /// The fencing token. It is greater than that of any earlier holder. Pass it on with each write to
-    /// another system, and let that system refuse a token lower than the last one. Then a former
+    /// The fencing token. It is greater than that of any earlier holder. Pass it on with each write
+    /// to another system, and let that system refuse a token lower than the last one. Then a former
     /// holder that was asleep can do no harm.
     pub fn token(&self) -> u64 {
         self.token.0
     }
 
-    /// Whether the last holder has released the name, or has lost it and may have left its work half done.
+    /// Whether the last holder has released the name, or has lost it and may have left its work
+    /// half done.
     pub fn last_holder(&self) -> LastHolder {
         self.inherited.last_holder
     }
 
-    /// Whether the name was granted although this peer's store may lack writes of the last holders. The grant has waited
-    /// for those until they stopped arriving ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
+    /// Whether the name was granted although this peer's store may lack writes of the last holders.
+    /// The grant has waited for those until they stopped arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
     pub fn is_incomplete(&self) -> bool {
         self.inherited.is_incomplete
     }
 
-    /// Gives the name up without having done any work. The next holder gets the same [`last_holder`](Self::last_holder),
-    /// and [is incomplete](Self::is_incomplete) if it lacks the same writes.
+    /// Gives the name up without having done any work. The next holder gets the same
+    /// [`last_holder`](Self::last_holder), and [is incomplete](Self::is_incomplete) if it lacks the
+    /// same writes.
     ///
-    /// Dropping an incomplete claim accepts the loss instead: later holders go on without the writes that no member has.
-    /// That does not hold if [`Claim::store`] has refused the holder's last request.
+    /// Dropping an incomplete claim accepts the loss instead: later holders go on without the
+    /// writes that no member has. That does not hold if [`Claim::store`] has refused the holder's
+    /// last request.
     pub fn decline(mut self) {
         self.guard.is_granted = false;
     }
 
-    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`]
-    /// while writes of the last holders may be missing, and with [`StoreError::ClaimLost`]
-    /// once the claim is lost or dropped. So a read finds each write of the last holders that a member still has, and no
-    /// write follows the next holder's grant.
+    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`] while
+    /// writes of the last holders may be missing, and with [`StoreError::ClaimLost`] once the claim
+    /// is lost or dropped. So a read finds each write of the last holders that a member still has,
+    /// and no write follows the next holder's grant.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
     /// let claim = peer.claim("counter").await?;
-    /// // With one copy, a step is lost if this machine is cut off or loses its disk. `Store::copies` prevents that.
+    /// // With one copy, a step is lost if this machine is cut off or loses its disk.
+    /// // `Store::copies` prevents that.
     /// let store = claim.store();
-    /// let count = store.find("counter", None).await?.map_or(0, |found| found.versions[0].value.json().as_u64().unwrap_or(0));
+    /// let count = store.find("counter", None).await?
+    ///     .map_or(0, |found| found.versions[0].value.json().as_u64().unwrap_or(0));
     /// store.put("counter", rumormill::Value::new(&(count + 1).into())?, None).await?;
     /// # Ok(()) }
     /// ```
     pub fn store(&self) -> Store {
-        self.guard
-            .peer
-            .store()
-            .for_holder(HeldName { name: Arc::clone(&self.name), token: self.token })
+        let held = HeldName { name: Arc::clone(&self.name), token: self.token };
+        self.guard.peer.store().for_holder(held)
     }
 
     /// The writes for lack of which [`Claim::store`] has refused its last request with
@@ -183,8 +195,9 @@ impl Claim {
         self.store().missing_for_holder().await.map(|(_, missing)| missing)
     }
 
-    /// Goes on without the writes of the last holders that no member has. This holder and the later ones need only what
-    /// the members have, so [`Claim::store`] may show older values. It does nothing if no write is missing.
+    /// Goes on without the writes of the last holders that no member has. This holder and the later
+    /// ones need only what the members have, so [`Claim::store`] may show older values. It does
+    /// nothing if no write is missing.
     ///
     /// ```
     #[doc = include_str!("../../example_setup.txt")]
@@ -211,10 +224,13 @@ impl Claim {
     pub async fn lost(&self) {
         let mut validity = self.validity.clone();
         while !self.is_lost() {
+            // The timer has a thread of its own, which no blocked runtime holds up. A test's
+            // virtual clock needs tokio's timer.
             let pause = self.time_left().min(CLOCK_CHECK);
             let is_virtual = validity.get().clock().is_virtual();
             let paused =
                 if is_virtual { tokio::time::sleep(pause) } else { task::sleep_apart(pause) };
+
             tokio::select! {
                 biased;
                 _ = validity.next() => {}
@@ -223,18 +239,19 @@ impl Claim {
         }
     }
 
-    /// Whether the peer no longer holds the name. It reads the clock, so it is right also in a program
-    /// that has blocked the peer's runtime, or was suspended. Once it is true, it stays true.
+    /// Whether the peer no longer holds the name. It reads the clock, so it is right also in a
+    /// program that has blocked the peer's runtime, or was suspended. Once it is true, it stays
+    /// true.
     pub fn is_lost(&self) -> bool {
         self.time_left().is_zero()
     }
 
-    /// The time for which no other member gets the name, even if no seed answers any more. Each renewal
-    /// extends it, and [`Peer::leave`] ends it. Zero once the claim is lost.
+    /// The time for which no other member gets the name, even if no seed answers any more. Each
+    /// renewal extends it, and [`Peer::leave`] ends it. Zero once the claim is lost.
     pub fn time_left(&self) -> Duration {
-        let is_reported = self.validity.is_closed();
+        let is_loss_reported = self.validity.is_closed();
         let left = self.validity.get().left();
-        if is_reported || left.is_zero() || !self.guard.is_armed() {
+        if is_loss_reported || left.is_zero() || !self.guard.is_armed() {
             // A renewal that the peer was just counting must not bring the claim back.
             self.guard.cancel();
             return Duration::ZERO;
@@ -242,9 +259,9 @@ impl Claim {
         left
     }
 
-    /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant` may
-    /// stand still while the machine sleeps, so read it again before each piece of work. Once the claim is lost, it
-    /// is in the past, also for a test that has paused tokio's clock.
+    /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant`
+    /// may stand still while the machine sleeps, so read it again before each piece of work. Once
+    /// the claim is lost, it is in the past, also for a test that has paused tokio's clock.
     pub fn valid_until(&self) -> Instant {
         let now = tokio::time::Instant::now().into_std();
         match self.time_left() {
@@ -265,7 +282,8 @@ impl Claim {
         self.guard.disarm();
     }
 
-    /// The validity, for a client in another process. It closes with the loss, and keeps its last value.
+    /// The validity, for a client in another process. It closes with the loss, and keeps its last
+    /// value.
     #[cfg(feature = "http")]
     pub(crate) fn validity(&self) -> latest::Receiver<Validity> {
         self.validity.clone()
@@ -282,13 +300,14 @@ pub(crate) struct HolderWatch {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Waits until this peer holds the lock with this name. At most one member holds it at any time, so this also
-        /// elects a leader. Claims are granted in the order in which they began to wait, also
-        /// those at one peer.
+        /// Waits until this peer holds the lock with this name. At most one member holds it at any
+        /// time, so this also elects a leader. Claims are granted in the order in which they began
+        /// to wait, also those at one peer.
         ///
         /// # Errors
         ///
-        /// If the network has no seeds, the name is too long, too many names are held, or the peer leaves.
+        /// If the network has no seeds, the name is too long, too many names are held, or the peer
+        /// leaves.
         #[doc(alias("lock", "leader"))]
         pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
             let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
@@ -304,15 +323,19 @@ also_on_node!(
             self.claim_with_data(request, DataWait::default()).await
         }
 
-        /// As [`Peer::claim_with`], with a rule for the wait for the writes of the last holders. Other claims may get the
-        /// name during that wait.
+        /// As [`Peer::claim_with`], with a rule for the wait for the writes of the last holders.
+        /// Other claims may get the name during that wait.
         ///
         /// ```
         #[doc = include_str!("../../example_setup.txt")]
         /// use std::time::Duration;
         /// use rumormill::{ClaimRequest, DataWait};
         ///
-        /// let request = ClaimRequest { name: "ledger".into(), lease: Duration::from_secs(5), wait: Duration::from_secs(60) };
+        /// let request = ClaimRequest {
+        ///     name: "ledger".into(),
+        ///     lease: Duration::from_secs(5),
+        ///     wait: Duration::from_secs(60),
+        /// };
         /// let claim = peer.claim_with_data(request, DataWait::default().required()).await?;
         /// assert!(!claim.is_incomplete());
         /// # Ok(()) }
@@ -329,8 +352,9 @@ also_on_node!(
             self.claim_for(request, ClaimTerm::Program, data).await
         }
 
-        /// As [`Claim::give_up_lost_writes`], for all names and all their holders so far. Call it once after a restore of
-        /// the store. It reaches the other peers like a write. A write that is lost later is still reported.
+        /// As [`Claim::give_up_lost_writes`], for all names and all their holders so far. Call it
+        /// once after a restore of the store. It reaches the other peers like a write. A write that
+        /// is lost later is still reported.
         ///
         /// # Errors
         ///
@@ -363,20 +387,28 @@ also_on_node!(
 );
 
 impl PeerHandle {
+    /// Claims a name for this `term`, and waits for the grant. Dropping the future withdraws the
+    /// claim.
     pub(crate) async fn claim_for(
         &self,
         request: ClaimRequest,
         term: ClaimTerm,
         data: DataWait,
     ) -> Result<Claim, ClaimError> {
+        // The claim of an unordered handle waits for no writes.
         let data = self.is_ordered.then_some(data);
-        let (name, (mut guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
+        let name = Arc::clone(&request.name);
+
+        // The guard exists before the command is sent, so that it also ends a claim whose caller
+        // gives up.
+        let (mut guard, number) = CancelOnDrop::new(self);
         let granted = self.command_claims(move |waiting, answer| {
             let id = *number.get_or_init(|| waiting.next_request());
-            waiting.claims.granted.insert(id, (Arc::clone(&request.name), answer));
+            waiting.claims.granted.insert(id, Claimant { name: Arc::clone(&request.name), answer });
             ClaimCommand::Claim { request: id, claim: request, term, data }
         });
         let Grant { token, validity, inherited } = granted.await??;
+
         guard.is_granted = true;
         let granted = Instant::now().min(tokio::time::Instant::now().into_std());
         Ok(Claim { name, token, validity, inherited, granted, guard })
@@ -411,13 +443,13 @@ impl PeerHandle {
     ) -> Result<(), ClaimError> {
         let renewed = self.command_claims(move |waiting, answer| {
             let id = waiting.next_request();
-            waiting.claims.granted.insert(id, (Arc::clone(&name), answer));
+            waiting.claims.granted.insert(id, Claimant { name: Arc::clone(&name), answer });
             ClaimCommand::Renew { request: id, name, token: FencingToken(token), ttl }
         });
         renewed.await?.map(drop)
     }
 
-    /// Sets what the next holder of a name is told about this grant.
+    /// Sets the state of this grant's work, which the next holder of the name sees.
     #[cfg(feature = "http")]
     pub(crate) async fn finish(
         &self,
@@ -430,7 +462,8 @@ impl PeerHandle {
     }
 
     /// Gives up the name that was granted with this token. Without a token, it takes the name from
-    /// any claim at this peer. With `is_forced` the holder has lost it. Returns false if there is no such claim.
+    /// any claim at this peer. With `is_forced` the holder has lost it. Returns false if there is
+    /// no such claim.
     #[cfg(feature = "http")]
     pub(crate) async fn release(
         &self,
@@ -457,14 +490,16 @@ impl PeerHandle {
         name: Arc<str>,
         room: usize,
     ) -> Result<HolderWatch, ClaimError> {
-        let ((to, found), (guard, number)) =
-            (tokio::sync::mpsc::channel(room), CancelOnDrop::new(self));
+        let (to, found) = tokio::sync::mpsc::channel(room);
+        let (guard, number) = CancelOnDrop::new(self);
+
         let begun = self.command_claims(move |waiting, begun| {
             let id = *number.get_or_init(|| waiting.next_request());
             waiting.claims.lookups.insert(id, Lookup::Watch(to));
             let _ = begun.send(());
             ClaimCommand::Look { request: id, name: Some(name), watches: true }
         });
+
         begun.await?;
         Ok(HolderWatch { found, _guard: guard })
     }

@@ -43,8 +43,8 @@ impl TestSeed {
         open(self.me, &hello, within, security).await.map(|(opened, _)| opened)
     }
 
-    /// Connects in vain until the seed has counted a limit, and returns the limits. On a busy machine
-    /// a caller may give up before the seed has its hello.
+    /// Connects in vain until the seed has counted a limit, and returns the limits. On a busy
+    /// machine a caller may give up before the seed has its hello.
     async fn call_until_dropped(&self, port: u16, security: Option<&Security>) -> Vec<Limit> {
         let start = Instant::now();
         while self.dropped().is_empty() && start.elapsed() < TIMEOUT {
