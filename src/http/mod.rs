@@ -1,9 +1,9 @@
-//! The HTTP API (docs/reference/http.md), for a program that serves it for its own peer or seed. Needs
-//! the feature `http`.
+//! The HTTP API (docs/reference/http.md), for a program that serves it for its own peer or seed.
+//! Needs the feature `http`.
 //!
-//! [`peer_routes`] and [`seed_routes`] return the routes of a node, and [`serve`] serves them behind a
-//! [`Gate`]. Routes decide nothing. Each copies data from a node or sends it a command, and formats the
-//! result.
+//! [`peer_routes`] and [`seed_routes`] return the routes of a node, and [`serve`] serves them
+//! behind a [`Gate`]. Routes decide nothing. Each copies data from a node or sends it a command,
+//! and formats the result.
 //!
 //! ```
 #![doc = include_str!("../example_setup.txt")]
@@ -13,7 +13,8 @@
 //! let gate = Gate::new(None, listener.local_addr()?.ip());
 //! // `GET /events` shows this log. `Setup::with_log` or `Port::with_log` connects a node to it.
 //! let routes = peer_routes(peer.handle(), rumormill::EventLog::default());
-//! let (over_limit, stop) = (over_limits_of(&peer.handle()), std::future::pending());
+//! let over_limit = over_limits_of(&peer.handle());
+//! let stop = std::future::pending();
 //! tokio::spawn(serve(Source::Own(listener), routes, gate, over_limit, stop));
 //! # Ok(()) }
 //! ```

@@ -1,8 +1,10 @@
-//! How the server treats each route before a request reaches its handler: the lane, the waits and the streaming.
+//! How the server treats each route before a request reaches its handler: the lane, the waits and
+//! the streaming.
 //!
-//! The server needs this before axum has matched the request, so it cannot be a part of the router. A program may nest the routes
-//! below a path of its own, which the server does not know. So a route is recognised by the rest of its path. That decides only
-//! costs and limits. A rule of access is checked by its own handler, or needs the exact path.
+//! The server needs this before axum has matched the request, so it cannot be a part of the router.
+//! A program may nest the routes below a path of its own, which the server does not know. So a
+//! route is recognised by the rest of its path. That decides only costs and limits. A rule of
+//! access is checked by its own handler, or needs the exact path.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,7 +14,8 @@ use axum::http::{Method, Uri};
 use super::answer::IMPORT;
 use crate::node::timings::Timings;
 
-/// The first segments of the routes whose further segments are chosen by clients.
+/// The first segments of the routes whose further segments are chosen by clients, such as `kvs` in
+/// `/kvs/health`. Each is the root of a *tree* of paths.
 const TREES: [&str; 7] = ["kvs", "claims", "queries", "answers", "view", "gossip", "replica"];
 
 /// The times that this process has taken for the requests that [are timed](Route::is_timed).
@@ -23,12 +26,13 @@ pub static REQUEST_TIMES: LazyLock<Timings> = LazyLock::new(Timings::default);
 pub enum Lane {
     /// New connections until their first request is known, and probes of health.
     Front,
-    /// The requests that take, hold or release a name.
+    /// The requests that take, hold or release a lock.
     Claims,
     /// All others.
     Bulk,
 }
 
+/// The treatment of the requests of one route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     pub lane: Lane,
@@ -62,27 +66,34 @@ impl Route {
     const READY: Self = Self { lane: Lane::Front, hold: Duration::from_millis(750), ..Self::OTHER };
     const HOLDER: Self = Self { lane: Lane::Front, is_lookup: true, ..Self::OTHER };
     const METRICS: Self = Self { ignores_budget: true, ..Self::HOLDER };
-    /// Takes, renews or releases a name.
+    /// Takes, renews or releases a lock.
     const CLAIM: Self = Self { lane: Lane::Claims, watches_client: true, ..Self::OTHER };
     const WATCH: Self = Self { waits_for_node: true, ..Self::OTHER };
     /// The stream of a program that answers queries.
     const ANSWERER: Self = Self { watches_client: true, ..Self::WATCH };
     const IMPORT: Self = Self { streams_body: true, ..Self::OTHER };
 
-    /// Whether a late answer shows a trouble. Claims and watches wait on purpose.
+    /// Whether the time until the answer goes into the metrics, where a late answer is a sign of
+    /// trouble. Claims and watches wait on purpose, so they are left out.
     pub fn is_timed(self) -> bool {
         self.lane != Lane::Claims && !self.waits_for_node
     }
 
+    /// Recognises the route of a request, below any path at which a program has nested the routes.
     pub fn of(method: &Method, uri: &Uri) -> Self {
+        // Within a tree the client chooses the rest of the path. So `/kvs/health` is a key, and no
+        // probe of health.
         let mut segments = uri.path().split('/');
         let root = segments.find(|segment| TREES.contains(segment));
         let tree = if segments.next().is_some() { root } else { None };
+
         let last = uri.path().rsplit('/').next().unwrap_or_default();
         let is_watch =
             uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
+
         match (method, tree, last) {
-            // If this is a key after all, its route applies the limits.
+            // If this path is that of a key after all, the route of keys applies the limits on
+            // bodies.
             (&Method::POST, ..) if uri.path().ends_with(IMPORT) => Self::IMPORT,
             (_, None, "health") => Self::HEALTH,
             (_, None, "ready") => Self::READY,

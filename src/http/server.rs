@@ -28,7 +28,7 @@ use tokio_util::task::TaskTracker;
 use self::checked_routes::{CheckedRoutes, TooManyRequests};
 use self::client_socket::ClientSocket;
 use self::client_stream::ClientStream;
-use self::lanes::{Connection, Lane, Lanes, WantedLane};
+use self::lanes::{Connection, Lane, LaneChoice, Lanes, WantedLane};
 use self::lasting_streams::MAX_WAITING_STREAMS;
 use self::sent_body::SentBody;
 use self::stages::CurrentRoutes;
@@ -51,8 +51,9 @@ const MAX_HEADERS: usize = 100;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for requests under way when the node stops.
 const LAST_REQUESTS: Duration = Duration::from_millis(300);
-/// Part of that time in which an idle connection still takes one request. If it were closed at once, a busy client's next
-/// request would often be on its way, and the client could not know whether that took effect.
+/// Part of that time in which an idle connection still takes one request. If it were closed at
+/// once, a busy client's next request would often be on its way, and the client could not know
+/// whether that took effect.
 const LAST_CALL: Duration = Duration::from_millis(100);
 /// Pause before the next attempt to accept when the process is out of descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
@@ -89,8 +90,8 @@ impl Source {
 /// Serves allowed requests until `stop` is done, and then gives those under way a moment to end.
 /// `over_limit` counts what a limit keeps out.
 ///
-/// The clients are served on the current runtime. If they may be many, call this on another runtime than the node's,
-/// so that their work delays no lease.
+/// The clients are served on the current runtime. If they may be many, call this on another runtime
+/// than the node's, so that their work delays no lease.
 pub async fn serve(
     source: Source,
     routes: Router,
@@ -102,7 +103,8 @@ pub async fn serve(
     serve_stages(source, CurrentRoutes::fixed(routes), Lanes::current(), stop).await;
 }
 
-/// Like [`serve`], with routes that may be replaced. Returns the source if it is a shared port, which stays open.
+/// Like [`serve`], with routes that are replaced as the process starts and stops, and with a
+/// runtime for each lane. Returns the source if it is a shared port, which stays open.
 pub(crate) async fn serve_stages(
     mut source: Source,
     api: CurrentRoutes,
@@ -110,9 +112,10 @@ pub(crate) async fn serve_stages(
     stop: impl Future<Output = ()>,
 ) -> Option<Source> {
     let limits = ConnectionLimits::new();
-    let room = Arc::new(Semaphore::new(MAX_WAITING_STREAMS));
+    let stream_slots = Arc::new(Semaphore::new(MAX_WAITING_STREAMS));
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
+
     let accept = async {
         loop {
             let Some(stream) = source.next(&limits).await else { return };
@@ -122,17 +125,20 @@ pub(crate) async fn serve_stages(
                 (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            let (socket, wanted) = (ClientSocket::new(stream), Arc::new(WantedLane::default()));
+
+            // Each connection runs as a task of its own, which moves to the lane of its request.
+            let socket = ClientSocket::new(stream);
+            let wanted = Arc::new(WantedLane::default());
             let serving = serve_one(
                 socket.clone(),
                 slot,
                 Arc::clone(&wanted),
                 api.clone(),
-                Arc::clone(&room),
+                Arc::clone(&stream_slots),
                 stopping.clone(),
             );
-            let (future, arrive) =
-                (Box::pin(connections.track_future(serving)), Box::new(move || socket.move_here()));
+            let future = Box::pin(connections.track_future(serving));
+            let arrive = Box::new(move || socket.move_here());
             lanes.clone().run(Connection { future, wanted, arrive });
         }
     };
@@ -140,44 +146,72 @@ pub(crate) async fn serve_stages(
         () = accept => {}
         () = stop => {}
     }
-    // A port of its own is closed at once. Otherwise clients would still send requests, and not learn whether those took effect.
-    let shared = matches!(source, Source::Shared(_)).then_some(source);
+
+    // A port that is only for HTTP is closed at once. Otherwise clients would still send requests,
+    // and not learn whether those took effect.
+    let shared = match source {
+        Source::Own(listener) => {
+            drop(listener);
+            None
+        }
+        Source::Shared(_) => Some(source),
+    };
+
+    // The requests under way get a moment to end.
     stopping.cancel();
     connections.close();
     let _ = tokio::time::timeout(LAST_REQUESTS, connections.wait()).await;
     shared
 }
 
+/// Serves the requests of one connection, until the connection ends, a new client takes its `slot`,
+/// or the server stops.
+///
+/// Each request sets `wanted` to its *lane*, the threads that serve its kind of work. The task of
+/// the connection then moves there. `stream_slots` has a permit for each stream of events that may
+/// wait for the node.
 async fn serve_one(
     socket: ClientSocket,
     slot: Arc<ConnectionSlot>,
     wanted: Arc<WantedLane>,
     api: CurrentRoutes,
-    room: Arc<Semaphore>,
+    stream_slots: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
     let service = service_fn(|mut request: Request<Incoming>| {
-        let (lane, permit) = Lane::of(&request);
+        let LaneChoice { lane, lookup_permit } = Lane::of(&request);
         let began = Route::of(request.method(), request.uri()).is_timed().then(Instant::now);
         let active = slot.request(lane);
+
+        // With the socket, a handler notices that its client has gone.
         request.extensions_mut().insert(socket.clone());
+        // A body that turns out to be long moves the connection to the bulk lane.
         if lane != Lane::Bulk && !request.body().is_end_stream() {
             request.extensions_mut().insert(Arc::clone(&wanted));
         }
-        if permit.is_some() {
+        // A lookup with a permit may use the urgent inbox of the node.
+        if lookup_permit.is_some() {
             request.extensions_mut().insert(lane);
         }
         if active.is_none() {
             request.extensions_mut().insert(TooManyRequests);
         }
-        let (wanted, api, room, stopping) = (&wanted, &api, &room, &stopping);
+
+        let wanted = &wanted;
+        let api = &api;
+        let stream_slots = &stream_slots;
+        let stopping = &stopping;
         // The box frees the memory of the request while the connection is idle or streams.
         Box::pin(async move {
             wanted.enter(lane).await;
-            let mut answer =
-                lasting_streams::answer(api.clone(), Arc::clone(room), request.map(Body::new))
-                    .await;
-            drop(permit);
+            let mut answer = lasting_streams::answer(
+                api.clone(),
+                Arc::clone(stream_slots),
+                request.map(Body::new),
+            )
+            .await;
+            drop(lookup_permit);
+
             if let Some(began) = began {
                 REQUEST_TIMES.add(began.elapsed());
             }
@@ -187,6 +221,28 @@ async fn serve_one(
             Ok::<_, Infallible>(SentBody::of(answer, active))
         })
     });
+
+    let stream = ClientStream::new(socket.clone(), HEAD_TIMEOUT).in_lane(Arc::clone(&wanted));
+    let connection = hyper_server().serve_connection(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    tokio::select! {
+        biased;
+        // The connection has ended. Errors matter only to its client.
+        _ = connection.as_mut() => {}
+        () = slot.evicted() => {}
+        () = stopping.cancelled() => {
+            // A busy client's next request may be on its way, so it is still answered.
+            if tokio::time::timeout(LAST_CALL, connection.as_mut()).await.is_err() {
+                connection.as_mut().graceful_shutdown();
+                let _ = connection.await;
+            }
+        }
+    }
+    socket.end_sending();
+}
+
+/// hyper's server, with the limits on idle connections and on the heads of requests.
+fn hyper_server() -> http1::Builder {
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
@@ -196,24 +252,7 @@ async fn serve_one(
         .half_close(true)
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS);
-    let connection = server.serve_connection(
-        TokioIo::new(ClientStream::new(socket.clone(), HEAD_TIMEOUT).in_lane(Arc::clone(&wanted))),
-        service,
-    );
-    tokio::pin!(connection);
-    tokio::select! {
-        biased;
-        // The connection has ended. Errors matter only to its client.
-        _ = connection.as_mut() => {}
-        () = slot.evicted() => {}
-        () = stopping.cancelled() => {
-            if tokio::time::timeout(LAST_CALL, connection.as_mut()).await.is_err() {
-                connection.as_mut().graceful_shutdown();
-                let _ = connection.await;
-            }
-        }
-    }
-    socket.end_sending();
+    server
 }
 
 #[cfg(test)]
@@ -236,7 +275,8 @@ mod tests {
             let mut stream = TcpStream::connect(at).await.unwrap();
             stream.write_all(request).await.unwrap();
             assert!(stream.read(&mut [0; 1]).await.unwrap() > 0);
-            // The clock stands still while a blocking task runs, so no delay of this thread ends the last call.
+            // The clock stands still while a blocking task runs, so no delay of this thread ends
+            // the last call.
             tokio::time::pause();
             let (_running, ended) = std::sync::mpsc::channel::<()>();
             crate::task::spawn_blocking(move || ended.recv());

@@ -1,4 +1,5 @@
-//! The socket of a client. It lets a handler notice that its client has closed the connection, or has vanished.
+//! The socket of a client. It lets a handler notice that its client has closed the connection, or
+//! has vanished.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
@@ -19,15 +20,19 @@ use crate::proto::base::mutex::lock;
 
 /// Time after which the connection of a stream ends if its client acknowledges nothing.
 pub const VANISHED_AFTER: Duration = Duration::from_secs(10);
-/// Interval at which a write renews that limit. A stream writes more often than the limit, if only a keep-alive.
+/// Interval at which a write renews that limit. A stream writes more often than the limit, if only
+/// a keep-alive.
 const RENEW_LIMIT: Duration = Duration::from_secs(2);
-/// Bytes of an answer from which the system takes no more. The rest waits in this process, where it is shared.
+/// Bytes of an answer from which the system takes no more. The rest waits in this process, where it
+/// is shared.
 const MAX_UNSENT: u32 = 32 << 10;
-/// Bytes that the system usually holds for a client that does not read: `MAX_UNSENT`, with the system's own records.
-/// A large packet can add up to 64 KiB. To ask for the exact figure would slow each long answer down.
+/// Bytes that the system usually holds for a client that does not read: `MAX_UNSENT`, with the
+/// system's own records. A large packet can add up to 64 KiB. To ask for the exact figure would
+/// slow each long answer down.
 const BLOCKED_BYTES: usize = 40 << 10;
 
-/// A client's connection. Handlers share it with hyper, which lets them run on after the client has closed its side.
+/// A client's connection. Handlers share it with hyper, which lets them run on after the client has
+/// closed its side.
 #[derive(Clone, Debug)]
 pub struct ClientSocket(Arc<Mutex<Socket>>);
 
@@ -37,15 +42,18 @@ struct Socket {
     stream: Option<TcpStream>,
     /// The system reports an error only once, to the reader or the writer. So it is noted for both.
     has_vanished: bool,
-    /// Time after which the system gives up data that the client does not acknowledge. Zero for its default.
+    /// Time after which the system gives up data that the client does not acknowledge. Zero for its
+    /// default.
     patience: Duration,
-    /// When that limit was last set.
+    /// When `patience` was last passed to the system.
     limited: Option<Instant>,
-    /// The bytes in the system, while it takes no more.
+    /// The charge for the unsent bytes that the system holds, while it takes no more.
     blocked: Option<Charge>,
 }
 
 impl Socket {
+    /// Passes `patience` to the system, if it is set, and unless that was done recently. Called
+    /// before each write.
     fn renew_limit(&mut self) {
         if !self.patience.is_zero()
             && self.limited.is_none_or(|at| at.elapsed() >= RENEW_LIMIT)
@@ -74,8 +82,8 @@ impl ClientSocket {
         lock(&self.0)
     }
 
-    /// Lets the current runtime watch the socket. The one that has done so until now may be too busy. No other task may
-    /// be waiting for the socket.
+    /// Lets the current runtime watch the socket, because the runtime that has done so until now
+    /// may be too busy. No other task may be waiting for the socket.
     pub fn move_here(&self) {
         let mut socket = self.lock();
         socket.stream = socket
@@ -84,6 +92,8 @@ impl ClientSocket {
             .and_then(|stream| TcpStream::from_std(stream.into_std().ok()?).ok());
     }
 
+    /// Runs an operation on the socket, and notes an error which shows that the client has
+    /// vanished.
     fn poll<T>(
         &self,
         operation: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
@@ -93,6 +103,9 @@ impl ClientSocket {
             Some(stream) => operation(Pin::new(stream)),
             None => Poll::Ready(Err(ErrorKind::NotConnected.into())),
         };
+
+        // A client that closes its connection causes one of these errors. Any other one means that
+        // the client has vanished.
         if let Poll::Ready(Err(error)) = &result {
             let is_closed = matches!(
                 error.kind(),
@@ -103,7 +116,8 @@ impl ClientSocket {
         result
     }
 
-    /// Waits until the client has closed its side or has vanished. It never ends if another request follows.
+    /// Waits until the client has closed its side or has vanished. It never ends if another request
+    /// follows.
     pub async fn closed(&self) {
         let next =
             poll_fn(|cx| self.poll(|stream| stream.poll_peek(cx, &mut ReadBuf::new(&mut [0]))));
@@ -112,17 +126,21 @@ impl ClientSocket {
         }
     }
 
-    /// Whether the connection has ended without a word of the client, which may still be at work.
+    /// Whether the connection has ended although the client has not closed it. The client may then
+    /// still be at work.
     pub fn has_vanished(&self) -> bool {
         self.lock().has_vanished
     }
 
+    /// Runs a write. While that is blocked, the bytes that the system holds for the client are
+    /// charged to the budget.
     fn poll_send(
         &self,
         write: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         self.lock().renew_limit();
         let written = self.poll(write);
+
         let mut socket = self.lock();
         if written.is_ready() {
             socket.blocked = None;
@@ -132,12 +150,13 @@ impl ClientSocket {
         written
     }
 
-    /// Ends the connection once the client has acknowledged nothing for this time, from the next write on. Of several
-    /// times, the longest counts. A client that only reads nothing keeps its connection, because each write checks that.
-    /// So this is only for answers that keep writing.
+    /// Ends the connection once the client has acknowledged nothing for this time, from the next
+    /// write on. Of several times, the longest counts. A client that only reads nothing keeps its
+    /// connection, because each write checks that. So this is only for answers that keep writing.
     pub fn give_up_after(&self, time: Duration) {
         let mut socket = self.lock();
-        (socket.patience, socket.limited) = (time.max(socket.patience), None);
+        socket.patience = time.max(socket.patience);
+        socket.limited = None;
     }
 
     /// Shows the client that nothing follows. A handler may keep the socket open for longer.

@@ -15,11 +15,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::lanes::{Lane, WantedLane};
 use crate::http::guards::budget::{BUDGET, Charge, Overload};
 
-/// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the connection for good.
+/// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the
+/// connection for good.
 const MAX_READ: usize = (8 << 10) - 1;
-/// Bytes that each byte of a head takes if that is longer than one read: in its buffer, and in copies of its parts.
+/// Bytes of memory for each byte of a head that is longer than one read: in hyper's buffer, and in
+/// copies of its parts.
 const HEAD_COPIES: usize = 3;
-/// The answer to a long head for which the budget has had no room in time. It ends with the connection.
+/// The answer to a long head for which the budget has had no room in time. It ends with the
+/// connection.
 const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
     content-type: application/json\r\n\r\n{\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
 /// Time for which a client may read nothing of its answer while other clients wait for memory.
@@ -30,8 +33,8 @@ const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 enum RequestHead {
     /// Nothing since the last answer.
     Idle,
-    /// A part. The number is the length of its last line so far.
-    Coming(usize),
+    /// A part, whose last line has `line_bytes` so far. An empty line ends the head.
+    Coming { line_bytes: usize },
     /// All of it. The request is being answered.
     Read,
 }
@@ -52,7 +55,8 @@ struct LongHead {
 ///   Idle connections may last, because clients reuse them. Incomplete requests may not, because a
 ///   client could block all connections with them.
 /// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
-///   may contain the whole store. This type closes such a connection while other clients wait for memory.
+///   may contain the whole store. This type closes such a connection while other clients wait for
+///   memory.
 pub struct ClientStream<S> {
     stream: S,
     head: RequestHead,
@@ -69,13 +73,20 @@ pub struct ClientStream<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
-    /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and the
-    /// first one within `head_timeout` of the connection.
+    /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and
+    /// the first one within `head_timeout` of the connection.
     pub fn new(stream: S, head_timeout: Duration) -> Self {
-        let deadline = Box::pin(sleep(head_timeout));
-        let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
-        let (head_bytes, long_head, lane, unread) = (0, LongHead::default(), Arc::default(), None);
-        Self { stream, head, head_timeout, deadline, head_bytes, long_head, lane, unread, answer }
+        Self {
+            stream,
+            head: RequestHead::Coming { line_bytes: 0 },
+            head_timeout,
+            deadline: Box::pin(sleep(head_timeout)),
+            head_bytes: 0,
+            long_head: LongHead::default(),
+            lane: Arc::default(),
+            unread: None,
+            answer: Bytes::new(),
+        }
     }
 
     /// Lets a long head move the connection to the bulk lane.
@@ -83,37 +94,53 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         Self { lane, ..self }
     }
 
+    /// Follows the progress of a request's head through the bytes that were just read, so that the
+    /// time limit applies only while a head is incomplete.
     fn record_read(&mut self, bytes: &[u8]) {
+        // The first byte after an answer begins the next request.
         if self.head == RequestHead::Idle && !bytes.is_empty() {
             let deadline = Instant::now() + self.head_timeout;
             self.deadline.as_mut().reset(deadline);
-            (self.head, self.head_bytes) = (RequestHead::Coming(0), 0);
+            self.head = RequestHead::Coming { line_bytes: 0 };
+            self.head_bytes = 0;
         }
-        let RequestHead::Coming(mut line) = self.head else { return };
+
+        // The head ends with its first empty line.
+        let RequestHead::Coming { mut line_bytes } = self.head else { return };
         self.head_bytes += bytes.len();
         for byte in bytes {
             match byte {
                 b'\r' => {}
-                b'\n' if line == 0 => {
+                b'\n' if line_bytes == 0 => {
                     self.head = RequestHead::Read;
                     return;
                 }
-                b'\n' => line = 0,
-                _ => line += 1,
+                b'\n' => line_bytes = 0,
+                _ => line_bytes += 1,
             }
         }
-        self.head = RequestHead::Coming(line);
+        self.head = RequestHead::Coming { line_bytes };
     }
 
-    /// Waits until more of a long head may be read: in the bulk lane, and with room in the budget.
+    /// Waits until more of a request's head may be read. A short head never waits. A long one is
+    /// read only in the bulk lane, and only with room in the budget of memory.
+    ///
+    /// If the budget has no room before the head's time limit, the client gets 503, and the result
+    /// is an error that ends the connection.
     fn poll_long_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !matches!(self.head, RequestHead::Coming(_)) || self.head_bytes < MAX_READ {
+        if !matches!(self.head, RequestHead::Coming { .. }) || self.head_bytes < MAX_READ {
             return Poll::Ready(Ok(()));
         }
-        if self.lane.set(Lane::Bulk) {
+
+        // Long heads must not delay urgent requests. The connection moves only when its task
+        // returns `Pending`.
+        let has_to_move = self.lane.set(Lane::Bulk);
+        if has_to_move {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
+        // The charge grows with the head.
         let LongHead { charged, awaited } = &mut self.long_head;
         let bytes = HEAD_COPIES * self.head_bytes;
         if charged.as_ref().is_none_or(|charge| charge.bytes() < bytes) {
@@ -121,17 +148,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             let Poll::Ready(charge) = room.as_mut().poll(cx) else {
                 ready!(self.deadline.as_mut().poll(cx));
                 BUDGET.count_refusal(Overload::Memory);
-                // hyper answers no request that it has not read.
+                // The answer is written here, because hyper answers no request that it has not
+                // read.
                 let _ = Pin::new(&mut self.stream).poll_write(cx, NO_ROOM_FOR_HEAD.as_bytes());
                 return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
             };
-            (*charged, *awaited) = (Some(charge), None);
+            *charged = Some(charge);
+            *awaited = None;
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Measures how long the client has read nothing, and disconnects it if others need its memory. The holder of a name
-    /// stays, because its answers are short.
+    /// Passes on `done`, the result of a write. While writes are blocked, it measures how long the
+    /// client has read nothing, and disconnects the client with an error if others need its memory.
+    /// The holder of a lock stays, because its answers are short.
     fn limit_unread<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -141,6 +171,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             self.unread = None;
             return done;
         }
+
+        // The check repeats for as long as the write is blocked, because the budget may become
+        // short later.
         let check = self.unread.get_or_insert_with(|| Box::pin(sleep(UNREAD_WHEN_SHORT)));
         loop {
             ready!(check.as_mut().poll(cx));
@@ -152,6 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         }
     }
 
+    /// Writes the rest of an answer that replaces one of hyper's.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.answer.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.answer))? {
@@ -162,21 +196,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Replaces `bytes` if they are an answer that hyper wrote itself. Returns whether they were.
+    /// Inspects the `bytes` that hyper is about to write. If they are an error of hyper's own,
+    /// queues that error with a JSON body in their place, and returns true.
     fn replace_own_answer(&mut self, bytes: &[u8]) -> bool {
+        // Each answer but `100 Continue` ends the present request.
         if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
             self.head = RequestHead::Idle;
         }
-        let is_in_first_line = self.head == RequestHead::Coming(self.head_bytes);
+
+        let is_in_first_line = self.head == RequestHead::Coming { line_bytes: self.head_bytes };
         self.answer = with_body(bytes, is_in_first_line).unwrap_or_default();
         !self.answer.is_empty()
     }
 }
 
-/// Adds a body to an error without one, which is an answer of hyper's own. `is_in_first_line` is set if the request has
-/// not got beyond its path.
+/// Adds the JSON body that every error of the API has to an error that hyper has written itself.
+/// None if `bytes` are any other answer. `is_in_first_line` is set if the request has not got
+/// beyond its path.
 fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
     const EMPTY: &str = "content-length: 0\r\n";
+
+    // An error of hyper's own is a whole head with a status of 4xx, no body and no content type.
     if !bytes.starts_with(b"HTTP/1.1 4") || !bytes.ends_with(b"\r\n\r\n") {
         return None;
     }
@@ -184,37 +224,48 @@ fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
     if !head.contains(EMPTY) || head.contains("content-type:") {
         return None;
     }
-    let head = match is_in_first_line {
-        true => head.replacen("431 Request Header Fields Too Large", "414 URI Too Long", 1),
-        false => head.to_owned(),
+
+    // If the first line alone exceeds the limit of the head, the path is too long, and not the
+    // headers.
+    let head = if is_in_first_line {
+        head.replacen("431 Request Header Fields Too Large", "414 URI Too Long", 1)
+    } else {
+        head.to_owned()
     };
-    let what = match head.get(9..12)? {
+    let status = head.get(9..12)?;
+    let what = match status {
         "414" => "the path is too long",
         "431" => "the headers are too many or too long",
         _ => "that is no request of HTTP/1.1",
     };
+
     let body = json!({ "error": what }).to_string();
-    let length = format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
-    Some((head.replacen(EMPTY, &length, 1) + &body).into())
+    let headers = format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
+    Some((head.replacen(EMPTY, &headers, 1) + &body).into())
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
+    /// Reads at most `MAX_READ` bytes from the client. Fails if the head of a request does not
+    /// arrive in time.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_long_head(cx))?;
+
         // The bytes are copied, because zeroing hyper's buffer would make all its pages resident.
         let mut bytes = [MaybeUninit::uninit(); MAX_READ];
         let mut part = ReadBuf::uninit(&mut bytes[..buffer.remaining().min(MAX_READ)]);
         let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);
+
         match read {
             Poll::Ready(Ok(())) => {
                 self.record_read(part.filled());
                 buffer.put_slice(part.filled());
             }
-            Poll::Pending if matches!(self.head, RequestHead::Coming(_)) => {
+            // Only an incomplete head has this time limit. An idle connection may last longer.
+            Poll::Pending if matches!(self.head, RequestHead::Coming { .. }) => {
                 ready!(self.deadline.as_mut().poll(cx));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -234,6 +285,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         if self.replace_own_answer(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
+
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.limit_unread(cx, written)
     }
@@ -254,14 +306,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_answer(cx))?;
+
         // An answer of hyper's own is one piece, because it has only a head.
-        match pieces.first() {
-            Some(first) if self.replace_own_answer(first) => Poll::Ready(Ok(first.len())),
-            _ => {
-                let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
-                self.limit_unread(cx, written)
-            }
+        if let Some(first) = pieces.first()
+            && self.replace_own_answer(first)
+        {
+            return Poll::Ready(Ok(first.len()));
         }
+
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        self.limit_unread(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

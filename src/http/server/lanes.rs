@@ -1,8 +1,9 @@
 //! Keeps the work of clients away from the node, from locks, and from probes of health.
 //!
-//! A runtime runs its tasks in turn. Behind a thousand clients that each get a megabyte, the renewal of a lease would
-//! wait for a second. So the programs serve HTTP on threads of their own, in three *lanes*. The system then shares the
-//! processors between the node and the lanes, however many clients there are.
+//! A runtime runs its tasks in turn. Behind a thousand clients that each get a megabyte, the
+//! renewal of a lease would wait for a second. So the programs serve HTTP on threads of their own,
+//! in three *lanes*. The system then shares the processors between the node and the lanes, however
+//! many clients there are.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -21,31 +22,43 @@ use crate::task;
 
 /// Maximum bytes of a body in the front lane, such as `{}`.
 const MAX_FRONT_BODY: u64 = 64;
-/// Maximum bytes of a body in the lane of claims: the longest metadata, with room for white space. The charge of its
-/// connection covers such a body, so it never waits for the budget.
+/// Maximum bytes of a body in the lane of claims: the longest metadata, with room for white space.
+/// The charge of its connection covers such a body, so it never waits for the budget.
 const MAX_CLAIM_BODY: u64 = 4 << 10;
-/// Maximum number of lookups of a holder or of the metrics in the front lane. `lock` looks up its name before its
-/// command, but so may a thousand clients that want the leader. Further ones are bulk work.
+/// Maximum number of lookups of a holder or of the metrics in the front lane. The command `lock`
+/// looks up its lock before it runs its command, but so may a thousand clients that want the
+/// leader. Further lookups are bulk work.
 const MAX_URGENT_LOOKUPS: usize = 64;
 static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
+
+/// The lane that serves a request.
+pub struct LaneChoice {
+    pub lane: Lane,
+    /// The place of a lookup in the front lane. It has to be kept until the answer.
+    pub lookup_permit: Option<SemaphorePermit<'static>>,
+}
 
 impl Lane {
     const ALL: [Self; 3] = [Self::Front, Self::Claims, Self::Bulk];
 
-    /// The lane of a request. The permit of a lookup has to be kept until its answer.
-    pub fn of(request: &Request<impl HttpBody>) -> (Self, Option<SemaphorePermit<'static>>) {
+    /// Chooses the lane of a request. That is the lane of its route, unless its body is too long
+    /// for that lane, or too many lookups are under way. Then the request is bulk work.
+    pub fn of(request: &Request<impl HttpBody>) -> LaneChoice {
         let route = Route::of(request.method(), request.uri());
         if !route.lane.takes_body(request.body().size_hint().lower()) {
-            return (Self::Bulk, None);
+            return LaneChoice { lane: Self::Bulk, lookup_permit: None };
         }
         if !route.is_lookup {
-            return (route.lane, None);
+            return LaneChoice { lane: route.lane, lookup_permit: None };
         }
-        let permit = URGENT_LOOKUPS.try_acquire().ok();
-        (if permit.is_some() { route.lane } else { Self::Bulk }, permit)
+
+        let lookup_permit = URGENT_LOOKUPS.try_acquire().ok();
+        let lane = if lookup_permit.is_some() { route.lane } else { Self::Bulk };
+        LaneChoice { lane, lookup_permit }
     }
 
-    /// Whether this lane takes a body of this size. A body without a length moves to the bulk lane once it exceeds the limit.
+    /// Whether this lane takes a body of this size. A body without a length moves to the bulk lane
+    /// once it exceeds the limit.
     pub fn takes_body(self, bytes: u64) -> bool {
         match self {
             Self::Front => bytes <= MAX_FRONT_BODY,
@@ -64,15 +77,18 @@ impl WantedLane {
         Lane::ALL[usize::from(self.0.load(Ordering::Relaxed))]
     }
 
-    /// Moves the connection as soon as its task has to wait. Returns whether the lane is another one.
+    /// Sets the lane, to which the connection moves as soon as its task has to wait. Returns
+    /// whether the lane has changed.
     pub fn set(&self, lane: Lane) -> bool {
         self.0.swap(lane as u8, Ordering::Relaxed) != lane as u8
     }
 
-    /// Returns once the connection, whose task calls this, runs in that lane. Outside the bulk lane it always gives way
-    /// once, so that a client with many requests in a row gets no more turns than others.
+    /// Returns once the connection, whose task calls this, runs in that lane. Outside the bulk lane
+    /// it always gives way once, so that a client with many requests in a row gets no more turns
+    /// than others.
     pub async fn enter(&self, lane: Lane) {
-        if self.set(lane) || lane != Lane::Bulk {
+        let has_changed = self.set(lane);
+        if has_changed || lane != Lane::Bulk {
             tokio::task::yield_now().await;
         }
     }
@@ -86,7 +102,7 @@ pub struct Lanes(pub [Handle; 3]);
 pub struct Connection {
     pub future: Pin<Box<dyn Future<Output = ()> + Send>>,
     pub wanted: Arc<WantedLane>,
-    /// Called in each new lane.
+    /// Called whenever the connection begins to run in a lane.
     pub arrive: Box<dyn Fn() + Send>,
 }
 
@@ -96,11 +112,13 @@ impl Lanes {
         Self(Lane::ALL.map(|_| Handle::current()))
     }
 
-    /// Runs a connection to its end, always in the lane that it wants.
+    /// Runs a connection to its end, always in the lane that it wants. A task cannot change its
+    /// runtime. So to move, the task ends and passes the connection on to a new one.
     pub fn run(self, mut connection: Connection) {
         let lane = connection.wanted.get();
         task::spawn_on(&self.0[lane as usize].clone(), async move {
             (connection.arrive)();
+
             let has_to_move = poll_fn(|cx| match connection.future.as_mut().poll(cx) {
                 Poll::Ready(()) => Poll::Ready(false),
                 Poll::Pending if connection.wanted.get() != lane => Poll::Ready(true),

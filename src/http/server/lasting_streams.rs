@@ -1,7 +1,8 @@
 //! A stream of events waits out a 503 of its route. It ends soon after its client has gone.
 //!
-//! A browser's `EventSource` connects again after a lost stream, but gives up for good at a 503. So a
-//! request that accepts only events gets an open stream at once, and its route is tried until it serves.
+//! A browser's `EventSource` connects again after a lost stream, but gives up for good at a 503. So
+//! a request that accepts only events gets an open stream at once, and its route is tried until it
+//! serves.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -29,24 +30,37 @@ use crate::task;
 pub const MAX_WAITING_STREAMS: usize = 64;
 /// Pause between two attempts at a route.
 const AGAIN: Duration = Duration::from_millis(250);
-/// Pauses before the comments for a client that has closed its side. If it is gone, the first one is
-/// answered with a reset, and the next one fails.
+/// Pauses before the comments for a client that has closed its side. If it is gone, the first one
+/// is answered with a reset, and the next one fails.
 const PROBES: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(50), Duration::from_millis(500)];
 
 type Chunk = Result<Bytes, axum::Error>;
 
-/// Answers a request with the present routes. `room` has a permit for each stream that may wait.
-pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) -> Response {
+/// Answers a request with the present routes, and gives streams of events two things that their
+/// routes lack.
+///
+/// A stream that the node cannot serve yet is opened all the same, if one of `stream_slots` is
+/// free. And each stream ends soon after its client has gone.
+pub async fn answer(
+    api: CurrentRoutes,
+    stream_slots: Arc<Semaphore>,
+    request: Request,
+) -> Response {
+    // A client that accepts only events may be a browser, which gives up for good at a 503. Its
+    // request is kept, so that it can be repeated.
     let (parts, body) = request.into_parts();
     let kind = Route::of(&parts.method, &parts.uri);
     let may_wait = kind.waits_for_node && Form::of(&parts.headers) == Form::Positions;
-    let again = (may_wait && body.is_end_stream()).then(|| parts.clone());
+    let repeatable = (may_wait && body.is_end_stream()).then(|| parts.clone());
     let socket = parts.extensions.get::<ClientSocket>().cloned();
+
     let mut response = route(&api, Request::from_parts(parts, body)).await;
-    if let Some(request) = again
-        && is_passing(&response)
-        && let Ok(slot) = room.try_acquire_owned()
+
+    // The 503 becomes an open stream, which a task feeds once the route serves.
+    if let Some(request) = repeatable
+        && is_worth_waiting(&response)
+        && let Ok(slot) = stream_slots.try_acquire_owned()
     {
         let (client, chunks) = mpsc::channel(1);
         task::spawn(async move {
@@ -55,6 +69,7 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
                 () = client.closed() => {}
             }
         });
+
         *response.status_mut() = StatusCode::OK;
         *response.body_mut() = Body::from_stream(ReceiverStream::new(chunks));
         let headers = response.headers_mut();
@@ -62,47 +77,64 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
         headers.remove(header::CONTENT_LENGTH);
         headers.extend(HEADERS);
     }
+
+    // The end of a stream's client has to be noticed. The system reports a client that has
+    // vanished, and probes find one that has closed its connection.
     let is_stream =
         response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS_IN_UTF8);
-    let (true, Some(socket)) = (is_stream, socket) else { return response };
-    socket.give_up_after(VANISHED_AFTER);
-    if kind.watches_client { response } else { response.map(|body| probed(body, socket)) }
+    if is_stream && let Some(socket) = socket {
+        socket.give_up_after(VANISHED_AFTER);
+        if !kind.watches_client {
+            return response.map(|body| probed(body, socket));
+        }
+    }
+    response
 }
 
 async fn route(api: &CurrentRoutes, request: Request) -> Response {
     api.clone().for_route(Route::of(request.method(), request.uri())).await.answer(request).await
 }
 
-/// A wait for room would take the connections that the limit protects.
-fn is_passing(response: &Response) -> bool {
+/// Whether an answer is a 503 that a stream waits out. A refusal because of the load is not,
+/// because the waiting streams would take the connections that the limit protects.
+fn is_worth_waiting(response: &Response) -> bool {
     response.status() == StatusCode::SERVICE_UNAVAILABLE && !is_overloaded(response)
 }
 
-/// Sends comments until the route serves, and then its events. Any other answer ends the stream, and the
-/// client gets that answer when it connects again.
+/// Repeats a request that has got a 503, and sends comments to its client meanwhile. Once the route
+/// serves, passes its events on.
+///
+/// Any other answer ends the stream, and the client gets that answer when it connects again. The
+/// result is always None.
 async fn wait_and_serve(
     api: &CurrentRoutes,
     request: &Parts,
     client: &mpsc::Sender<Chunk>,
-    slot: impl Send,
+    slot: OwnedSemaphorePermit,
 ) -> Option<()> {
     let response = loop {
         client.send(Ok(Bytes::from_static(b": waiting\n\n"))).await.ok()?;
         sleep(AGAIN).await;
         let response = route(api, Request::from_parts(request.clone(), Body::empty())).await;
-        if !is_passing(&response) {
+        if !is_worth_waiting(&response) {
             break response;
         }
     };
+    // The slot counts only streams that wait.
     drop(slot);
-    let mut events =
-        response.status().is_success().then(|| response.into_body().into_data_stream())?;
+
+    if !response.status().is_success() {
+        return None;
+    }
+    let mut events = response.into_body().into_data_stream();
     loop {
-        client.send(events.next().await?).await.ok()?;
+        let chunk = events.next().await?;
+        client.send(chunk).await.ok()?;
     }
 }
 
-/// Adds comments once the client has closed its side. It may still read, as `nc -N` does.
+/// Adds comments to a stream once its client has closed its side. Such a client may still read, as
+/// `nc -N` does. If it is gone, writing the comments fails, which ends the stream.
 fn probed(events: Body, socket: ClientSocket) -> Body {
     let probes = tokio_stream::iter(PROBES).then(move |pause| {
         let socket = socket.clone();
@@ -136,8 +168,12 @@ impl Stream for Probed {
         {
             return Poll::Ready(Some(Ok(probe)));
         }
+
         let chunk = ready!(Pin::new(&mut self.events).poll_next(cx));
-        self.is_in_event = matches!(&chunk, Some(Ok(chunk)) if !chunk.ends_with(b"\n\n") && *chunk != STILL_HERE_LINE);
+        self.is_in_event = match &chunk {
+            Some(Ok(bytes)) => !bytes.ends_with(b"\n\n") && *bytes != STILL_HERE_LINE,
+            _ => false,
+        };
         Poll::Ready(chunk)
     }
 }

@@ -17,11 +17,12 @@ use crate::http::guards::connection_limits::ActiveRequest;
 
 /// A body whose request counts as under way until it ends, because a stream of events lasts.
 ///
-/// A line with a long value has several parts, since it shares the value. They are sent as one chunk of HTTP, because
-/// simple clients read the lines of a stream without decoding its chunks.
+/// A line with a long value has several parts, since it shares the value. They are sent as one
+/// chunk of HTTP, because simple clients read the lines of a stream without decoding its chunks.
 #[derive(Debug)]
 pub struct SentBody {
     body: Body,
+    /// Whether the answer is a stream of events or of JSON lines.
     has_lines: bool,
     /// The parts of a line that is not complete.
     line: Chunk,
@@ -49,6 +50,9 @@ impl HttpBody for SentBody {
     type Data = Chunk;
     type Error = axum::Error;
 
+    /// Returns the next chunk of the answer. In a stream of lines it collects parts until one ends
+    /// a line, because simple clients read the lines without decoding HTTP's chunks. In other
+    /// answers each part is a chunk.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,12 +68,15 @@ impl HttpBody for SentBody {
                     return Poll::Ready(Some(Ok(trailers.map_data(|_| Chunk::default()))));
                 }
             };
+
             let is_complete = !self.has_lines || part.ends_with(b"\n") || self.body.is_end_stream();
             self.line.push(part);
             if is_complete && self.line.has_remaining() {
                 break;
             }
         }
+
+        // The chunk is empty only at the end of the body.
         let line = std::mem::take(&mut self.line);
         Poll::Ready(line.has_remaining().then(|| Ok(Frame::data(line))))
     }
@@ -83,7 +90,8 @@ impl HttpBody for SentBody {
     }
 }
 
-/// Bytes in several parts. Most chunks have only the first one, which is empty only if all are.
+/// Bytes in several parts. Most chunks have only the first part, which is empty only if the whole
+/// chunk is.
 #[derive(Debug, Default)]
 pub struct Chunk {
     first: Bytes,

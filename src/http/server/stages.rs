@@ -1,4 +1,5 @@
-//! The routes of a process before its node runs and while it stops, and the change to those of the node.
+//! The routes of a process before its node runs and while it stops, and the change to those of the
+//! node.
 
 // Only the programs have stages.
 #![cfg_attr(not(feature = "programs"), allow(dead_code))]
@@ -19,6 +20,7 @@ use crate::http::route::Route;
 use crate::http::routes::routing::{fallback, get};
 use crate::proto::peer::Readiness;
 
+/// The routes for one part of a process's life: while it waits, loads its data, runs or stops.
 #[derive(Clone)]
 struct Stage {
     routes: Arc<CheckedRoutes>,
@@ -32,14 +34,16 @@ pub(crate) struct CurrentRoutes(watch::Receiver<Stage>);
 
 impl CurrentRoutes {
     pub(super) fn fixed(routes: Arc<CheckedRoutes>) -> Self {
-        Self(watch::channel(Stage { routes, holds: false }).1)
+        let (_, stage) = watch::channel(Stage { routes, holds: false });
+        Self(stage)
     }
 
     pub(in crate::http) fn now(&self) -> Arc<CheckedRoutes> {
         Arc::clone(&self.0.borrow().routes)
     }
 
-    /// The routes for a request of this kind.
+    /// The routes for a request of this kind. While the process loads its data, this first waits
+    /// for the next stage, for at most the time that the route allows.
     pub(super) async fn for_route(mut self, route: Route) -> Arc<CheckedRoutes> {
         if self.0.borrow().holds && !route.hold.is_zero() {
             let _ = timeout(route.hold, self.0.wait_for(|stage| !stage.holds)).await;
@@ -84,13 +88,15 @@ impl Stages {
         self.stage.send_replace(Stage { routes, holds: true });
     }
 
+    /// Serves the routes of a node that has started.
     pub fn runs(&self, routes: Router, over_limit: OverLimit) {
         self.own.send_replace(CheckedRoutes::new(routes.clone(), None, Arc::clone(&over_limit)));
         let routes = CheckedRoutes::new(routes, Some(self.gate.clone()), over_limit);
         self.stage.send_replace(Stage { routes, holds: false });
     }
 
-    /// The routes of a shared port while its node stops. They refuse all requests, also those for `/health`.
+    /// The routes of a shared port while its node stops. They refuse all requests, also those for
+    /// `/health`.
     pub fn stopping(&self) -> CurrentRoutes {
         let routes = refusing(self.seeds, "stopping", "it was asked to stop");
         CurrentRoutes::fixed(CheckedRoutes::new(routes, Some(self.gate.clone()), Arc::new(|_| {})))
@@ -115,14 +121,14 @@ fn refusing(seeds: usize, state: &str, why: &str) -> Router {
     let what = format!("this process is {state}: {why}");
     let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
     let refuse = any(fallback(move || async move { ([(header::RETRY_AFTER, "1")], error) }));
-    let why = why.to_owned();
+
+    let reason = why.to_owned();
+    let not_ready = move || async move {
+        readiness(&Readiness { ready: false, reason, seeds_reachable: 0, of: seeds })
+    };
+
     Router::new()
-        .route(
-            "/ready",
-            get(move || async move {
-                readiness(&Readiness { ready: false, reason: why, seeds_reachable: 0, of: seeds })
-            }),
-        )
+        .route("/ready", get(not_ready))
         .route("/", refuse.clone())
         .route("/{*path}", refuse)
 }
