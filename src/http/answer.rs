@@ -26,8 +26,8 @@ use crate::proto::kv::write::Version;
 use crate::proto::message::Role;
 use crate::proto::peer::Readiness;
 
-/// Time for which new work waits for the budget, before its client gets 503. Clients that do not read are
-/// disconnected well within it.
+/// Time for which new work waits for the budget, before its client gets 503. Clients that do not
+/// read are disconnected well within it.
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The field that marks an error whose request may have taken effect.
@@ -53,9 +53,11 @@ pub fn json_of(status: StatusCode, body: &Value) -> Response {
 pub fn text_of(status: StatusCode, mut text: Text) -> Response {
     // End with a newline, so that the shell prompt after `curl` starts on its own line.
     text.push("\n");
+
     let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    let again = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(header::RETRY_AFTER, "1")]);
-    (status, kind, again, Body::from(text)).into_response()
+    let is_temporary = status == StatusCode::SERVICE_UNAVAILABLE;
+    let retry_after = is_temporary.then_some([(header::RETRY_AFTER, "1")]);
+    (status, kind, retry_after, Body::from(text)).into_response()
 }
 
 /// Returns a JSON answer with status 200.
@@ -74,7 +76,8 @@ pub async fn health() -> &'static str {
     "OK"
 }
 
-/// Answers with the fingerprints of a node's network keys.
+/// Answers with the fingerprints of a node's network keys. The node uses the first key for outgoing
+/// connections.
 pub async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Response {
     let key = |(index, text)| serde_json::json!({ "fingerprint": text, "outgoing": index == 0 });
     let keys: Value = node.key_fingerprints().into_iter().enumerate().map(key).collect();
@@ -124,7 +127,8 @@ impl ApiError {
         self
     }
 
-    /// Marks the error of a request that may have taken effect. Its answer does not invite a repetition.
+    /// Marks the error of a request that may have taken effect. Its answer does not invite a
+    /// repetition.
     #[must_use]
     pub fn uncertain(self) -> Self {
         self.with(UNCERTAIN, true)
@@ -180,10 +184,14 @@ impl BodyCharge {
     /// Bytes up to which the charge of its connection covers a body.
     pub const SHORT: usize = 4 << 10;
 
-    /// Covers so many bytes, of a body that takes at most `whole`. It waits a while if the budget is short.
+    /// Raises the charge to `bytes`. The body will need at most `whole` bytes in the end. It waits
+    /// a while if the budget is short.
     pub async fn cover(&mut self, bytes: usize, whole: usize) -> Result<(), ApiError> {
+        if bytes <= Self::SHORT {
+            return Ok(());
+        }
+
         match &mut self.0 {
-            _ if bytes <= Self::SHORT => {}
             None => self.0 = Some(reserve(bytes).await?),
             Some(charge) => {
                 let raised = BUDGET.raise(charge, bytes, whole);
@@ -201,6 +209,8 @@ impl From<Stopped> for ApiError {
 }
 
 impl IntoResponse for ApiError {
+    /// Writes the error as a JSON object. An error about a key also shows the key's present values
+    /// and their ETag.
     fn into_response(self) -> Response {
         let mut text = Text::default();
         text.push("{").members(&Value::Object(self.body.clone()));
@@ -210,13 +220,16 @@ impl IntoResponse for ApiError {
             text.key_values(&self.versions, true);
         }
         text.push("}");
+
         let mut response = text_of(self.status, text);
+        // A request that may have taken effect must not be repeated.
         if self.body.contains_key(UNCERTAIN) {
             response.headers_mut().remove(header::RETRY_AFTER);
         }
         if !self.versions.is_empty() {
             response.headers_mut().insert(header::ETAG, etag(ETag::of(&self.versions)));
         }
+
         // The error is attached, so that an outer layer can add a field to it.
         response.extensions_mut().insert(self);
         response
@@ -321,7 +334,8 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
     }
 }
 
-/// The handle for a request that may have `unordered=true`.
+/// Removes the parameter `unordered` from a query. Returns a handle that keeps the order of
+/// deliveries, unless the client has sent `unordered=true`.
 pub fn ordered_as_asked(
     peer: &PeerHandle,
     parameters: &mut SortedMap<String, String>,
@@ -339,7 +353,8 @@ pub fn prefix_of(request: &Request) -> &str {
 
 /// Answers `GET /openapi.json`.
 pub async fn describe(role: Role, request: Request) -> Served {
-    let (mut document, prefix) = (openapi::description(role), prefix_of(&request));
+    let mut document = openapi::description(role);
+    let prefix = prefix_of(&request);
     if !prefix.is_empty() {
         document["servers"][0]["url"] = prefix.into();
     }

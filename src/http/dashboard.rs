@@ -19,21 +19,28 @@ use crate::proto::message::Role;
 
 const PAGE: &str = include_str!("dashboard/index.html");
 
-/// Name, media type and content of each file.
-const FILES: [(&str, &str, &str); 12] = [
-    ("icon.svg", "image/svg+xml", include_str!("dashboard/icon.svg")),
-    ("style.css", CSS, include_str!("dashboard/style.css")),
-    ("main.js", JS, include_str!("dashboard/main.js")),
-    ("parts.js", JS, include_str!("dashboard/parts.js")),
-    ("graph.js", JS, include_str!("dashboard/graph.js")),
-    ("charts.js", JS, include_str!("dashboard/charts.js")),
-    ("overlay.js", JS, include_str!("dashboard/overlay.js")),
-    ("health.js", JS, include_str!("dashboard/health.js")),
-    ("locks.js", JS, include_str!("dashboard/locks.js")),
-    ("votes.js", JS, include_str!("dashboard/votes.js")),
-    ("messages.js", JS, include_str!("dashboard/messages.js")),
-    ("store.js", JS, include_str!("dashboard/store.js")),
+/// A file that the page loads.
+struct File {
+    name: &'static str,
+    media_type: &'static str,
+    text: &'static str,
+}
+
+const FILES: [File; 12] = [
+    File { name: "icon.svg", media_type: SVG, text: include_str!("dashboard/icon.svg") },
+    File { name: "style.css", media_type: CSS, text: include_str!("dashboard/style.css") },
+    File { name: "main.js", media_type: JS, text: include_str!("dashboard/main.js") },
+    File { name: "parts.js", media_type: JS, text: include_str!("dashboard/parts.js") },
+    File { name: "graph.js", media_type: JS, text: include_str!("dashboard/graph.js") },
+    File { name: "charts.js", media_type: JS, text: include_str!("dashboard/charts.js") },
+    File { name: "overlay.js", media_type: JS, text: include_str!("dashboard/overlay.js") },
+    File { name: "health.js", media_type: JS, text: include_str!("dashboard/health.js") },
+    File { name: "locks.js", media_type: JS, text: include_str!("dashboard/locks.js") },
+    File { name: "votes.js", media_type: JS, text: include_str!("dashboard/votes.js") },
+    File { name: "messages.js", media_type: JS, text: include_str!("dashboard/messages.js") },
+    File { name: "store.js", media_type: JS, text: include_str!("dashboard/store.js") },
 ];
+const SVG: &str = "image/svg+xml";
 const CSS: &str = "text/css; charset=utf-8";
 const JS: &str = "text/javascript; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
@@ -51,8 +58,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-cache"),
 ];
 
-fn shown(kind: &'static str, text: impl Into<String>) -> Response {
-    (HEADERS, [(header::CONTENT_TYPE, kind)], text.into()).into_response()
+fn answer(media_type: &'static str, text: impl Into<String>) -> Response {
+    (HEADERS, [(header::CONTENT_TYPE, media_type)], text.into()).into_response()
 }
 
 /// Returns the routes of the page.
@@ -62,11 +69,14 @@ pub fn routes(role: Role, me: &Addr) -> Router {
         .replace("{role}", role)
         .replace("{address}", &me.to_string())
         .replace("{version}", env!("CARGO_PKG_VERSION"));
-    // At `/cluster`, a browser resolves relative links against `/`.
+
+    // A program may nest the routes. At `/cluster`, a browser resolves relative links against `/`,
+    // so they have to begin with `./cluster/`.
     let page = async move |request: Request| {
         let base = prefix_of(&request).rsplit_once('/').map(|(_, last)| format!("./{last}/"));
-        shown(HTML, page.replace("{base}", &base.unwrap_or_default()))
+        answer(HTML, page.replace("{base}", &base.unwrap_or_default()))
     };
+
     Router::new()
         .route("/", get(page))
         .route("/dashboard/{file}", get(file))
@@ -75,9 +85,10 @@ pub fn routes(role: Role, me: &Addr) -> Router {
 
 async fn file(name: Result<Path<String>, PathRejection>) -> Served {
     let name = path_of(name)?;
-    let found = FILES.iter().find(|(file, ..)| *file == name);
-    let missing = || ApiError::new(StatusCode::NOT_FOUND, "the page has no such file");
-    found.map(|(_, kind, text)| shown(kind, *text)).ok_or_else(missing)
+    match FILES.iter().find(|file| file.name == name) {
+        Some(file) => Ok(answer(file.media_type, file.text)),
+        None => Err(ApiError::new(StatusCode::NOT_FOUND, "the page has no such file")),
+    }
 }
 
 #[cfg(test)]
@@ -90,7 +101,7 @@ mod tests {
 
     #[test]
     fn the_dashboard_is_small_and_loads_nothing_external() {
-        let all = || FILES.iter().map(|(.., text)| *text).chain([PAGE]);
+        let all = || FILES.iter().map(|file| file.text).chain([PAGE]);
         let bytes: usize = all().map(str::len).sum();
         assert!(bytes < MOST, "{bytes} bytes");
         for text in all() {
@@ -104,11 +115,11 @@ mod tests {
 
     #[test]
     fn each_referenced_dashboard_file_exists() {
-        for text in FILES.iter().map(|(.., text)| *text).chain([PAGE]) {
+        for text in FILES.iter().map(|file| file.text).chain([PAGE]) {
             let quoted = text.split(['"', '\'']).filter(|part| part.len() < 40);
             for named in quoted.filter(|part| part.ends_with(".js") || part.ends_with(".css")) {
                 let name = named.rsplit('/').next().unwrap_or_default();
-                assert!(FILES.iter().any(|(file, ..)| *file == name), "{named}");
+                assert!(FILES.iter().any(|file| file.name == name), "{named}");
             }
         }
     }

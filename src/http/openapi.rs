@@ -20,43 +20,60 @@ fn document() -> Value {
 }
 
 /// Returns the description for one kind of node.
+///
+/// The file describes seeds and peers together, and tags each operation with the kinds that serve
+/// it. The result has only the operations of this `role`.
 pub fn description(role: Role) -> Value {
     let mut document = document();
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     widen_integers(&mut document);
+
     let tag = if role == Role::Seed { "seed" } else { "peer" };
     if let Some(tags) = document["tags"].as_array_mut() {
-        tags.retain(|of| of["name"] == tag);
+        tags.retain(|declared| declared["name"] == tag);
     }
+
     // Shared responses that are named after a status code apply to every operation.
-    let common = document["components"]["responses"].as_object().into_iter().flatten();
-    let common: Vec<String> =
-        common.map(|(name, _)| name.clone()).filter(|name| name.parse::<u16>().is_ok()).collect();
+    let shared = document["components"]["responses"].as_object().into_iter().flatten();
+    let common_statuses: Vec<String> =
+        shared.map(|(name, _)| name.clone()).filter(|name| name.parse::<u16>().is_ok()).collect();
+
     let Some(paths) = document["paths"].as_object_mut() else { return document };
     for operations in paths.values_mut().filter_map(Value::as_object_mut) {
         operations.retain(|_, operation| {
-            operation["tags"].as_array().is_some_and(|tags| tags.iter().any(|of| of == tag))
+            operation["tags"].as_array().is_some_and(|tags| tags.iter().any(|name| name == tag))
         });
         for operation in operations.values_mut() {
-            // Generators make a class for each tag. With two, the types of an operation are declared twice.
+            // Generators make a class for each tag. With two, the types of an operation are
+            // declared twice.
             operation["tags"] = json!([tag]);
+
             let Some(answers) = operation["responses"].as_object_mut() else { continue };
-            for status in &common {
+            for status in &common_statuses {
                 let answer = json!({ "$ref": format!("#/components/responses/{status}") });
                 answers.entry(status.clone()).or_insert(answer);
             }
         }
     }
+
+    // A path of the other kind of node has no operation left.
     paths.retain(|_, operations| operations != &json!({}));
     document
 }
 
-/// Gives each integer 64 bits. Without a format, generated clients take 32, in which no token or incarnation fits.
+/// Gives each integer 64 bits. Without a format, generated clients take 32, in which no token or
+/// incarnation fits.
 fn widen_integers(part: &mut Value) {
     match part {
-        Value::Array(items) => items.iter_mut().for_each(widen_integers),
+        Value::Array(items) => {
+            for item in items {
+                widen_integers(item);
+            }
+        }
         Value::Object(fields) => {
-            fields.values_mut().for_each(widen_integers);
+            for field in fields.values_mut() {
+                widen_integers(field);
+            }
             if fields.get("type").is_some_and(|kind| kind == "integer" || kind[0] == "integer") {
                 fields.insert("format".to_owned(), "int64".into());
             }
@@ -74,36 +91,47 @@ pub struct OperationInput {
     pub body: bool,
 }
 
+impl OperationInput {
+    /// Reads the input of an operation in the `document`.
+    fn of(operation: &Value, document: &Value) -> Self {
+        let parameters = operation["parameters"].as_array().into_iter().flatten();
+        let query = parameters
+            .map(|parameter| resolve(parameter, document))
+            .filter(|parameter| parameter["in"] == "query")
+            .filter_map(|parameter| parameter["name"].as_str().map(str::to_owned));
+        Self { query: query.collect(), body: operation.get("requestBody").is_some() }
+    }
+}
+
+/// The part of the `document` to which `part` refers by `$ref`. Otherwise `part` itself.
+fn resolve<'a>(part: &'a Value, document: &'a Value) -> &'a Value {
+    match part["$ref"].as_str() {
+        Some(name) => document.pointer(name.trim_start_matches('#')).unwrap_or(part),
+        None => part,
+    }
+}
+
 /// The input of each operation, by path and method.
-static OPERATIONS: LazyLock<SortedMap<String, SortedMap<String, OperationInput>>> =
-    LazyLock::new(|| {
-        let document = document();
-        let paths = document["paths"].as_object().into_iter().flatten();
-        let all = paths.map(|(path, operations)| {
-            let operations = operations.as_object().into_iter().flatten();
-            let inputs = operations.map(|(method, operation)| {
-                let parameters = operation["parameters"].as_array().into_iter().flatten();
-                let parameters = parameters.map(|parameter| match parameter["$ref"].as_str() {
-                    Some(name) => {
-                        document.pointer(name.trim_start_matches('#')).unwrap_or(parameter)
-                    }
-                    None => parameter,
-                });
-                let query = parameters.filter(|parameter| parameter["in"] == "query");
-                let query =
-                    query.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));
-                let takes = OperationInput {
-                    query: query.collect(),
-                    body: operation.get("requestBody").is_some(),
-                };
-                (method.to_uppercase(), takes)
-            });
-            // Keys and names may contain slashes, so the router uses a wildcard, which OpenAPI cannot
-            // express.
-            (path.replace("{key}", "{*key}").replace("{name}", "{*name}"), inputs.collect())
+type Operations = SortedMap<String, SortedMap<String, OperationInput>>;
+
+static OPERATIONS: LazyLock<Operations> = LazyLock::new(read_operations);
+
+fn read_operations() -> Operations {
+    let document = document();
+    let paths = document["paths"].as_object().into_iter().flatten();
+    let by_pattern = paths.map(|(path, operations)| {
+        let operations = operations.as_object().into_iter().flatten();
+        let inputs = operations.map(|(method, operation)| {
+            (method.to_uppercase(), OperationInput::of(operation, &document))
         });
-        all.collect()
+
+        // Keys and names may contain slashes, so the router uses a wildcard, which OpenAPI cannot
+        // express.
+        let pattern = path.replace("{key}", "{*key}").replace("{name}", "{*name}");
+        (pattern, inputs.collect())
     });
+    by_pattern.collect()
+}
 
 /// Returns the input that an operation accepts. `path` is a route pattern, such as `/kvs/{*key}`.
 pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
@@ -114,21 +142,31 @@ pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
 
 /// The value of the header `Allow` for a path. None if no operation has that path.
 pub fn allowed(path: &str) -> Option<String> {
-    let fits = |pattern: &str| {
-        let mut parts = path.split('/');
-        let takes = |wanted: &str| match wanted.starts_with("{*") {
-            true => parts.by_ref().count() > 0,
-            false => parts.next().is_some_and(|part| part == wanted || wanted.starts_with('{')),
-        };
-        pattern.split('/').all(takes) && parts.next().is_none()
-    };
-    // A path such as `/kvs/import` also names a key.
-    let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(pattern));
+    // Several patterns can fit. A path such as `/kvs/import` also names a key.
+    let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(path, pattern));
     let methods: SortedSet<&str> =
         fitting.flat_map(|(_, operations)| operations.keys().map(String::as_str)).collect();
+
     let methods: Vec<_> =
         methods.iter().map(|method| if *method == "GET" { "GET,HEAD" } else { method }).collect();
     (!methods.is_empty()).then(|| methods.join(","))
+}
+
+/// Whether a path fits the pattern of a route. `{name}` stands for one segment, and `{*name}` for
+/// all remaining ones.
+fn fits(path: &str, pattern: &str) -> bool {
+    let mut segments = path.split('/');
+    for wanted in pattern.split('/') {
+        let is_match = if wanted.starts_with("{*") {
+            segments.by_ref().count() > 0
+        } else {
+            segments.next().is_some_and(|segment| segment == wanted || wanted.starts_with('{'))
+        };
+        if !is_match {
+            return false;
+        }
+    }
+    segments.next().is_none()
 }
 
 #[cfg(test)]

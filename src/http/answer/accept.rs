@@ -20,37 +20,65 @@ enum Wish {
     },
 }
 
-/// Splits at a sign outside of quoted strings.
-fn split(text: &str, sign: char) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    let is_sign = move |c| {
-        is_quoted ^= c == '"' && !is_escaped;
-        is_escaped = is_quoted && c == '\\' && !is_escaped;
-        c == sign && !is_quoted
-    };
-    text.split(is_sign).map(str::trim)
+/// A range of the header that covers a media type. The greatest one decides, which is first of all
+/// the most precise one. The fields are those of [`Wish::Accepted`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MatchingRange {
+    precision: u8,
+    weight: u16,
+    position: Reverse<usize>,
 }
 
+/// Splits at a separator outside of quoted strings.
+fn split(text: &str, separator: char) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    let pieces = text.split(move |c| {
+        if c == '"' && !is_escaped {
+            is_quoted = !is_quoted;
+        }
+        is_escaped = is_quoted && c == '\\' && !is_escaped;
+        c == separator && !is_quoted
+    });
+    pieces.map(str::trim)
+}
+
+/// How much a client wants the media type `kind`, by the ranges of its `Accept` header, such as
+/// `text/*;q=0.5`.
+///
 /// The most precise range that matches decides. Parameters other than the weight are ignored, since
 /// each answer has only one form.
 fn wish(headers: &HeaderMap, kind: &str) -> Wish {
     let fields = headers.get_all(header::ACCEPT).iter().filter_map(|field| field.to_str().ok());
-    let family = format!("{}/*", kind.split('/').next().unwrap_or_default());
     let ranges = fields.flat_map(|field| split(field, ',')).enumerate();
+
+    // The names that cover this type, in the order of their precision.
+    let family = format!("{}/*", kind.split('/').next().unwrap_or_default());
+    let covering = ["*/*", &family, kind];
+
     let matching = ranges.filter_map(|(position, range)| {
         let mut parts = split(range, ';');
         let name = parts.next()?;
-        let mut names = (0..).zip(["*/*", &family, kind]);
-        let (precision, _) = names.find(|(_, known)| name.eq_ignore_ascii_case(known))?;
-        let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('='));
-        let weight = weight.and_then(|weight| weight.parse::<f32>().ok()).unwrap_or(1.0);
-        Some((precision, (weight.clamp(0.0, 1.0) * 1_000.0).round() as u16, Reverse(position)))
+        let precision = covering.iter().position(|known| name.eq_ignore_ascii_case(known))? as u8;
+        Some(MatchingRange { precision, weight: weight_of(parts), position: Reverse(position) })
     });
+
     match matching.max() {
         None => Wish::Unnamed,
-        Some((_, 0, _)) => Wish::Refused,
-        Some((precision, weight, position)) => Wish::Accepted { weight, precision, position },
+        Some(MatchingRange { weight: 0, .. }) => Wish::Refused,
+        Some(MatchingRange { precision, weight, position }) => {
+            Wish::Accepted { weight, precision, position }
+        }
     }
+}
+
+/// The weight `q` among the parameters of a range, in thousandths. Without a valid one the range
+/// has the full weight.
+fn weight_of<'a>(mut parameters: impl Iterator<Item = &'a str>) -> u16 {
+    let text =
+        parameters.find_map(|parameter| parameter.strip_prefix(['q', 'Q'])?.strip_prefix('='));
+    let weight = text.and_then(|text| text.parse::<f32>().ok()).unwrap_or(1.0);
+    (weight.clamp(0.0, 1.0) * 1_000.0).round() as u16
 }
 
 /// Compares how much a client wants two media types. At the same weight, a type that is named comes

@@ -19,18 +19,22 @@ use super::text::{Parts, Text};
 use crate::http::guards::budget::BUDGET;
 
 pub const EVENTS: &str = "text/event-stream";
-/// The content type of a stream. Without a charset, Python's `requests` reads any `text/` type as Latin-1.
+/// The content type of a stream. Without a charset, Python's `requests` reads any `text/` type as
+/// Latin-1.
 pub const EVENTS_IN_UTF8: &str = "text/event-stream; charset=utf-8";
-/// Maximum number of writes that wait for one client. Older items wait in a buffer that all clients share.
+/// Maximum number of writes that wait for one client. Older items wait in a buffer that all clients
+/// share.
 const WAITING: usize = 2;
-/// Bytes after which a write ends, if it has several events. A client that pauses keeps a few writes in memory.
+/// Bytes after which a write ends, if it has several events. A client that pauses keeps a few
+/// writes in memory.
 pub const WRITE_BYTES: usize = 32 << 10;
-/// Interval of keep-alives, which stop proxies from closing an idle stream. They also show that a client has
-/// vanished. Some clients, such as Python's httpx, give up after 5 s of silence.
+/// Interval of keep-alives, which stop proxies from closing an idle stream. They also show that a
+/// client has vanished. Some clients, such as Python's httpx, give up after 5 s of silence.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A comment, which clients ignore.
 pub const STILL_HERE: Bytes = Bytes::from_static(b": still here\n\n");
-/// The same without an empty line, which httpx-sse would take for an event once the stream has had an id.
+/// The same comment without an empty line, which httpx-sse would take for an event once the stream
+/// has had an id.
 pub const STILL_HERE_LINE: Bytes = Bytes::from_static(b": still here\n");
 /// The headers of a stream. nginx buffers an answer unless it has the last one.
 pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
@@ -44,12 +48,15 @@ pub const HEADERS: [(HeaderName, HeaderValue); 3] = [
 pub enum Form {
     /// As an event that has only the id. Released clients take each event with data for an item.
     BareIds,
-    /// As the event `position` with empty JSON. Some libraries for events skip an event without data, or fail on it.
+    /// As the event `position` with empty JSON. Some libraries for events skip an event without
+    /// data, or fail on it.
     Positions,
 }
 
 impl Form {
-    /// A library for events accepts nothing else, and passes each kind of event to a listener of its own.
+    /// The form for the client of a request. A library for events is recognised because it accepts
+    /// nothing but events. It passes each kind of event to a listener of its own, so a further kind
+    /// does no harm.
     pub fn of(headers: &HeaderMap) -> Self {
         let is_library =
             accept::names(headers, EVENTS) && !accept::admits(headers, "application/json");
@@ -108,8 +115,9 @@ impl Event {
 /// Why a stream cannot go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamEnd {
+    /// The client has gone.
     Gone,
-    /// It reads so slowly that it keeps too many replaced values.
+    /// The client reads so slowly that its view of the store keeps too many replaced values.
     Slow,
 }
 
@@ -118,7 +126,10 @@ pub type Ended = Result<(), StreamEnd>;
 
 /// The sending end of a stream.
 #[derive(Clone, Debug)]
-pub struct EventSender(mpsc::Sender<Parts>, Form);
+pub struct EventSender {
+    queue: mpsc::Sender<Parts>,
+    form: Form,
+}
 
 /// Room for one write to a stream.
 pub struct Room<'a>(mpsc::Permit<'a, Parts>);
@@ -135,7 +146,7 @@ impl Room<'_> {
 impl EventSender {
     /// The event that only gives the client an id with which to resume.
     pub fn position(&self, id: impl Display) -> Event {
-        match self.1 {
+        match self.form {
             Form::BareIds => Event::default().id(id),
             Form::Positions => {
                 Event::default().id(id).event("position").data(&serde_json::json!({}))
@@ -143,10 +154,10 @@ impl EventSender {
         }
     }
 
-    /// Waits until the client's queue and the budget have room. A long event is made only then, because many streams
-    /// may wait at once.
+    /// Waits until the client's queue and the budget have room. A long event is made only then,
+    /// because many streams may wait at once.
     pub async fn room(&self) -> Result<Room<'_>, StreamEnd> {
-        let permit = self.0.reserve().await.map_err(|_| StreamEnd::Gone)?;
+        let permit = self.queue.reserve().await.map_err(|_| StreamEnd::Gone)?;
         BUDGET.wait_for_room().await;
         Ok(Room(permit))
     }
@@ -156,7 +167,7 @@ impl EventSender {
         self.room().await.map(|room| room.send(event))
     }
 
-    /// Sends events. Each is made only when there is room for it.
+    /// Sends events, several in each write. Each is made only when there is room for it.
     pub async fn send_all(&self, events: impl IntoIterator<Item = Event>) -> Ended {
         let mut events = events.into_iter();
         loop {
@@ -171,16 +182,17 @@ impl EventSender {
         }
     }
 
-    /// Sends a short event of a claim, whatever other clients have done to the budget. Waits while the queue is full.
+    /// Sends a short event of a claim, whatever other clients have done to the budget. Waits while
+    /// the queue is full.
     pub async fn send_urgent(&self, event: Event) {
-        if let Ok(permit) = self.0.reserve().await {
+        if let Ok(permit) = self.queue.reserve().await {
             Room(permit).send(event);
         }
     }
 
     /// Waits until the client is gone.
     pub async fn closed(&self) {
-        self.0.closed().await;
+        self.queue.closed().await;
     }
 }
 
@@ -190,7 +202,9 @@ pub fn open_stream(form: Form) -> (EventSender, Response) {
     let keep_alive = if form == Form::Positions { STILL_HERE_LINE } else { STILL_HERE };
     let events =
         Events { queue, keep_alive, parts: Parts::default(), silence: Box::pin(sleep(KEEP_ALIVE)) };
-    (EventSender(sender, form), (HEADERS, Body::from_stream(events)).into_response())
+
+    let answer = (HEADERS, Body::from_stream(events)).into_response();
+    (EventSender { queue: sender, form }, answer)
 }
 
 /// The body of a stream.
@@ -206,10 +220,14 @@ struct Events {
 impl Stream for Events {
     type Item = Result<Bytes, Infallible>;
 
+    /// Returns the next bytes for the client: the rest of the present write, or the start of the
+    /// next one. After `KEEP_ALIVE` without a write it returns a comment, so that proxies and
+    /// clients keep the stream open.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some(part) = self.parts.next() {
             return Poll::Ready(Some(Ok(part)));
         }
+
         let part = match self.queue.poll_recv(cx) {
             Poll::Ready(None) => return Poll::Ready(None),
             Poll::Ready(Some(parts)) => {

@@ -1,4 +1,5 @@
-//! The text of an answer. It refers to the bytes of long stored values, so they are neither parsed nor copied.
+//! The text of an answer. It refers to the bytes of long stored values, so they are neither parsed
+//! nor copied.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,6 +26,7 @@ const SHARED_FROM: usize = 16 << 10;
 pub struct Text {
     /// The finished parts. They are charged to the budget.
     parts: VecDeque<Bytes>,
+    /// The part that is being written. It is not charged yet.
     last: Vec<u8>,
 }
 
@@ -73,11 +75,13 @@ impl Text {
         if self.last.last() == Some(&bracket) { self } else { self.push(",") }
     }
 
-    /// Appends a stored value, on one line.
+    /// Appends a stored value, on one line. A short value is copied, and a long one is shared with
+    /// the store.
     pub fn value(&mut self, value: &Value) -> &mut Self {
         let text = value.text();
-        // Only another implementation can have stored a line break.
-        if !value.is_normal() && memchr::memchr2(b'\n', b'\r', text).is_some() {
+        // Only another implementation can have stored a line break. Such a value is formatted anew.
+        let has_line_break = !value.is_normal() && memchr::memchr2(b'\n', b'\r', text).is_some();
+        if has_line_break {
             self.json(&value.json());
         } else if text.len() < SHARED_FROM {
             self.last.reserve(text.len() + "}\n\n".len());
@@ -98,10 +102,11 @@ impl Text {
         self.push("]")
     }
 
-    /// Appends the members that show a key to the open object: its first `value` with the time to live, and all
-    /// `siblings` if there are several or `has_list` is set.
+    /// Appends the members that show a key to the open object: its first `value` with the time to
+    /// live, and all `siblings` if there are several or `has_list` is set.
     pub fn key_values(&mut self, versions: &[Version], has_list: bool) -> &mut Self {
         let Some(first) = versions.first() else { return self.name("value").push("null") };
+
         for (name, time) in json::lifetime(&first.value) {
             self.name(&name).json(&time);
         }
@@ -129,6 +134,7 @@ impl Text {
         self
     }
 
+    /// Appends another text. Its finished parts are moved, and not copied.
     pub fn append(&mut self, mut other: Self) -> &mut Self {
         if other.parts.is_empty() && !self.last.is_empty() {
             self.last.append(&mut other.last);
