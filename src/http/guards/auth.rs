@@ -63,16 +63,20 @@ impl Gate {
         Self { local_names: self.local_names || !names.is_empty(), names: names.to_vec(), ..self }
     }
 
+    /// Applies all access rules to a request. The error is that of the first rule that it breaks.
     fn check(&self, request: &Request) -> Result<(), ApiError> {
         if self.local_names {
             check_name(request.headers(), &self.names)?;
         }
+
+        // A page of another site is refused, unless its origin is allowed.
         let site = check_site(request);
         let is_allowed = self.origins.allow(request.headers()).is_some();
         if !is_allowed {
             site.clone()?;
         }
         check_host(request)?;
+
         if is_allowed && is_preflight(request) {
             // The browser sends a preflight by itself, without the token.
             return Ok(());
@@ -86,10 +90,11 @@ impl Gate {
     /// automatically for any page.
     fn check_token(&self, request: &Request, is_own: bool) -> Result<(), ApiError> {
         let Some(expected) = &self.token else { return Ok(()) };
-        let (method, path) = (request.method(), request.uri().path());
-        if matches!(*method, Method::GET | Method::HEAD) && path == "/health" {
+        let only_reads = matches!(*request.method(), Method::GET | Method::HEAD);
+        if only_reads && request.uri().path() == "/health" {
             return Ok(());
         }
+
         match token_of(request.headers(), is_own) {
             None => Err(unauthorized("this needs the header Authorization: Bearer TOKEN")),
             Some(token) if is_same(&Sha256::digest(&token).into(), expected) => Ok(()),
@@ -103,18 +108,26 @@ fn unauthorized(what: &str) -> ApiError {
 }
 
 /// Extracts the token from the `Authorization` header: a Bearer token or, if `takes_basic`, the
-/// Basic password.
+/// Basic password. None unless the request has that header exactly once.
 fn token_of(headers: &HeaderMap, takes_basic: bool) -> Option<Vec<u8>> {
-    let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(only), None) = (all.next(), all.next()) else { return None };
-    let space = only.as_bytes().iter().position(|byte| *byte == b' ')?;
-    let (scheme, credentials) = only.as_bytes().split_at_checked(space)?;
+    let mut fields = headers.get_all(header::AUTHORIZATION).iter();
+    let field = fields.next()?.as_bytes();
+    if fields.next().is_some() {
+        return None;
+    }
+
+    let space = field.iter().position(|byte| *byte == b' ')?;
+    let (scheme, credentials) = field.split_at_checked(space)?;
     let credentials = credentials.trim_ascii();
     if scheme.eq_ignore_ascii_case(b"bearer") {
         return Some(credentials.to_vec());
     }
-    let is_pair = takes_basic && scheme.eq_ignore_ascii_case(b"basic");
-    let pair = is_pair.then(|| BASE64_STANDARD.decode(credentials).ok())??;
+    if !takes_basic || !scheme.eq_ignore_ascii_case(b"basic") {
+        return None;
+    }
+
+    // Basic credentials are `NAME:PASSWORD` in Base64. The name is ignored.
+    let pair = BASE64_STANDARD.decode(credentials).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
     pair.get(colon + 1..).map(<[u8]>::to_vec)
 }
@@ -141,7 +154,8 @@ fn check_host(request: &Request) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::BAD_REQUEST, what))
 }
 
-/// Passes a request on, or refuses it.
+/// Passes a request on to `next`, or refuses it. A preflight of an allowed origin is answered here.
+/// Each answer gets the CORS headers.
 pub async fn guarded<F: Future<Output = Response>>(
     gate: &Gate,
     request: Request,
@@ -157,22 +171,28 @@ pub async fn guarded<F: Future<Output = Response>>(
     response
 }
 
+/// Answers a request that has no access with its `failure`. A 401 names the ways in which the
+/// client can send the token.
 async fn refuse(request: Request, failure: ApiError) -> Response {
     let opens_a_page = opens_a_page(request.headers());
-    // A client that waits for `100 Continue` has not sent its body, so there is nothing to discard.
+
+    // Closing with an unread body would reset the connection, and the client might never see the
+    // answer. A client that waits for `100 Continue` has not sent its body, so there is nothing to
+    // discard.
     if !request.headers().contains_key(header::EXPECT) {
         let _ = timeout(DISCARDING, discard(request.into_body())).await;
     }
+
     let mut response = failure.into_response();
     if response.status() == StatusCode::UNAUTHORIZED {
-        let how = HeaderValue::from_static("Bearer realm=\"rumormill\"");
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, how);
+        let bearer = HeaderValue::from_static("Bearer realm=\"rumormill\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, bearer);
         if opens_a_page {
             // This answer makes the browser show a login dialog. After that it sends the token with
             // each request of the page.
-            let how =
+            let basic =
                 HeaderValue::from_static("Basic realm=\"rumormill: the token is the password\"");
-            response.headers_mut().append(header::WWW_AUTHENTICATE, how);
+            response.headers_mut().append(header::WWW_AUTHENTICATE, basic);
         }
     }
     response

@@ -1,14 +1,14 @@
 //! The memory that all HTTP clients of this process share.
 //!
-//! Each buffer that a client causes is *charged* while it exists: its connection, the body of its request, and the
-//! parts of its answer, also those in the system. Nothing is charged for what a client may still send. A stored value is
-//! charged once, however many answers show it.
+//! Each buffer that a client causes is *charged* while it exists: its connection, the body of its
+//! request, and the parts of its answer, also those in the system. Nothing is charged for what a
+//! client may still send. A stored value is charged once, however many answers show it.
 //!
-//! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do not read their answers
-//! are disconnected. The last quarter is for work that has begun, so that this work can end and free its share.
-//! Beyond the budget that work waits too, but only for unsent answers: they are freed without its help.
+//! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do
+//! not read their answers are disconnected. The last quarter is for work that has begun, so that
+//! this work can end and free its share. Beyond the budget that work waits too, but only for unsent
+//! answers: they are freed without its help.
 
-use crate::proto::base::mutex::lock;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, Weak};
@@ -17,7 +17,10 @@ use std::thread::Thread;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-/// Maximum bytes that the clients of one process take together. Connections can take up to half of it.
+use crate::proto::base::mutex::lock;
+
+/// Maximum bytes that the clients of one process take together. Connections can take up to half of
+/// it.
 pub const MAX_CLIENT_BYTES: usize = 256 << 20;
 
 /// The budget of this process. Several nodes in one process share it, as they share the memory.
@@ -48,14 +51,20 @@ impl Overload {
         [(Self::Memory, "memory"), (Self::Requests, "requests"), (Self::Stalled, "stalled")];
 }
 
-/// The address and length of a text in memory.
-type TextId = (usize, usize);
+/// The place of a text in memory, by which answers find out that they show the same text.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct TextId {
+    address: usize,
+    length: usize,
+}
 
+/// A number of bytes that clients share, and the lines in which they wait for room.
 #[derive(Debug)]
 pub struct Budget {
     most: usize,
     used: AtomicUsize,
-    /// The part of `used` that is text of answers. It is freed when the clients read it, or are disconnected.
+    /// The part of `used` that is text of answers. It is freed when the clients read it, or are
+    /// disconnected.
     unsent: AtomicUsize,
     /// Wakes the first of each line when bytes are freed.
     freed: Notify,
@@ -70,9 +79,17 @@ pub struct Budget {
 
 impl Budget {
     pub(super) fn new(most: usize) -> Self {
-        let (used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused) =
-            Default::default();
-        Self { most, used, unsent, freed, new_work, begun_work, begun_bodies, shared, refused }
+        Self {
+            most,
+            used: AtomicUsize::new(0),
+            unsent: AtomicUsize::new(0),
+            freed: Notify::new(),
+            new_work: Default::default(),
+            begun_work: Default::default(),
+            begun_bodies: Default::default(),
+            shared: Mutex::default(),
+            refused: Default::default(),
+        }
     }
 
     pub fn used(&self) -> usize {
@@ -88,7 +105,8 @@ impl Budget {
         self.used() >= self.short_from()
     }
 
-    /// Whether begun work has to wait. It may itself hold the whole budget, so it always has some room for its answers.
+    /// Whether begun work has to wait. That work may itself hold the whole budget, and would then
+    /// wait for ever. So it waits only while unsent answers take a sixteenth of the budget as well.
     fn is_blocked(&self) -> bool {
         self.used() >= self.most && self.unsent.load(Ordering::SeqCst) >= self.most / 16
     }
@@ -106,14 +124,16 @@ impl Budget {
         Some(Charge { budget: self, bytes })
     }
 
-    /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel safe.
+    /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel
+    /// safe.
     pub async fn reserve(&'static self, bytes: usize) -> Charge {
         let _turn = self.new_work.lock().await;
         self.wait_while(Self::is_short).await;
         self.charge(bytes)
     }
 
-    /// Waits until begun work may go on. The caller has to charge its next bytes before it awaits anything else.
+    /// Waits until begun work may go on. The caller has to charge its next bytes before it awaits
+    /// anything else.
     pub async fn wait_for_room(&self) {
         if self.is_blocked() {
             let _turn = self.begun_work.lock().await;
@@ -121,8 +141,9 @@ impl Budget {
         }
     }
 
-    /// Raises the charge of a body that is arriving to `bytes`. While the budget is short, it waits until its `whole` size
-    /// fits. So some bodies always come to their end, however many have begun. Cancel safe.
+    /// Raises the charge of a body that is arriving to `bytes`. While the budget is short, it waits
+    /// until its `whole` size fits. So some bodies always come to their end, however many have
+    /// begun. Cancel safe.
     pub async fn raise(&'static self, charge: &mut Charge, bytes: usize, whole: usize) {
         let mut more = bytes.saturating_sub(charge.bytes);
         if more > 0 && self.is_short() {
@@ -130,13 +151,15 @@ impl Budget {
             let _turn = self.begun_bodies.lock().await;
             self.wait_while(|budget| budget.used() + more > budget.most).await;
         }
+
         self.used.fetch_add(more, Ordering::SeqCst);
         charge.bytes += more;
     }
 
     async fn wait_while(&self, lacks_room: impl Fn(&Self) -> bool) {
         while lacks_room(self) {
-            // The future is made before the second check, so that no notification between the two is lost.
+            // The future is made before the second check, so that no notification between the two
+            // is lost.
             let freed = self.freed.notified();
             if lacks_room(self) {
                 freed.await;
@@ -155,17 +178,20 @@ impl Budget {
         Bytes::from_owner(OwnText { _charge: self.charge_text(text.capacity(), true), text })
     }
 
-    /// Charges a text that other answers may show too, until all of them have sent it. The store may have
-    /// dropped the text by then.
+    /// Charges a text that other answers may show too, until all of them have sent it. The store
+    /// may have dropped the text by then.
     pub fn share(&'static self, text: &Bytes) -> Bytes {
         self.share_as(text, true)
     }
 
-    /// The same for bytes from which answers are still to be made.
+    /// Like [`Budget::share`], for bytes from which answers are still to be made. They do not count
+    /// as unsent.
     pub fn share_source(&'static self, bytes: &Bytes) -> Bytes {
         self.share_as(bytes, false)
     }
 
+    /// Returns a reference to a text. Only the first reference is charged, and that charge lasts
+    /// until the last one is dropped.
     fn share_as(&'static self, text: &Bytes, is_unsent: bool) -> Bytes {
         let mut texts = self.shared();
         let entry = texts.entry(place_of(text)).or_default();
@@ -196,7 +222,7 @@ impl Budget {
 }
 
 fn place_of(text: &[u8]) -> TextId {
-    (text.as_ptr().addr(), text.len())
+    TextId { address: text.as_ptr().addr(), length: text.len() }
 }
 
 /// Bytes of the budget. They are free again when this is dropped.
@@ -216,6 +242,8 @@ impl Drop for Charge {
     fn drop(&mut self) {
         let before = self.budget.used.fetch_sub(self.bytes, Ordering::SeqCst);
         debug_assert!(before >= self.bytes, "more bytes are freed than were charged");
+
+        // Work waits only while the budget is short.
         if before >= self.budget.short_from() {
             self.budget.freed.notify_waiters();
         }
@@ -235,7 +263,7 @@ struct TextCharge {
 }
 
 impl Drop for TextCharge {
-    /// Runs before the drop of the inner charge, which wakes those that wait.
+    /// Runs before the drop of the inner charge, which wakes the work that waits for room.
     fn drop(&mut self) {
         self.all.budget.unsent.fetch_sub(self.unsent, Ordering::SeqCst);
     }
@@ -260,7 +288,8 @@ struct SharedText {
 
 impl Drop for SharedText {
     fn drop(&mut self) {
-        let (mut texts, place) = (self.charge.all.budget.shared(), place_of(&self.text));
+        let mut texts = self.charge.all.budget.shared();
+        let place = place_of(&self.text);
         // Another answer may have begun to share the same text meanwhile.
         if texts.get(&place).is_some_and(|entry| entry.strong_count() == 0) {
             texts.remove(&place);

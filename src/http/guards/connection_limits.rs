@@ -1,8 +1,8 @@
 //! Bounds the numbers of HTTP connections and of requests under way.
 //!
-//! Each limit on requests is lower than the next wider one, and all are lower than the limit on connections. So some
-//! connections are always idle, and a new client can replace one. Only its request shows whether it is a lock or a
-//! probe of health, which are always served.
+//! Each limit on requests is lower than the next wider one, and all are lower than the limit on
+//! connections. So some connections are always idle, and a new client can replace one. Only its
+//! request shows whether it is a lock or a probe of health, which are always served.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -24,11 +24,12 @@ const MAX_PER_ADDRESS: usize = 6_144;
 /// Requests reserved for this machine, beyond all others. An operator needs a browser and a few
 /// scripts.
 const RESERVED: usize = 64;
-/// Bytes that a connection takes without its request and answer: the used parts of its buffers, and its tasks.
+/// Bytes that a connection takes without its request and answer: the used parts of its buffers, and
+/// its tasks.
 const CONNECTION_BYTES: usize = 16 << 10;
 
-/// Lowers a limit of the HTTP API if this process may open too few files. A quarter of the descriptors stays
-/// free for the node, which would otherwise be voted dead.
+/// Lowers a limit of the HTTP API if this process may open too few files. A quarter of the
+/// descriptors stays free for the node, which would otherwise be voted dead.
 pub fn within_file_limit(limit: usize) -> usize {
     let connections = (os::file_limit() / 4 * 3).min(MAX_CLIENTS);
     limit * connections / MAX_CLIENTS
@@ -36,14 +37,16 @@ pub fn within_file_limit(limit: usize) -> usize {
 
 /// The end of the error at such a limit. Empty unless the limit was lowered.
 pub fn about_file_limit(limit: usize) -> String {
-    match within_file_limit(limit) {
-        lowered if lowered < limit => format!(
-            "; the limit is {lowered} instead of {limit}, because this process may open only {} files: raise its ulimit -n or LimitNOFILE to {}",
-            os::file_limit(),
-            MAX_CLIENTS.div_ceil(3) * 4
-        ),
-        _ => String::new(),
+    let lowered = within_file_limit(limit);
+    if lowered >= limit {
+        return String::new();
     }
+
+    format!(
+        "; the limit is {lowered} instead of {limit}, because this process may open only {} files: raise its ulimit -n or LimitNOFILE to {}",
+        os::file_limit(),
+        MAX_CLIENTS.div_ceil(3) * 4
+    )
 }
 
 /// Why a request was refused because of the others under way.
@@ -52,7 +55,8 @@ pub fn too_many_requests() -> String {
         + &about_file_limit(MAX_REQUESTS)
 }
 
-/// The open connections of clients. When none is left, a new client replaces the one that has been idle for longest.
+/// The open connections of clients. When none is left, a new client replaces the one that has been
+/// idle for longest.
 #[derive(Debug)]
 pub struct ConnectionLimits {
     most_connections: usize,
@@ -68,8 +72,14 @@ pub struct ConnectionLimits {
 #[derive(Debug, Default)]
 struct OpenConnections {
     by_number: HashMap<u64, Arc<ClientConnection>>,
-    /// The numbers of connections and of requests of each address.
-    by_address: HashMap<IpAddr, (usize, Arc<AtomicUsize>)>,
+    by_address: HashMap<IpAddr, AddressLoad>,
+}
+
+/// The numbers of open connections and of requests under way from one address.
+#[derive(Debug, Default)]
+struct AddressLoad {
+    connections: usize,
+    requests: Arc<AtomicUsize>,
 }
 
 #[derive(Debug)]
@@ -78,34 +88,37 @@ struct ClientConnection {
     requests_of_address: Arc<AtomicUsize>,
     /// The time since which no request is under way, or `BUSY`.
     idle_since: AtomicU64,
+    /// Cancelled when the connection has to close.
     leave: CancellationToken,
 }
 
+/// The `idle_since` of a connection with a request under way. It is later than each real time.
 const BUSY: u64 = u64::MAX;
 
 impl OpenConnections {
-    /// Closes the connection that has been idle for longest, of those that `of` selects. Returns
-    /// false if all have requests under way.
-    fn evict(&mut self, of: impl Fn(&ClientConnection) -> bool) -> bool {
-        let selected = self.by_number.iter().filter(|(_, client)| of(client));
-        let longest = selected
+    /// Closes the connection that has been idle for longest, of those that `is_candidate` selects.
+    /// Returns false if all have requests under way.
+    fn evict(&mut self, is_candidate: impl Fn(&ClientConnection) -> bool) -> bool {
+        let candidates = self.by_number.iter().filter(|(_, client)| is_candidate(client));
+        let longest = candidates
             .map(|(number, client)| (client.idle_since.load(Ordering::Relaxed), *number))
             .min();
-        match longest {
-            None | Some((BUSY, _)) => false,
-            Some((_, number)) => {
-                self.remove(number);
-                true
-            }
+        let Some((idle_since, number)) = longest else { return false };
+        if idle_since == BUSY {
+            return false;
         }
+
+        self.remove(number);
+        true
     }
 
     fn remove(&mut self, number: u64) {
         let Some(client) = self.by_number.remove(&number) else { return };
         client.leave.cancel();
-        if let Some((connections, _)) = self.by_address.get_mut(&client.ip) {
-            *connections -= 1;
-            if *connections == 0 {
+
+        if let Some(load) = self.by_address.get_mut(&client.ip) {
+            load.connections -= 1;
+            if load.connections == 0 {
                 self.by_address.remove(&client.ip);
             }
         }
@@ -138,33 +151,38 @@ impl ConnectionLimits {
         self.now.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns a slot for a connection from an address. `None` if all slots belong to active
-    /// clients.
+    /// Returns a slot for a new connection from an address. If no slot is free, the connection that
+    /// has been idle for longest is closed. `None` if all slots belong to active clients.
     pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<ConnectionSlot>> {
         let ip = ip.to_canonical();
         let mut open = self.lock();
+
         if open.by_number.len() >= self.most_connections {
-            // An address with most of the connections replaces its own first.
-            let own = open.by_address.get(&ip).map_or(0, |(connections, _)| *connections);
-            let has_replaced_own =
-                own > self.most_connections / 2 && open.evict(|client| client.ip == ip);
-            if !has_replaced_own && !open.evict(|_| true) {
+            // An address with most of the connections replaces one of its own first.
+            let own = open.by_address.get(&ip).map_or(0, |load| load.connections);
+            let has_most = own > self.most_connections / 2;
+            let has_replaced_own = has_most && open.evict(|client| client.ip == ip);
+            let has_room = has_replaced_own || open.evict(|_| true);
+            if !has_room {
                 return None;
             }
         }
-        let (connections, requests) = open.by_address.entry(ip).or_default();
-        *connections += 1;
+
+        // The new connection counts as idle until its first request.
+        let load = open.by_address.entry(ip).or_default();
+        load.connections += 1;
         let number = self.tick();
         let client = Arc::new(ClientConnection {
             ip,
-            requests_of_address: Arc::clone(requests),
+            requests_of_address: Arc::clone(&load.requests),
             idle_since: AtomicU64::new(number),
             leave: CancellationToken::new(),
         });
         open.by_number.insert(number, Arc::clone(&client));
         debug_assert!(open.by_number.len() <= self.most_connections, "too many connections");
-        let (limits, _memory) = (Arc::clone(self), BUDGET.charge(CONNECTION_BYTES));
-        Some(Arc::new(ConnectionSlot { limits, number, client, _memory }))
+
+        let _memory = BUDGET.charge(CONNECTION_BYTES);
+        Some(Arc::new(ConnectionSlot { limits: Arc::clone(self), number, client, _memory }))
     }
 
     /// Closes the connection that has been idle for longest, when the system is out of descriptors.
@@ -199,14 +217,19 @@ impl ConnectionSlot {
         let Self { limits, client, .. } = &**self;
         client.idle_since.store(BUSY, Ordering::Relaxed);
         let request = ActiveRequest { slot: Arc::clone(self), lane };
+
+        // Locks and probes of health are always served.
         if lane != Lane::Bulk {
             return Some(request);
         }
+
+        // A refused request is counted too. Dropping `request` takes that back.
         let all = limits.requests.fetch_add(1, Ordering::Relaxed);
         let own = client.requests_of_address.fetch_add(1, Ordering::Relaxed);
         let most =
             if client.ip.is_loopback() { limits.most_from_loopback } else { limits.most_requests };
-        (all < most && own < limits.most_per_address).then_some(request)
+        let has_room = all < most && own < limits.most_per_address;
+        if has_room { Some(request) } else { None }
     }
 }
 

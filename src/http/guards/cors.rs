@@ -40,21 +40,23 @@ pub struct NoOrigin;
 impl FromStr for Origin {
     type Err = NoOrigin;
 
+    /// Parses `*` or `SCHEME://HOST[:PORT]`, and brings it into the form in which browsers send it.
     fn from_str(text: &str) -> Result<Self, NoOrigin> {
         let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
         if text == "*" {
             return Ok(Self(text));
         }
+
+        // An origin has no path, query, user or wildcard.
         let (scheme, name) = text.split_once("://").ok_or(NoOrigin)?;
-        let is_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-        let is_name = |c: char| c.is_ascii_graphic() && !"/?#@,*".contains(c);
-        if scheme.is_empty()
-            || name.is_empty()
-            || !scheme.chars().all(is_scheme)
-            || !name.chars().all(is_name)
-        {
+        let is_scheme = !scheme.is_empty()
+            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
+        let is_name =
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic() && !"/?#@,*".contains(c));
+        if !is_scheme || !is_name {
             return Err(NoOrigin);
         }
+
         // Browsers omit the default port.
         let name = name.strip_suffix(usual_port(scheme).unwrap_or_default()).unwrap_or(name);
         Ok(Self(format!("{scheme}://{name}")))
@@ -87,9 +89,10 @@ impl Origins {
         if self.0.iter().any(|origin| origin.0 == "*") {
             return Some(HeaderValue::from_static("*"));
         }
-        let is_asking =
-            |origin: &Origin| asking.as_bytes().eq_ignore_ascii_case(origin.0.as_bytes());
-        self.0.iter().any(is_asking).then(|| asking.clone())
+
+        let is_listed =
+            self.0.iter().any(|origin| asking.as_bytes().eq_ignore_ascii_case(origin.0.as_bytes()));
+        is_listed.then(|| asking.clone())
     }
 
     /// Adds the CORS headers to a response.
@@ -97,6 +100,7 @@ impl Origins {
         if self.0.is_empty() {
             return;
         }
+
         let headers = response.headers_mut();
         // A cache must not give the answer for one site to another.
         headers.append(header::VARY, HeaderValue::from_static("origin"));
@@ -107,7 +111,8 @@ impl Origins {
     }
 }
 
-/// Whether a request is a preflight.
+/// Whether a request is a preflight, with which a browser checks that a page of another site may
+/// send its real request.
 pub fn is_preflight(request: &Request) -> bool {
     *request.method() == Method::OPTIONS
         && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)

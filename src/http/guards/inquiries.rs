@@ -1,5 +1,6 @@
-//! Bounds the requests that make this peer question others. Each question opens a connection, so it is work for the
-//! nodes at both ends, and its answer may be as long as a key with all its siblings.
+//! Bounds the requests that make this peer question others. Each question opens a connection, so it
+//! is work for the nodes at both ends, and its answer may be as long as a key with all its
+//! siblings.
 
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use tokio::time::timeout;
 use super::budget::Overload;
 use crate::http::answer::ApiError;
 
-/// Maximum number of such requests at a time in this process. They are for operators and the dashboard.
+/// Maximum number of such requests at a time in this process. They are for operators and the
+/// dashboard.
 const MAX_INQUIRIES: usize = 8;
-/// Time for which a further one waits. A member that does not answer holds its place for some seconds.
+/// Time for which a further request waits for a place. A request keeps its place for some seconds
+/// if a member does not answer.
 const INQUIRY_WAIT: Duration = Duration::from_secs(10);
 
 static PLACES: Semaphore = Semaphore::const_new(MAX_INQUIRIES);

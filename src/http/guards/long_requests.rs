@@ -1,4 +1,5 @@
-//! Counts the requests that last: streams, queries, writes that wait for copies, and claims. Each ends with its client.
+//! Counts the requests that last: streams, queries, writes that wait for copies, and claims. Each
+//! ends with its client.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use crate::node::{Handle, Hosted};
 use crate::proto::base::limits::Limit;
 use crate::task;
 
-/// Maximum number of long requests other than claims. Behind a proxy all clients have one address, so this stays
-/// below the requests of one address.
+/// Maximum number of long requests other than claims. Behind a proxy all clients have one address,
+/// so this stays below the requests of one address.
 const MAX_LONG_REQUESTS: usize = 5_632;
-/// Maximum number of claims that wait, or that a connection holds. No other client can take their room.
+/// Maximum number of claims that wait, or that a connection holds. No other client can take their
+/// room.
 const MAX_LONG_CLAIMS: usize = 1_024;
-/// Time for which a request goes on after its client has closed its side. A client such as `nc -N` does that at
-/// once, and still reads the answer. It is a second longer than a request waits by default.
+/// Time for which a request goes on after its client has closed its side. A client such as `nc -N`
+/// does that at once, and still reads the answer. It is a second longer than a request waits by
+/// default.
 const AFTER_CLOSE: Duration = Duration::from_secs(6);
 /// Time in which a stream can send its last events once its node has ended.
 const LAST_EVENTS: Duration = Duration::from_millis(100);
@@ -41,12 +44,14 @@ pub struct LongRequests {
 type NodeEnded = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl LongRequests {
+    /// The room for streams, queries and writes that wait for copies.
     pub fn new<M: Hosted>(node: &Handle<M>) -> Self {
         let refusal = "too many follow the log or the store already; streams, queries and writes that wait for copies \
                        share one limit, so end one of them";
         Self::with_room(MAX_LONG_REQUESTS, refusal, node)
     }
 
+    /// The room for claims, which other long requests cannot take.
     pub fn of_claims<M: Hosted>(node: &Handle<M>) -> Self {
         let refusal =
             "too many claims wait or are held by a connection at this peer; use another peer";
@@ -54,7 +59,8 @@ impl LongRequests {
     }
 
     fn with_room<M: Hosted>(most: usize, refusal: &str, node: &Handle<M>) -> Self {
-        let (over_limit, node) = (over_limits_of(node), node.clone());
+        let over_limit = over_limits_of(node);
+        let node = node.clone();
         let node_ended = move || -> NodeEnded { Box::pin(node.clone().stopped()) };
         Self {
             slots: Arc::new(Semaphore::new(within_file_limit(most))),
@@ -84,6 +90,9 @@ impl LongRequests {
         request: impl Future<Output = T>,
     ) -> Result<T, ApiError> {
         let _slot = self.enter()?;
+
+        // A client that has closed only its sending side still reads the answer, so the request
+        // goes on for a while.
         let hung_up = async {
             closed(client).await;
             sleep(AFTER_CLOSE).await;
@@ -94,15 +103,23 @@ impl LongRequests {
         }
     }
 
-    /// Answers with a stream of the events that `send` produces, until the client or the node is gone.
+    /// Answers with a stream of the events that `send` produces in a task of its own. The stream
+    /// counts as a long request until `send` ends, or the client or the node is gone. Fails with
+    /// 503 if there are too many long requests.
     pub fn stream<F>(&self, form: Form, send: impl FnOnce(EventSender) -> F) -> Served
     where
         F: Future<Output = Ended> + Send + 'static,
     {
-        let (slot, over_limit) = (self.enter()?, Arc::clone(&self.over_limit));
+        let slot = self.enter()?;
+        let over_limit = Arc::clone(&self.over_limit);
+
         let (client, answer) = open_stream(form);
-        // The box keeps the task small: each `async` block would otherwise hold a copy of the future.
+        // The box keeps the task small: each `async` block would otherwise hold a copy of the
+        // future.
         let sending = Box::pin(send(client.clone()));
+
+        // Once the node has ended, the stream has a moment for its last events. A stream of the
+        // process outlasts the node.
         let node_ended = self.node_ended.as_ref().map(|ended| ended());
         let last_events_sent = async {
             match node_ended {
@@ -111,6 +128,7 @@ impl LongRequests {
             }
             sleep(LAST_EVENTS).await;
         };
+
         task::spawn(async move {
             tokio::select! {
                 () = last_events_sent => {}

@@ -1,7 +1,8 @@
 //! Charges the views of the store that long answers read.
 //!
-//! A list or an export shows one moment. Its view shares the store's memory, but keeps each value that is replaced or
-//! deleted meanwhile. All open views together keep at most the values replaced since the oldest one was taken.
+//! A list or an export shows one moment. Its view shares the store's memory, but keeps each value
+//! that is replaced or deleted meanwhile. All open views together keep at most the values replaced
+//! since the oldest one was taken.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,8 +39,8 @@ pub struct OpenView {
 }
 
 impl OpenView {
-    /// Whether the answer that reads this view has to be aborted. That frees the replaced values that the view
-    /// keeps, once they take [`TOO_OLD`] bytes and the budget is short.
+    /// Whether the answer that reads this view has to be aborted. That frees the replaced values
+    /// that the view keeps, once they take [`TOO_OLD`] bytes and the budget is short.
     pub fn has_to_end(&self) -> bool {
         self.has_to_end.load(Ordering::Relaxed)
     }
@@ -50,7 +51,8 @@ impl OpenViews {
         lock(&self.0)
     }
 
-    /// Takes a view that has everything in `seen`, once the budget has room.
+    /// Takes a view of the store that has all writes in `seen`, once the budget has room. The view
+    /// is charged while it exists.
     pub async fn open(
         &self,
         peer: &PeerHandle,
@@ -59,10 +61,13 @@ impl OpenViews {
         // The next write copies the index of the keys, which takes about a byte for each.
         let keys = peer.look(|machine| machine.replica().store().keys().len()).await?;
         let index = reserve(VIEW_BYTES + keys).await?;
+
         let taken = SystemTime::now();
         let view = peer.store().view(seen).await?;
         let _charges = [index, BUDGET.charge(view.context().size())];
         let view = Arc::new(OpenView { view, taken, has_to_end: AtomicBool::new(false), _charges });
+
+        // One task charges the replaced values of all views. It ends with the last view.
         let mut views = self.lock();
         if views.is_empty() {
             task::spawn(self.clone().charge_replaced(peer.clone()));
@@ -71,7 +76,8 @@ impl OpenViews {
         Ok(view)
     }
 
-    /// The oldest view that is still read. None only together with an empty list, so that the next view starts a task.
+    /// The oldest view that is still read. If it returns None, the list is empty, so that the next
+    /// view starts a new task.
     fn oldest(&self) -> Option<Arc<OpenView>> {
         let mut views = self.lock();
         views.retain(|view| view.strong_count() > 0);
@@ -84,11 +90,16 @@ impl OpenViews {
         None
     }
 
-    /// Charges the replaced values until no view is left.
+    /// Charges the values that the store has replaced and the open views still keep, at intervals,
+    /// until no view is left. If those values take too much memory, it marks the oldest view, whose
+    /// answer is then cut off.
     async fn charge_replaced(self, peer: PeerHandle) {
         let mut _charge = None;
         loop {
             tokio::time::sleep(MEASURE_EVERY).await;
+
+            // All views together keep at most the values that were replaced since the oldest one
+            // was taken.
             let replaced =
                 |machine: &PeerMachine| machine.replica().store().replaced_while_shared();
             let Ok(replaced) = peer.for_urgent_work().look(replaced).await else { return };
@@ -96,11 +107,12 @@ impl OpenViews {
             let bytes = replaced.saturating_sub(oldest.view.replaced_before());
             let bytes = usize::try_from(bytes).unwrap_or(MAX_CLIENT_BYTES);
             _charge = Some(BUDGET.charge(bytes));
-            if bytes >= TOO_OLD
-                && BUDGET.is_short()
-                && !oldest.has_to_end.swap(true, Ordering::Relaxed)
-            {
-                BUDGET.count_refusal(Overload::Memory);
+
+            if bytes >= TOO_OLD && BUDGET.is_short() {
+                let was_marked = oldest.has_to_end.swap(true, Ordering::Relaxed);
+                if !was_marked {
+                    BUDGET.count_refusal(Overload::Memory);
+                }
             }
         }
     }
