@@ -30,7 +30,8 @@ use self::copies::Writer;
 use self::export::{EXPORT, export};
 use self::fence::Fence;
 use self::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, with_metadata,
+    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, explained, seen_of,
+    with_metadata,
 };
 use self::store_routes::StoreRoutes;
 use super::answer::accept;
@@ -53,33 +54,34 @@ use crate::proto::machine::event::Severity;
 
 type KeyPath = Result<Path<String>, PathRejection>;
 
-/// Headers that make a request conditional. The first two are supported for single keys, the last
-/// one nowhere. Conditions on dates are ignored, as HTTP requires for resources without dates (RFC
-/// 9110, sections 13.1.3 and 13.1.4).
+/// Headers that make a request conditional. `If-Match` and `If-None-Match` are supported for single
+/// keys, and `If-Range` nowhere. Conditions on dates are ignored, as HTTP requires for resources
+/// without dates (RFC 9110, sections 13.1.3 and 13.1.4).
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
+/// Returns all routes of the store.
 pub fn routes() -> Router<Arc<StoreRoutes>> {
     let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(post_to_key));
-    Router::new()
+    // Each answer of these routes gets causal metadata, also a refusal of the request's form.
+    let keys = Router::new()
         .route("/kvs", get(keys::read).merge(post(keys::write)))
         .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
         .route_layer(from_fn(move |request, next| {
-            with_metadata(request, |request| unconditional(request, next))
-        }))
-        .merge(
-            Router::new()
-                .route("/lost-writes", delete(Fence::give_up))
-                .route_layer(from_fn(as_documented)),
-        )
+            with_metadata(request, |request| check_form(request, next))
+        }));
+
+    let lost_writes = Router::new()
+        .route("/lost-writes", delete(Fence::give_up))
+        .route_layer(from_fn(as_documented));
+    keys.merge(lost_writes)
 }
 
-/// Refuses unsupported conditions. If they were ignored, a write could happen that the client
-/// wanted to prevent.
-async fn unconditional(request: Request, next: Next) -> Response {
-    let served = if is_of_key(request.uri().path()) && !is_import(&request) { 2 } else { 0 };
-    if let Err(failure) = refuse_conditions(request.headers(), served) {
+/// Passes a request on, unless it has a condition, parameter or body that its path does not take.
+async fn check_form(request: Request, next: Next) -> Response {
+    let is_of_one_key = is_of_key(request.uri().path()) && !is_import(&request);
+    if let Err(failure) = refuse_conditions(request.headers(), is_of_one_key) {
         // The body of an import is not read yet.
         discard(&mut request.into_body().into_data_stream()).await;
         return failure.into_response();
@@ -87,15 +89,17 @@ async fn unconditional(request: Request, next: Next) -> Response {
     as_documented(request, next).await
 }
 
-/// Refuses all of `CONDITIONS` but the first `served`.
-fn refuse_conditions(headers: &HeaderMap, served: usize) -> Result<(), ApiError> {
-    match CONDITIONS.into_iter().skip(served).find(|condition| headers.contains_key(condition)) {
-        Some(condition) => {
+/// Refuses unsupported conditions. If they were ignored, a write could happen that the client
+/// wanted to prevent.
+fn refuse_conditions(headers: &HeaderMap, is_of_one_key: bool) -> Result<(), ApiError> {
+    for condition in CONDITIONS {
+        let is_supported = is_of_one_key && condition != header::IF_RANGE;
+        if !is_supported && headers.contains_key(&condition) {
             let what = format!("{condition} is not served; nothing was done");
-            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, what))
+            return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, what));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 /// Makes a value of the text of the field `value`, and the other fields of the body.
@@ -116,23 +120,30 @@ fn tagged(mut response: Response, tag: ETag) -> Response {
     response
 }
 
+/// Answers `PUT /kvs/KEY`: writes a value, which replaces the versions of the key that the client
+/// has seen. The client's causal metadata names those. Other versions stay beside the new one as
+/// siblings.
 async fn write(
     State(routes): State<Arc<StoreRoutes>>,
     writer: Writer,
     headers: HeaderMap,
     key: KeyPath,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
+    // The value is taken out as text, because a tree of JSON would take many times its bytes.
     let (text, rest) = take_field(&body, "value")?;
-    let body = brought.with_body(&rest, &["value", TTL, METADATA])?;
+    let body = sent_metadata.with_body(&rest, &["value", TTL, METADATA])?;
     let value = value_of(text, &body)?;
-    let (key, condition) = (path_of(key)?, condition_of(&headers)?);
+    let key = path_of(key)?;
+    let condition = condition_of(&headers)?;
+
     // Check only the global limit `MAX_KEY` here. The machine enforces this peer's
     // `--max-key-bytes`.
     if let Err(error) = check_new_key(&key, MAX_KEY) {
         return Err(explained(&routes.peer, error, &key).await);
     }
+
     let seen = seen_of(&routes.peer, &body).await?;
     let name = key.as_str();
     let put = |store: Store| async move { store.put_if(condition, name, value, seen).await };
@@ -140,10 +151,9 @@ async fn write(
         Ok(written) => written,
         Err(error) => return Err(explained(&routes.peer, error, &key).await),
     };
-    let (status, result) = match written.created {
-        true => (StatusCode::CREATED, "created"),
-        false => (StatusCode::OK, "replaced"),
-    };
+
+    let status = if written.created { StatusCode::CREATED } else { StatusCode::OK };
+    let result = if written.created { "created" } else { "replaced" };
     let mut outcome = json!({ "result": result, METADATA: written.seen.to_metadata() });
     if written.siblings {
         outcome["siblings"] = true.into();
@@ -152,12 +162,15 @@ async fn write(
     Ok(tagged(answer(status, &outcome), written.tag))
 }
 
+/// Answers `GET /kvs/KEY` with the value of a key, and its siblings if it has any. The replica
+/// first waits for the writes that the client has seen. The same route serves `GET /kvs/export`,
+/// the backup of the whole store.
 async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let mut parameters = parameters_of(&uri)?;
@@ -165,42 +178,52 @@ async fn read(
     let with_versions = flag_of(&mut parameters, "versions")?;
     let is_framed = flag_of(&mut parameters, "framed")?;
     let condition = condition_of(&headers)?;
-    let seen = brought.seen(&routes.peer, &body).await?;
+    let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
+
+    // `/kvs/export` is both the backup path and a valid key. The client chooses the backup with
+    // `framed`, or by preferring JSON lines in `Accept`.
     let export = |seen| Box::pin(export(&routes, seen, is_framed));
-    // `/kvs/export` is both the backup path and a valid key. If `Accept` does not decide, a client
-    // that sends metadata means the key, and any other one means the key if it exists.
-    let wish = (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
-    if is_framed || wish == Some(Ordering::Greater) {
+    let lines_or_json =
+        (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
+    if is_framed || lines_or_json == Some(Ordering::Greater) {
         fence.refuse("an export")?;
         return export(seen).await;
     }
-    let may_export = wish == Some(Ordering::Equal) && seen.is_none() && !fence.names_claim();
+
+    // If `Accept` does not decide, a client that sends metadata or names a claim means the key. Any
+    // other client means the key if it exists.
+    let may_export =
+        lines_or_json == Some(Ordering::Equal) && seen.is_none() && !fence.names_claim();
     let get = |store: Store| async move { store.get(key, seen).await };
     let found = match fence.run(routes.peer.store(), get).await? {
         Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,
     };
-    let (versions, seen) = (found.versions, found.seen);
+
+    // A failed `If-Match` is a 412, and a failed `If-None-Match` a 304.
+    let versions = found.versions;
+    let seen = found.seen;
     let tag = ETag::of(&versions);
     if condition.is.as_ref().is_some_and(|tags| !tags.name(&versions)) {
         return Err(StoreError::Changed { versions, seen }.into());
     }
     if !condition.holds(&versions) {
-        return Ok(tagged(told(StatusCode::NOT_MODIFIED.into_response(), seen.to_metadata()), tag));
+        return Ok(tagged(
+            attach_metadata(StatusCode::NOT_MODIFIED.into_response(), seen.to_metadata()),
+            tag,
+        ));
     }
-    let (metadata, mut text) = (seen.to_metadata(), Text::with_capacity(512));
-    text.push("{")
-        .name(METADATA)
-        .json(&metadata)
-        .name("result")
-        .json("found")
-        .key_values(&versions, false);
+
+    let metadata = seen.to_metadata();
+    let mut text = Text::with_capacity(512);
+    text.push("{").name(METADATA).json(&metadata);
+    text.name("result").json("found").key_values(&versions, false);
     if with_versions {
         text.name("versions").versions(&versions);
     }
     text.push("}");
-    Ok(tagged(told(text_of(StatusCode::OK, text), metadata), tag))
+    Ok(tagged(attach_metadata(text_of(StatusCode::OK, text), metadata), tag))
 }
 
 /// Imports a backup. Among key paths, only `/kvs/import` accepts POST. For other methods, `import`
@@ -208,25 +231,26 @@ async fn read(
 async fn post_to_key(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Body,
 ) -> Served {
     match uri.path() {
-        IMPORT => import::import(&routes.peer, &brought, body).await,
+        IMPORT => import::import(&routes.peer, &sent_metadata, body).await,
         _ => Err(wrong_method().await),
     }
 }
 
+/// Answers `DELETE /kvs/KEY`: deletes the versions of the key that the client has seen.
 async fn delete_key(
     State(routes): State<Arc<StoreRoutes>>,
     writer: Writer,
     headers: HeaderMap,
     key: KeyPath,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let condition = condition_of(&headers)?;
-    let seen = brought.seen(&routes.peer, &body).await?;
+    let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
     deleted(writer.write(&routes, |store| delete_if(store, condition, key, seen)).await?)
 }
@@ -236,6 +260,7 @@ async fn delete_if(store: Store, condition: Condition, key: String, seen: Option
     store.ask(request::Request::Edit(edit, condition), seen).await
 }
 
+/// The answer to a delete. `siblings` shows that values remain which the client had not seen.
 fn deleted(reply: Reply) -> Served {
     let done = reply?;
     let mut body = json!({ "result": "deleted", METADATA: done.seen.to_metadata() });
@@ -254,10 +279,10 @@ async fn reserved() -> ApiError {
 /// Deletes the key `sync`, which an older version or another implementation may have written.
 async fn delete_reserved(
     State(routes): State<Arc<StoreRoutes>>,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let seen = brought.seen(&routes.peer, &body).await?;
+    let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let reply =
         delete_if(routes.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
     match deleted(reply) {
@@ -266,14 +291,17 @@ async fn delete_reserved(
     }
 }
 
-/// Parses the clock of a write that another replica relays. None if it has no metadata.
+/// Parses the version vector of a write that another replica relays, which is in the field for the
+/// metadata. None if the body has no metadata.
 fn clock_of(body: &Value) -> Result<Option<VersionVector>, ApiError> {
     if !body.is_object() && !body.is_null() {
         return Err(bad("the body has to be a JSON object"));
     }
+
     // Other implementations may use any name for a replica.
     match Seen::from_json(body.get(METADATA).unwrap_or(&Value::Null), |_| true) {
         Ok(Some(seen)) if !seen.clock.is_sane() => Err(bad("causal-metadata has no sane names")),
+        // The other parts belong to the metadata of a client.
         Ok(Some(Seen { clock, extra, floor }))
             if extra.is_empty() && floor.is_empty() && !clock.is_empty() =>
         {
@@ -295,6 +323,7 @@ fn check_cid(
     if json::optional(body, "cid").is_none_or(|cid| *cid == value.cid().to_string()) {
         return Ok(());
     }
+
     let reason = "the cid is not that of the value";
     let keys = vec![("key", key.to_owned()), ("reason", reason.to_owned())];
     peer.log().note(Severity::Warn, "write refused", keys);
@@ -308,16 +337,21 @@ fn relayed_key_of(key: KeyPath) -> Result<String, ApiError> {
     Ok(key)
 }
 
+/// Answers `PUT /replica/kvs/KEY`: applies a write that another replica relays with the write's own
+/// version vector. Without one it becomes a write of this replica.
 async fn relayed_write(
     State(routes): State<Arc<StoreRoutes>>,
     key: KeyPath,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let (text, rest) = take_field(&body, "value")?;
-    let body = brought.with_body(&rest, &["value", "cid", METADATA])?;
-    let (value, key, clock) = (value_of(text, &body)?, relayed_key_of(key)?, clock_of(&body)?);
+    let body = sent_metadata.with_body(&rest, &["value", "cid", METADATA])?;
+    let value = value_of(text, &body)?;
+    let key = relayed_key_of(key)?;
+    let clock = clock_of(&body)?;
     check_cid(&routes.peer, &key, &value, &body)?;
+
     match clock {
         Some(clock) => routes.store().relay(key, Some(value), clock).await?,
         None => _ = routes.store().put(key, value, None).await?,
@@ -325,14 +359,19 @@ async fn relayed_write(
     Ok(ok(&json!({ "result": "updated" })))
 }
 
+/// Answers `DELETE /replica/kvs/KEY`: applies a delete that another replica relays with the
+/// delete's own version vector. Without one it becomes a delete of this replica. A key that is
+/// absent counts as deleted.
 async fn relayed_delete(
     State(routes): State<Arc<StoreRoutes>>,
     key: KeyPath,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let body = brought.with_body(&body, &[METADATA])?;
-    let (key, clock) = (relayed_key_of(key)?, clock_of(&body)?);
+    let body = sent_metadata.with_body(&body, &[METADATA])?;
+    let key = relayed_key_of(key)?;
+    let clock = clock_of(&body)?;
+
     let deleted = match clock {
         Some(clock) => routes.store().relay(key, None, clock).await,
         None => routes.store().delete(key, None).await.map(drop),
@@ -343,13 +382,14 @@ async fn relayed_delete(
     }
 }
 
+/// Answers `GET /kvs/sync` with the whole store.
 async fn whole(
     State(routes): State<Arc<StoreRoutes>>,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let seen = brought.seen(&routes.peer, &body).await?;
+    let seen = sent_metadata.seen(&routes.peer, &body).await?;
     let open = routes.views.open(&routes.peer, seen).await?;
     let metadata = open.view.seen_with_all(None).to_metadata();
-    Ok(told(dump::answer_all(open), metadata))
+    Ok(attach_metadata(dump::answer_all(open), metadata))
 }

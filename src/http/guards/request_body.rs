@@ -30,51 +30,71 @@ use crate::proto::base::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
 pub const MAX_BODY: usize = 1 << 20;
-/// Further bytes of a valid body, for the key, the metadata and the other fields around a value of the greatest size.
+/// Further bytes of a valid body, for the key, the metadata and the other fields around a value of
+/// the greatest size.
 const AROUND_VALUE: usize = 16 << 10;
 /// Bytes of a body that are read at most.
 const MAX_READ_BODY: usize = MAX_BODY + AROUND_VALUE;
 /// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that a client has to send the body of its request. Each `SLOWEST_RATE` bytes that arrive add a second.
+/// Time that a client has to send the body of its request. Each `SLOWEST_RATE` bytes that arrive
+/// add a second.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const SLOWEST_RATE: f64 = 4_096.0;
-/// Number of copies of its body that a request holds once that is whole: the body, and its value or payload.
+/// Number of copies of its body that a request holds once that is whole: the body, and its value or
+/// payload.
 const BODY_COPIES: usize = 2;
-/// Maximum number of objects in a request outside of its values. An object takes 600 bytes in a tree, and no field
-/// but the metadata has one.
+/// Maximum number of objects in a request outside of its values. An object takes 600 bytes in a
+/// tree, and no field but the metadata has one.
 const MAX_OBJECTS: usize = 16;
-/// Maximum bytes of a request outside of its values. The metadata of 10,000 replicas has half as many.
+/// Maximum bytes of a request outside of its values. The metadata of 10,000 replicas has half as
+/// many.
 const MAX_STRUCTURE_BYTES: usize = 128 << 10;
 /// Bytes that a tree of JSON and its copies may take for each byte of its structure.
 const TREE_BYTES: usize = 200;
-/// Bytes of structure up to which the budget refuses no tree of a claim. The longest metadata has fewer.
+/// Bytes of structure up to which the budget refuses no tree of a claim. The longest metadata has
+/// fewer.
 const CLAIM_STRUCTURE_BYTES: usize = 1 << 10;
 
 pub fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
 }
 
-/// Buffers the whole request body as [`split_body`] does, except for imports. It is charged until the second result is
-/// dropped.
+/// A request whose body is charged to the budget until `charge` is dropped.
+pub struct ChargedRequest {
+    pub request: Request,
+    pub charge: BodyCharge,
+}
+
+/// A request whose body has arrived, and a copy of that body.
+pub struct BufferedRequest {
+    pub request: Request,
+    pub body: Bytes,
+}
+
+/// Buffers the whole request body as [`split_body`] does, and charges it to the budget. The body of
+/// an import is left unread, because it is streamed.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
-) -> Result<(Request, BodyCharge), ApiError> {
+) -> Result<ChargedRequest, ApiError> {
     let mut charge = BodyCharge::default();
     if Route::of(request.method(), request.uri()).streams_body {
-        return Ok((request, charge));
+        return Ok(ChargedRequest { request, charge });
     }
-    let split = read_body(request, &mut charge).await;
-    if split.as_ref().is_err_and(|failure| failure.status() == StatusCode::PAYLOAD_TOO_LARGE) {
+
+    let buffered = read_body(request, &mut charge).await;
+    if buffered.as_ref().is_err_and(|failure| failure.status() == StatusCode::PAYLOAD_TOO_LARGE) {
         over_limit(Limit::Body);
     }
-    let (request, body) = split?;
+    let BufferedRequest { request, body } = buffered?;
+
+    // The handler copies the value or payload out of the body.
     if body.len() > BodyCharge::SHORT {
         charge.cover(BODY_COPIES * body.len(), 0).await?;
     }
-    Ok((request, charge))
+    Ok(ChargedRequest { request, charge })
 }
 
 /// Returns the request and a copy of its body.
@@ -82,36 +102,47 @@ pub async fn with_whole_body(
 /// # Errors
 ///
 /// If the body is too long, ends too early or arrives too slowly.
-pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
+pub async fn split_body(request: Request) -> Result<BufferedRequest, ApiError> {
     read_body(request, &mut BodyCharge::default()).await
 }
 
-async fn read_body(
-    request: Request,
-    charge: &mut BodyCharge,
-) -> Result<(Request, Bytes), ApiError> {
+/// Reads the whole body of a request into memory. `charge` grows as the bytes arrive. Fails if the
+/// body is too long, ends too early or arrives too slowly, or if the budget of memory has no room
+/// for it.
+async fn read_body(request: Request, charge: &mut BodyCharge) -> Result<BufferedRequest, ApiError> {
     if request.body().is_end_stream() {
-        return Ok((request, Bytes::new()));
+        return Ok(BufferedRequest { request, body: Bytes::new() });
     }
+
+    // A body that is too long even to be discarded is refused at once.
     let (parts, body) = request.into_parts();
     let declared = parts.headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
         return Err(too_long());
     }
+
     let length = body.size_hint().exact().map(|length| length.min(MAX_READ_BODY as u64) as usize);
     let mut body = body.into_data_stream();
-    // A client that waits for `100 Continue` is refused before it sends its body.
-    if parts.headers.contains_key(header::EXPECT)
-        && length > Some(BodyCharge::SHORT)
-        && BUDGET.is_short()
-    {
+
+    // A client that waits for `100 Continue` is refused before it sends its body, if the budget
+    // stays short.
+    let awaits_continue = parts.headers.contains_key(header::EXPECT);
+    let is_long = length > Some(BodyCharge::SHORT);
+    if awaits_continue && is_long && BUDGET.is_short() {
         reserve(0).await?;
     }
+
     match read_parts(&mut body, length, parts.extensions.get(), charge).await {
-        Ok(bytes) => Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes)),
+        Ok(bytes) => {
+            let request = Request::from_parts(parts, Body::from(bytes.clone()));
+            Ok(BufferedRequest { request, body: bytes })
+        }
         Err(failure) => {
+            // The bytes so far are gone, so their charge ends.
             *charge = BodyCharge::default();
+            // Many clients read the answer only after they have sent the whole body. A body that
+            // has timed out gets no more time.
             if failure.status() != StatusCode::REQUEST_TIMEOUT {
                 discard(&mut body).await;
             }
@@ -120,38 +151,56 @@ async fn read_body(
     }
 }
 
-/// Reads a body, whose `length` may be known. A request that is outside the bulk lane has a `lane`.
+/// Collects the parts of a body within the limits on its size and time, and raises `charge` for
+/// them.
+///
+/// `length` is that of the whole body, if it is known. `lane` is set if the request runs outside
+/// the bulk lane, on the threads for urgent work.
 async fn read_parts(
     body: &mut BodyDataStream,
     length: Option<usize>,
     lane: Option<&Arc<WantedLane>>,
     charge: &mut BodyCharge,
 ) -> Result<Bytes, ApiError> {
-    let (mut bytes, mut deadline) = (Vec::new(), Instant::now() + BODY_TIMEOUT);
+    let mut bytes = Vec::new();
+    let mut deadline = Instant::now() + BODY_TIMEOUT;
     let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come");
+
     while let Some(part) = timeout_at(deadline, body.next()).await.map_err(late)? {
         let part = part.map_err(|_| bad("the body ends too early"))?;
-        let (arrived, paused) = (bytes.len() + part.len(), Instant::now());
+        let arrived = bytes.len() + part.len();
+        let paused = Instant::now();
         if arrived > MAX_READ_BODY {
             return Err(too_long());
         }
-        if bytes.is_empty() && Some(arrived) == length && body.is_end_stream() {
+
+        // A body in one part needs no copy.
+        let is_whole = bytes.is_empty() && Some(arrived) == length && body.is_end_stream();
+        if is_whole {
             return Ok(part);
         }
-        if let Some(lane) = lane.filter(|lane| !lane.get().takes_body(arrived as u64)) {
+
+        // A long body is bulk work, and waits for room in the budget of memory.
+        if let Some(lane) = lane
+            && !lane.get().takes_body(arrived as u64)
+        {
             lane.enter(Lane::Bulk).await;
         }
         charge.cover(arrived, BODY_COPIES * length.unwrap_or(MAX_READ_BODY)).await?;
+
+        // Those waits do not count against the client, and each part earns it more time.
         deadline += paused.elapsed() + Duration::from_secs_f64(part.len() as f64 / SLOWEST_RATE);
-        // The pages that no byte has reached take no memory.
+
+        // The buffer gets its whole length at once. The pages that no byte has reached take no
+        // memory.
         bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));
         bytes.extend_from_slice(&part);
     }
     Ok(bytes.into())
 }
 
-/// Discards the rest of a body, up to a limit. Many clients read the answer only after they have sent
-/// the whole body.
+/// Discards the rest of a body, up to a limit. Many clients read the answer only after they have
+/// sent the whole body.
 pub async fn discard(body: &mut BodyDataStream) {
     let read = async {
         let mut left = MAX_DRAINED;
@@ -174,22 +223,30 @@ pub async fn as_documented(request: Request, next: Next) -> Response {
     }
 }
 
+/// Checks a request against the OpenAPI description of its operation. Returns the request, unless
+/// it has an unknown query parameter, or fields in a body that the operation does not take.
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
-    let route = request.extensions().get::<MatchedPath>();
-    let route = route.and_then(|route| route.as_str().strip_prefix(prefix_of(&request)));
-    let takes = route.and_then(|route| openapi::takes(request.method(), route));
+    // The description has the patterns of the routes, without the path below which a program has
+    // nested them.
+    let pattern = request.extensions().get::<MatchedPath>();
+    let pattern = pattern.and_then(|pattern| pattern.as_str().strip_prefix(prefix_of(&request)));
+    let of_route = pattern.and_then(|pattern| openapi::takes(request.method(), pattern));
     // The export and the import share the route of keys, and have parameters of their own.
-    let own = openapi::takes(request.method(), request.uri().path());
+    let of_path = openapi::takes(request.method(), request.uri().path());
+
     let parameters = parameters_of(request.uri())?;
-    let is_known = |name: &String| takes.iter().chain(&own).any(|input| input.query.contains(name));
-    if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
-        return Err(bad(format!("unknown query parameter {name:?}")));
+    for name in parameters.keys() {
+        let is_known = of_route.iter().chain(&of_path).any(|input| input.query.contains(name));
+        if !is_known {
+            return Err(bad(format!("unknown query parameter {name:?}")));
+        }
     }
-    // The handler checks the fields of the body.
-    if takes.is_some_and(|takes| takes.body) || is_import(&request) {
+
+    // If the operation takes a body, its handler checks the fields.
+    if of_route.is_some_and(|input| input.body) || is_import(&request) {
         return Ok(request);
     }
-    let (request, body) = split_body(request).await?;
+    let BufferedRequest { request, body } = split_body(request).await?;
     body_of(&body, &[])?;
     Ok(request)
 }
@@ -214,7 +271,9 @@ pub fn body_in(lane: Lane, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiErro
     if text.is_empty() {
         return Ok(Tree::NULL);
     }
-    // The names come first, because a misspelt `value` may have any structure.
+
+    // The names of the fields are checked before the size of the tree, because a misspelt `value`
+    // may have any structure.
     check_syntax(text)?;
     match json::fields(text).find(|(name, _)| !known.contains(&name.as_str())) {
         Some((name, _)) => Err(bad(format!("unknown field {name:?}"))),
@@ -247,6 +306,9 @@ impl Tree {
         Self::charge_to(&BUDGET, lane, text, what)
     }
 
+    /// Charges `budget` for the tree of a text of JSON, which takes many times the bytes of the
+    /// text. None if the tree is so small that the charge of its connection covers it. Fails if the
+    /// text has too much structure, or the budget has no room.
     fn charge_to(
         budget: &'static Budget,
         lane: Lane,
@@ -257,13 +319,18 @@ impl Tree {
         if objects > MAX_OBJECTS || bytes > MAX_STRUCTURE_BYTES {
             return Err(bad(format!("{what} has too many objects or items outside of a value")));
         }
-        match TREE_BYTES * bytes {
-            ..=BodyCharge::SHORT => Ok(None),
-            tree if lane == Lane::Claims && bytes <= CLAIM_STRUCTURE_BYTES => {
-                Ok(Some(budget.charge(tree)))
-            }
-            tree => budget.try_charge(tree).map(Some).ok_or_else(out_of_memory),
+
+        let tree_bytes = TREE_BYTES * bytes;
+        if tree_bytes <= BodyCharge::SHORT {
+            return Ok(None);
         }
+
+        // The metadata of a claim is charged even beyond the budget, because locks are always
+        // served.
+        if lane == Lane::Claims && bytes <= CLAIM_STRUCTURE_BYTES {
+            return Ok(Some(budget.charge(tree_bytes)));
+        }
+        budget.try_charge(tree_bytes).map(Some).ok_or_else(out_of_memory)
     }
 
     pub const NULL: Self = Self { json: Value::Null, _charge: None };
@@ -277,7 +344,8 @@ impl Deref for Tree {
     }
 }
 
-/// Takes a field out of a body, so that no tree is built of it. Returns its text, and the body with null in its place.
+/// Takes a field out of a body, so that no tree is built of it. Returns its text, and the body with
+/// null in its place.
 ///
 /// # Errors
 ///

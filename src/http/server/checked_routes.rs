@@ -20,7 +20,9 @@ use crate::http::answer::{ApiError, OverLimit, no_such_path, out_of_memory, wron
 use crate::http::guards::auth::{Gate, guarded};
 use crate::http::guards::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
 use crate::http::guards::connection_limits::too_many_requests;
-use crate::http::guards::request_body::{MAX_BODY, discard, too_long, with_whole_body};
+use crate::http::guards::request_body::{
+    ChargedRequest, MAX_BODY, discard, too_long, with_whole_body,
+};
 use crate::http::openapi;
 use crate::http::route::Route;
 use crate::http::routes::routing::fallback;
@@ -37,8 +39,8 @@ const LONG_ANSWER: u64 = 16 << 10;
 #[derive(Clone, Copy, Debug)]
 pub struct TooManyRequests;
 
-/// The routes, and the checks that every request passes first. These are calls and not layers of axum,
-/// because each layer copies all inner ones for each request.
+/// The routes, and the checks that every request passes first. These are calls and not layers of
+/// axum, because each layer copies all inner ones for each request.
 pub struct CheckedRoutes {
     routes: TowerToHyperService<Router>,
     /// None for requests from this process.
@@ -54,6 +56,7 @@ impl CheckedRoutes {
         Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
     }
 
+    /// Answers a request, after the access checks if there is a gate.
     pub async fn answer(self: Arc<Self>, request: Request) -> Response {
         match &self.gate {
             Some(gate) => guarded(gate, request, |request| self.route(request)).await,
@@ -61,43 +64,47 @@ impl CheckedRoutes {
         }
     }
 
+    /// Passes a request that has access to its handler, within the limits on requests, bodies and
+    /// memory.
     async fn route(&self, request: Request) -> Response {
         if request.extensions().get::<TooManyRequests>().is_some() {
+            // Many clients read the answer only after they have sent the whole body.
             discard(&mut request.into_body().into_data_stream()).await;
             return ApiError::overloaded(Overload::Requests, &too_many_requests()).into_response();
         }
-        let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
+
+        let uri = request.uri().clone();
+        let only_reads = request.method().is_safe();
         let route = Route::of(request.method(), &uri);
         let mut response = match with_whole_body(&self.over_limit, request).await {
-            Ok((request, _charge)) => {
+            Ok(ChargedRequest { request, charge: _charge }) => {
                 let is_long = request.body().size_hint().exact() > Some(MAX_BODY as u64);
-                match self.routes.call(request).await.into_response() {
+                let answer = self.routes.call(request).await.into_response();
+
+                // A body may exceed `MAX_BODY` only by the fields around a valid value. If the
+                // handler finds it invalid, it is too long.
+                if is_long && answer.status() == StatusCode::BAD_REQUEST && !route.streams_body {
+                    (self.over_limit)(Limit::Body);
+                    too_long().into_response()
+                } else {
                     answer
-                        if is_long
-                            && answer.status() == StatusCode::BAD_REQUEST
-                            && !route.streams_body =>
-                    {
-                        (self.over_limit)(Limit::Body);
-                        too_long().into_response()
-                    }
-                    answer => answer,
                 }
             }
             Err(failure) => failure.into_response(),
         };
-        // The length of an answer is known only now. It is refused if other clients have exhausted the budget, unless
-        // its request has taken effect.
+
+        // The length of an answer is known only now. A long answer is refused if other clients have
+        // exhausted the budget of memory, unless its request has taken effect.
         let length = response.body().size_hint().lower();
-        let of_others = (BUDGET.used() as u64).saturating_sub(length);
+        let used_by_others = (BUDGET.used() as u64).saturating_sub(length);
+        let lacks_memory = length >= LONG_ANSWER && used_by_others >= MAX_CLIENT_BYTES as u64;
         let is_repeatable = only_reads || response.status().is_client_error();
-        if length >= LONG_ANSWER
-            && of_others >= MAX_CLIENT_BYTES as u64
-            && is_repeatable
-            && !route.ignores_budget
-        {
+        if lacks_memory && is_repeatable && !route.ignores_budget {
             return out_of_memory().into_response();
         }
-        // The router knows too little, because several documented paths share one route.
+
+        // The router cannot name the methods of a path, because several documented paths share one
+        // route.
         if response.status() == StatusCode::METHOD_NOT_ALLOWED
             && let Some(Ok(methods)) = openapi::allowed(uri.path()).map(HeaderValue::try_from)
         {
@@ -129,6 +136,7 @@ pub(super) fn within_changing(
             let answer = current().answer(request.map(Body::new));
             async { Ok::<_, Infallible>(answer.await) }
         });
+
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
         // The task ends when the client drops its side.
         task::spawn_on(&runtime, async { _ = connection.await });

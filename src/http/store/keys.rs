@@ -13,7 +13,8 @@ use super::dump;
 use super::fence::Fence;
 use super::key_watch::{self, WatchQuery};
 use super::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, wait_for_past,
+    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, explained, seen_of,
+    wait_for_past,
 };
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
@@ -25,14 +26,15 @@ use crate::node::Store;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{MAX_EDITS, Request, StoreError};
-use crate::proto::kv::store::Listing;
+use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::write::{Edit, Edited, size_of};
 
-/// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a view.
+/// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a
+/// view.
 const MAX_COPIED: usize = 256 << 10;
 
-/// Bytes that a write of a batch takes beyond its key and value, until it is on disk: the request, the write, its
-/// version, and its result.
+/// Bytes that a write of a batch takes beyond its key and value, until it is on disk: the request,
+/// the write, its version, and its result.
 const EDIT_BYTES: usize = 1 << 10;
 
 /// The query of `GET /kvs`.
@@ -45,45 +47,55 @@ enum KeysQuery {
     Watch(WatchQuery),
 }
 
-fn asked_of(mut parameters: SortedMap<String, String>) -> Result<KeysQuery, ApiError> {
-    parameters.remove(METADATA);
-    let mut flag = |name| flag_of(&mut parameters, name);
-    let (values, watch, initial, changed) =
-        (flag("values")?, flag("watch")?, flag("initial")?, flag("changed")?);
-    let prefix = parameters.remove("prefix").unwrap_or_default();
-    if watch {
-        return match parameters.keys().next().map(String::as_str).or(values.then_some("values")) {
-            Some(name) => Err(bad(format!("{name} does not go with watch=true"))),
-            None => Ok(KeysQuery::Watch(WatchQuery { prefix, initial, changed })),
+impl KeysQuery {
+    /// Parses the parameters, of which the caller has removed those of a claim. Fails with 400 if
+    /// one is invalid, or if those of a list and of a watch are mixed.
+    fn of(mut parameters: SortedMap<String, String>) -> Result<Self, ApiError> {
+        parameters.remove(METADATA);
+        let values = flag_of(&mut parameters, "values")?;
+        let watch = flag_of(&mut parameters, "watch")?;
+        let initial = flag_of(&mut parameters, "initial")?;
+        let changed = flag_of(&mut parameters, "changed")?;
+        let prefix = parameters.remove("prefix").unwrap_or_default();
+
+        if watch {
+            // Each parameter that is left belongs to a list, and so does `values`.
+            let of_list = parameters.keys().next().map(String::as_str);
+            if let Some(name) = of_list.or(values.then_some("values")) {
+                return Err(bad(format!("{name} does not go with watch=true")));
+            }
+            return Ok(Self::Watch(WatchQuery { prefix, initial, changed }));
+        }
+        if initial || changed {
+            let name = if initial { "initial" } else { "changed" };
+            return Err(bad(format!("{name} goes with watch=true")));
+        }
+
+        let limit = match parameters.remove("limit").map(|text| text.parse()) {
+            None => None,
+            Some(Ok(limit @ 1..)) => Some(limit),
+            Some(_) => return Err(bad("limit is a number of keys, at least 1")),
         };
+        let after = parameters.remove("after");
+        let conflicts = flag_of(&mut parameters, "conflicts")?;
+        Ok(Self::List { listing: Listing { prefix, after, limit, values }, conflicts })
     }
-    if initial || changed {
-        return Err(bad(format!(
-            "{} goes with watch=true",
-            if initial { "initial" } else { "changed" }
-        )));
-    }
-    let limit = parameters.remove("limit").map(|limit| {
-        let limit = limit.parse().ok().filter(|limit| *limit > 0);
-        limit.ok_or_else(|| bad("limit is a number of keys, at least 1"))
-    });
-    let (after, limit) = (parameters.remove("after"), limit.transpose()?);
-    let conflicts = flag_of(&mut parameters, "conflicts")?;
-    Ok(KeysQuery::List { listing: Listing { prefix, after, limit, values }, conflicts })
 }
 
-/// Lists keys, or follows their changes.
+/// Answers `GET /kvs` with a list of keys, or with `watch=true` with a stream of their changes. The
+/// replica first waits for the writes that the client has seen, which its causal metadata names.
 pub async fn read(
     State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let mut parameters = parameters_of(&uri)?;
     let fence = Fence::take(&mut parameters)?;
-    let (peer, body) = (&routes.peer, brought.with_body(&body, &[METADATA])?);
-    let (listing, conflicts) = match asked_of(parameters)? {
+    let peer = &routes.peer;
+    let body = sent_metadata.with_body(&body, &[METADATA])?;
+    let (listing, conflicts) = match KeysQuery::of(parameters)? {
         KeysQuery::List { listing, conflicts } => (listing, conflicts),
         KeysQuery::Watch(query) => {
             fence.refuse("a watch")?;
@@ -91,28 +103,39 @@ pub async fn read(
             return key_watch::answer(&routes, query, &headers).await;
         }
     };
+
+    // A plain list for a client without metadata has the new metadata only in the header.
     let seen = seen_of(peer, &body).await?;
-    let (values, brings_metadata) = (listing.values, seen.is_some());
-    let is_shown = values || brings_metadata;
-    // This request also checks the claim of a list that is read from a view.
-    let (listed, brought) = (&listing, seen.clone());
-    let list = |store: Store| async move { store.short_list(listed, brought).await };
+    let has_metadata_field = listing.values || seen.is_some();
+
+    // A short list is answered from a copy of its entries. This request is made for a long list
+    // too, because it checks the client's claim, if that names one.
+    let listed = &listing;
+    let seen_before = seen.clone();
+    let list = |store: Store| async move { store.short_list(listed, seen_before).await };
     if let Some((entries, seen)) = fence.run(peer.store(), list).await??
         && !conflicts
-        && entries.iter().map(|(key, versions)| size_of(key, versions)).sum::<usize>() <= MAX_COPIED
+        && bytes_of(&entries) <= MAX_COPIED
     {
-        let answer = dump::answer_short_list(&entries, values, is_shown.then_some(&seen));
-        return Ok(told(answer, seen.to_metadata()));
+        let answer =
+            dump::answer_short_list(&entries, listing.values, has_metadata_field.then_some(&seen));
+        return Ok(attach_metadata(answer, seen.to_metadata()));
     }
+
+    // Any other list is streamed from a view, which shows the store at one moment.
     let open = routes.views.open(peer, seen.clone()).await?;
     let seen = Store::seen_with(&open.view, &listing, seen).await?;
-    let answer = dump::answer_list(open, &listing, conflicts, is_shown.then_some(&seen));
-    Ok(told(answer, seen.to_metadata()))
+    let answer = dump::answer_list(open, &listing, conflicts, has_metadata_field.then_some(&seen));
+    Ok(attach_metadata(answer, seen.to_metadata()))
+}
+
+fn bytes_of(entries: &[Entry]) -> usize {
+    entries.iter().map(|(key, versions)| size_of(key, versions)).sum()
 }
 
 /// Parses the `if-match` and `if-none-match` fields of one write in a batch. They have the same
-/// syntax as the HTTP headers. Only null counts as left out: an empty text may be a script's unset variable, and the
-/// write would lose its guard.
+/// syntax as the HTTP headers. Only null counts as left out: an empty text may be a script's unset
+/// variable, and the write would lose its guard.
 fn condition_in(write: &Value) -> Result<Condition, String> {
     const ADVICE: &str = "for a write without a condition, leave the field out or send null";
     let mut headers = HeaderMap::new();
@@ -122,22 +145,27 @@ fn condition_in(write: &Value) -> Result<Condition, String> {
             headers.insert(&name, tags.ok_or_else(|| format!("has no text as {name}; {ADVICE}"))?);
         }
     }
+
     condition_of(&headers)
         .map_err(|_| format!("has a condition that is neither * nor an ETag; {ADVICE}"))
 }
 
-/// Parses one write of a batch: its other fields, and the text of its value.
+/// Parses one write of a batch, which sets or deletes a key. `value` is the text of its field
+/// `value`, and `write` has its other fields. The error continues a sentence that begins with the
+/// write, as in `writes[3] has no key`.
 fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), String> {
+    const FIELDS: [&str; 6] = ["key", "value", TTL, "delete", "if-match", "if-none-match"];
     let Some(fields) = write.as_object() else { return Err("is no JSON object".to_owned()) };
-    let known = |name: &&String| {
-        matches!(name.as_str(), "key" | "value" | TTL | "delete" | "if-match" | "if-none-match")
-    };
-    if let Some(name) = fields.keys().find(|name| !known(name)) {
+    if let Some(name) = fields.keys().find(|name| !FIELDS.contains(&name.as_str())) {
         return Err(format!("has the unknown field {name:?}"));
     }
+
     let key = fields.get("key").and_then(Value::as_str).filter(|key| !key.is_empty());
     let key = key.ok_or("has no key that is a text")?;
-    let value = match (value.filter(|text| *text != b"null"), json::optional(write, "delete")) {
+
+    // A delete is an edit without a value.
+    let text = value.filter(|text| *text != b"null");
+    let value = match (text, json::optional(write, "delete")) {
         (None, Some(Value::Bool(true))) if json::optional(write, TTL).is_none() => None,
         (None, Some(Value::Bool(true))) => {
             return Err(
@@ -153,37 +181,45 @@ fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), Str
     Ok((Edit { key: key.into(), value }, condition_in(write)?))
 }
 
-/// Makes all writes of a request, or none.
+/// Answers `POST /kvs`: makes all writes in the list `writes`, or none. The answer has the result
+/// of each write, and the keys that have kept values which the client had not seen.
 pub async fn write(
     State(routes): State<Arc<StoreRoutes>>,
     writer: Writer,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
+    // The list is taken out as text, because a tree of JSON would take many times its bytes.
     let (writes, rest) = take_field(&body, "writes")?;
-    let (peer, body) = (&routes.peer, brought.with_body(&rest, &["writes", METADATA])?);
+    let peer = &routes.peer;
+    let body = sent_metadata.with_body(&rest, &["writes", METADATA])?;
     let Some(writes) = writes.filter(|writes| writes.starts_with(b"[")) else {
         return Err(bad(
             "writes has to be a list of {\"key\", \"value\"} or {\"key\", \"delete\": true}",
         ));
     };
+
+    // The writes are counted and charged to the budget of memory before any is parsed.
     let count = json::items(writes).take(MAX_EDITS + 1).count();
     if count > MAX_EDITS {
         return Err(StoreError::TooManyEdits.into());
     }
     let _charge = BUDGET.try_charge(count * EDIT_BYTES).ok_or_else(out_of_memory)?;
+
     let mut edits = Vec::with_capacity(count);
     for (index, write) in json::items(writes).enumerate() {
         let (value, rest) = json::take_field(write, "value");
         let edit = edit_of(&Tree::of(Lane::Bulk, &rest, "a write")?.json, value);
         edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
     }
+
     let seen = seen_of(peer, &body).await?;
     let write_all = |store: Store| async move { store.ask(Request::AllIf(edits), seen).await };
     let done = match writer.write(&routes, write_all).await? {
         Ok(done) => done,
         Err(error) => return Err(explained(peer, error, "").await),
     };
+
     let results = done.edited.iter().map(|edited| match edited {
         Edited::Created(_) => "created",
         Edited::Replaced(_) => "replaced",

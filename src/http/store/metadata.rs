@@ -13,10 +13,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::http::answer::{ApiError, bad, is_import, json_of, parameters_of};
-use crate::http::guards::request_body::{Tree, body_in, split_body, take_field};
+use crate::http::guards::request_body::{BufferedRequest, Tree, body_in, split_body, take_field};
 use crate::http::route::{Lane, Route};
 use crate::json::is_unset;
 use crate::node::PeerHandle;
@@ -28,10 +28,18 @@ use crate::proto::peer::PeerMachine;
 /// The field, header and query parameter with the metadata.
 pub const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
-/// The metadata in the header or the query of a request, and the lane of its route.
-pub struct RequestMetadata(Tree, Lane);
+
+/// The metadata in the header or the query of a request.
+pub struct RequestMetadata {
+    /// Null if the request has none there.
+    tree: Tree,
+    /// The lane of the request's route, which decides how trees of JSON are charged.
+    lane: Lane,
+}
 
 impl RequestMetadata {
+    /// Reads the metadata from the query, and from these values of its header. Fails if one is not
+    /// JSON, or if two differ.
     fn read(
         lane: Lane,
         uri: &Uri,
@@ -41,28 +49,34 @@ impl RequestMetadata {
         for header in headers {
             texts.push(String::from_utf8_lossy(header.borrow().as_bytes()).into_owned());
         }
-        let mut brought = Self(Tree::NULL, lane);
+
+        let mut found = Self { tree: Tree::NULL, lane };
         for text in texts.iter().filter(|text| !text.trim().is_empty()) {
             let advice = "; send it as the last answer had it";
             let mut tree = Tree::of(lane, text.as_bytes(), METADATA)
                 .map_err(|error| error.advising(advice))?;
-            tree.json = brought.beside(tree.json.take())?;
-            brought.0 = tree;
+            tree.json = found.reconcile(tree.json.take())?;
+            found.tree = tree;
         }
-        Ok(brought)
+        Ok(found)
     }
 
-    /// Reconciles this metadata with `other`, from elsewhere in the request. Fails if both are
-    /// present and differ.
-    fn beside(&self, other: Value) -> Result<Value, ApiError> {
-        match (&self.0.json, without_null(other)) {
-            (Value::Null, other) => Ok(other),
-            (brought, other) if other.is_null() || *brought == other => Ok(brought.clone()),
-            _ => Err(bad(format!(
-                "the request has {METADATA} twice, and not the same; send the one that you were given \
-                 last, in the body, the header or the query"
-            ))),
+    /// Reconciles this metadata with `other`, from elsewhere in the request. Returns the one that
+    /// is present. Fails if both are present and differ.
+    fn reconcile(&self, other: Value) -> Result<Value, ApiError> {
+        let own = &self.tree.json;
+        let other = without_null(other);
+        if own.is_null() {
+            return Ok(other);
         }
+        if other.is_null() || *own == other {
+            return Ok(own.clone());
+        }
+
+        Err(bad(format!(
+            "the request has {METADATA} twice, and not the same; send the one that you were given \
+             last, in the body, the header or the query"
+        )))
     }
 
     /// Parses a request body that may contain only the `known` fields. Metadata from the header or
@@ -73,11 +87,11 @@ impl RequestMetadata {
     /// As [`body_in`], and if the body has metadata that differs from that in the header or the
     /// query.
     pub fn with_body(&self, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
-        let mut body = body_in(self.1, bytes, known)?;
+        let mut body = body_in(self.lane, bytes, known)?;
         match &mut body.json {
-            Value::Null if !self.0.is_null() => body.json = json!({ METADATA: self.0.json }),
+            Value::Null if !self.tree.is_null() => body.json = json!({ METADATA: self.tree.json }),
             Value::Object(fields) => {
-                let metadata = self.beside(fields.remove(METADATA).unwrap_or_default())?;
+                let metadata = self.reconcile(fields.remove(METADATA).unwrap_or_default())?;
                 fields.insert(METADATA.to_owned(), metadata);
             }
             // A body that is not an object is refused later, by `seen_of` and `clock_of`.
@@ -92,14 +106,16 @@ impl RequestMetadata {
     }
 }
 
-/// Removes what clients of similar stores send before they have metadata: an unset field, the string `"null"`,
-/// or a key `null` without a packed list. Metadata with no other key counts as none.
+/// Removes what clients of similar stores send before they have metadata: an unset field, the
+/// string `"null"`, or a key `null` without a packed list. Metadata with no other key counts as
+/// none.
 fn without_null(mut metadata: Value) -> Value {
     let is_none = match &mut metadata {
         Value::Object(counts) => {
-            !counts.get(PACKED).is_some_and(Packed::is_one)
-                && counts.remove(PACKED).is_some()
-                && counts.is_empty()
+            // This store uses the key `null` too, for the packed list of long metadata.
+            let has_packed_list = counts.get(PACKED).is_some_and(Packed::is_one);
+            let removed = if has_packed_list { None } else { counts.remove(PACKED) };
+            removed.is_some() && counts.is_empty()
         }
         other => *other == "null" || is_unset(other),
     };
@@ -110,11 +126,8 @@ impl<S: Sync> FromRequestParts<S> for RequestMetadata {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Self::read(
-            Route::of(&parts.method, &parts.uri).lane,
-            &parts.uri,
-            parts.headers.get_all(HEADER),
-        )
+        let lane = Route::of(&parts.method, &parts.uri).lane;
+        Self::read(lane, &parts.uri, parts.headers.get_all(HEADER))
     }
 }
 
@@ -122,31 +135,34 @@ impl<S: Sync> FromRequestParts<S> for RequestMetadata {
 #[derive(Clone)]
 struct AnswerMetadata(Value);
 
-/// Adds the client's new metadata to an answer.
-pub fn told(mut response: Response, seen: Value) -> Response {
+/// Attaches the client's new metadata to an answer. [`with_metadata`] puts it into the header.
+pub fn attach_metadata(mut response: Response, seen: Value) -> Response {
     response.extensions_mut().insert(AnswerMetadata(seen));
     response
 }
 
 /// Builds a JSON response, and passes the metadata in `body` on to the response header.
 pub fn answer(status: StatusCode, body: &Value) -> Response {
-    told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
+    attach_metadata(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
-/// The header with the metadata of a grant: what the client has `brought`, and the writes of the last holders. None if
-/// there are neither.
+/// The header with the causal metadata for a client that was granted a lock. It covers the metadata
+/// that the client has `sent`, and `past`, the writes of the lock's last holders. With it, the
+/// client sees those writes at any replica. None if there are neither.
 pub async fn header_of_grant(
     peer: &PeerHandle,
-    brought: &Value,
+    sent: &Value,
     past: &VersionVector,
 ) -> Result<Option<(HeaderName, HeaderValue)>, ApiError> {
-    let metadata = match brought.clone() {
-        Value::Object(mut brought) => {
+    let metadata = match sent.clone() {
+        // The past raises the *floor*, the entries that a replica needs before it serves the
+        // client.
+        Value::Object(mut entries) => {
             for (replica, count) in past.iter() {
-                let floor = brought.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
+                let floor = entries.entry(format!("{replica}{FLOOR_SIGN}")).or_insert(Value::Null);
                 *floor = floor.as_u64().unwrap_or(0).max(count).into();
             }
-            brought.into()
+            entries.into()
         }
         _ if past.is_empty() => return Ok(None),
         // A client without metadata counts as having seen these writes, so it may replace them.
@@ -155,52 +171,73 @@ pub async fn header_of_grant(
     if let Some(header) = header_of(&metadata) {
         return Ok(Some((HEADER, header)));
     }
-    // Only the store can shorten metadata. Its answer requires all that this replica has, and so the past.
-    let seen = seen_of(peer, &json!({ METADATA: brought })).await?;
-    let seen = peer.store().settle(seen.or_else(|| Some(Seen::of(past.clone())))).await?;
+
+    // The metadata is too long for a header, and only the store can shorten it. The store's answer
+    // requires all that this replica has, and so the past.
+    let seen = seen_of(peer, &json!({ METADATA: sent })).await?;
+    let seen = seen.unwrap_or_else(|| Seen::of(past.clone()));
+    let seen = peer.store().settle(Some(seen)).await?;
     Ok(own_header_of(&seen.to_metadata()).map(|header| (HEADER, header)))
 }
 
-/// Formats the metadata of an own answer for a header. While a member of release 0.1.1 runs, long metadata is spelled
-/// out and may not fit. Its floor requires all its writes, so the header leaves other entries out.
+/// Formats metadata that this replica has made for a header, and cuts it if it is too long.
+///
+/// While a member of release 0.1.1 runs, long metadata is spelled out and may not fit. Its *floor*,
+/// the entries that a replica needs before it serves the client, requires all its writes. So the
+/// floor comes first, and the header leaves other entries out.
 fn own_header_of(metadata: &Value) -> Option<HeaderValue> {
-    header_of(metadata).or_else(|| {
-        let (floor, others): (Vec<_>, Vec<_>) =
-            metadata.as_object()?.iter().partition(|(name, _)| name.ends_with(FLOOR_SIGN));
-        let mut room = MAX_METADATA - "{}".len();
-        let fitting = floor.into_iter().chain(others).take_while(|(name, count)| {
-            let bytes = name.len() + count.to_string().len() + "\"\":,".len();
-            room.checked_sub(bytes).map(|left| room = left).is_some()
-        });
-        header_of(&fitting.map(|(name, count)| (name.clone(), count.clone())).collect())
-    })
+    if let Some(header) = header_of(metadata) {
+        return Some(header);
+    }
+
+    let (floor, others): (Vec<_>, Vec<_>) =
+        metadata.as_object()?.iter().partition(|(name, _)| name.ends_with(FLOOR_SIGN));
+    let mut room = MAX_METADATA - "{}".len();
+    let mut fitting = Map::new();
+    for (name, count) in floor.into_iter().chain(others) {
+        let bytes = name.len() + count.to_string().len() + "\"\":,".len();
+        if bytes > room {
+            break;
+        }
+        room -= bytes;
+        fitting.insert(name.clone(), count.clone());
+    }
+    header_of(&Value::Object(fitting))
 }
 
 /// Formats metadata for a header. `None` if it is too long, as that of release 0.1.1 may be.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
     let json = serde_json::to_string(metadata).ok()?;
-    let text =
-        if json.bytes().all(|byte| matches!(byte, b' '..=b'~')) { json } else { in_ascii(&json) };
-    (text.len() <= MAX_METADATA).then(|| HeaderValue::try_from(text).ok())?
+    let is_printable = json.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let text = if is_printable { json } else { in_ascii(&json) };
+    if text.len() > MAX_METADATA {
+        return None;
+    }
+    HeaderValue::try_from(text).ok()
 }
 
+/// Escapes each character of JSON that is no printable ASCII. A header is ASCII, but other
+/// implementations may use any name for a replica.
 fn in_ascii(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
-        match c {
-            ' '..='~' => text.push(c),
-            // A header is ASCII, but other implementations may use any name for a replica. So other
-            // characters are escaped.
-            _ => c
-                .encode_utf16(&mut [0; 2])
-                .iter()
-                .for_each(|unit| _ = write!(text, "\\u{unit:04x}")),
+        if matches!(c, ' '..='~') {
+            text.push(c);
+        } else {
+            for unit in c.encode_utf16(&mut [0; 2]) {
+                let _ = write!(text, "\\u{unit:04x}");
+            }
         }
     }
     text
 }
 
-/// Parses the causal metadata in a request body.
+/// Parses the causal metadata in a request body: the writes that the client has seen. None if the
+/// client has sent no metadata.
+///
+/// Long metadata has a *packed* list, a short form that only a replica with the client's writes can
+/// read. If this replica lacks those writes, the call waits for them, and fails if they do not
+/// arrive.
 pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
     let mut metadata = match body {
         Value::Null => return Ok(None),
@@ -210,14 +247,43 @@ pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, Ap
     if metadata.is_null() {
         return Ok(None);
     }
+
     let packed = metadata.as_object_mut().and_then(|counts| counts.remove(PACKED));
     let damaged = || bad(format!("{METADATA} is damaged; send it as the last answer had it"));
     let packed = packed.map(|text| Packed::read(&text).ok_or_else(damaged)).transpose()?;
-    // The metadata may name an unknown replica, whose writes the client has seen elsewhere. The
-    // request then waits for those writes.
-    let read = move |machine: &PeerMachine| {
+
+    let parsed = peer.look(move |machine| ParsedMetadata::of(machine, &metadata, packed)).await?;
+    let ParsedMetadata { seen, unread } = parsed.map_err(|error| bad(error.to_string()))?;
+    let Some(mut seen) = seen else { return Ok(None) };
+    let Some(packed) = unread else { return Ok(Some(seen)) };
+
+    // Only a replica that has the writes knows the names of their replicas.
+    peer.store().settle(Some(seen.clone())).await?;
+    let unpack = move |machine: &PeerMachine| {
+        machine.replica().store().unpack(&packed, &mut seen);
+        Some(seen)
+    };
+    Ok(peer.look(unpack).await?)
+}
+
+/// A client's metadata, as far as this replica can read it now.
+struct ParsedMetadata {
+    seen: Option<Seen>,
+    /// The packed list, if the replica lacks writes that it needs to read it.
+    unread: Option<Packed>,
+}
+
+impl ParsedMetadata {
+    fn of(
+        machine: &PeerMachine,
+        metadata: &Value,
+        packed: Option<Packed>,
+    ) -> Result<Self, MetadataError> {
+        // The metadata may name an unknown replica, whose writes the client has seen elsewhere. The
+        // request then waits for those writes.
         let store = machine.replica().store();
-        let mut seen = Seen::from_json(&metadata, |name| is_name(name) || store.count(name) > 0)?;
+        let mut seen = Seen::from_json(metadata, |name| is_name(name) || store.count(name) > 0)?;
+
         let unread = match (&mut seen, packed) {
             (Some(seen), Some(packed)) if store.is_as_far_as(seen) => {
                 store.unpack(&packed, seen);
@@ -225,23 +291,13 @@ pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, Ap
             }
             (_, packed) => packed,
         };
-        Ok((seen, unread))
-    };
-    match peer.look(read).await?.map_err(|error: MetadataError| bad(error.to_string()))? {
-        (Some(mut seen), Some(packed)) => {
-            // Only a replica that has the writes knows the names of their replicas.
-            peer.store().settle(Some(seen.clone())).await?;
-            let read = move |machine: &PeerMachine| {
-                machine.replica().store().unpack(&packed, &mut seen);
-                Some(seen)
-            };
-            Ok(peer.look(read).await?)
-        }
-        (seen, _) => Ok(seen),
+        Ok(Self { seen, unread })
     }
 }
 
 impl From<StoreError> for ApiError {
+    /// Gives an error of the store its HTTP status and its text. Some errors get further fields,
+    /// such as the client's new causal metadata or the present values of the key.
     fn from(error: StoreError) -> Self {
         let status = match &error {
             StoreError::NotFound(_) => StatusCode::NOT_FOUND,
@@ -263,6 +319,8 @@ impl From<StoreError> for ApiError {
             | StoreError::NoReplica
             | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
             StoreError::FewCopies { .. } | StoreError::CopiedLate => StatusCode::GATEWAY_TIMEOUT,
+            // These two wrap another error: that of a write which may have taken effect, and that
+            // of one key in a batch.
             StoreError::Unconfirmed(error) => {
                 return Self::from(StoreError::clone(error)).uncertain();
             }
@@ -270,11 +328,13 @@ impl From<StoreError> for ApiError {
                 return Self::from(StoreError::clone(error)).with("key", &**key);
             }
         };
+
         let failure = match error {
             // `explained` adds the limit.
             StoreError::Key(KeyError::TooLong) => ApiError::new(status, "Key is too long"),
             _ => ApiError::new(status, error.to_string()),
         };
+
         match error {
             StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
             StoreError::FewCopies { copies, seen, .. } => {
@@ -297,7 +357,8 @@ impl From<StoreError> for ApiError {
     }
 }
 
-/// Adds advice to the answer of a write that has left siblings, if the `request` had metadata that may have been full.
+/// Adds advice to the answer of a write that has left siblings, if the `request` had metadata that
+/// may have been full.
 pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
     if request[METADATA].get(PACKED).is_some() {
         answer["advice"] = "long metadata forgets the values that its client has used least recently; to replace them, \
@@ -308,13 +369,15 @@ pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
 
 /// Waits until this replica serves clients, and has everything that the client has seen.
 pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiError> {
-    Ok(peer.store().settle(seen_of(peer, body).await?).await.map(drop)?)
+    let seen = seen_of(peer, body).await?;
+    peer.store().settle(seen).await?;
+    Ok(())
 }
 
 /// Converts an error of the store. For a key that is too long it adds the length, the limit and the
 /// fix. The field `error` keeps its text, because programs compare it.
 pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiError {
-    let long = match &error {
+    let excessive_length = match &error {
         StoreError::Key(KeyError::TooLong) => Some(key.chars().count()),
         StoreError::OneOf { key, error } if **error == KeyError::TooLong.into() => {
             Some(key.chars().count())
@@ -322,7 +385,8 @@ pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiEr
         _ => None,
     };
     let failure = ApiError::from(error);
-    let Some(length) = long else { return failure };
+    let Some(length) = excessive_length else { return failure };
+
     match peer.look(|machine| machine.replica().max_key()).await {
         Ok(most) => {
             failure.with("reason", format!("{length} characters, at most {most} (--max-key-bytes)"))
@@ -337,43 +401,60 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
-    // Do not buffer the body of an import. A backup contains no causal metadata.
-    let split = match is_import(&request) {
-        true => Ok((request, Bytes::new())),
-        false => split_body(request).await,
+    // The body and the headers are kept for the echo. The body of an import is not buffered. A
+    // backup contains no causal metadata.
+    let buffered = if is_import(&request) {
+        Ok(BufferedRequest { request, body: Bytes::new() })
+    } else {
+        split_body(request).await
     };
-    let (request, body) = match split {
-        Ok(split) => split,
+    let BufferedRequest { request, body } = match buffered {
+        Ok(buffered) => buffered,
         Err(failure) => return failure.into_response(),
     };
     let uri = request.uri().clone();
     let headers: Vec<HeaderValue> = request.headers().get_all(HEADER).iter().cloned().collect();
+    let echo = || metadata_to_echo(&body, &uri, &headers);
+
     let mut response = next(request).await;
-    let brought = || {
-        let in_body = take_field(&body, METADATA)
-            .ok()
-            .and_then(|(text, _)| Tree::of(Lane::Bulk, text?, METADATA).ok());
-        let in_body = in_body.map(|tree| without_null(tree.json)).filter(Value::is_object);
-        let elsewhere =
-            || RequestMetadata::read(Lane::Bulk, &uri, &headers).ok().map(|brought| brought.0.json);
-        in_body.or_else(elsewhere).filter(Value::is_object).unwrap_or_default()
-    };
-    let told = response.extensions_mut().remove::<AnswerMetadata>();
-    let header = match (response.extensions_mut().remove::<ApiError>(), told) {
+
+    let attached = response.extensions_mut().remove::<AnswerMetadata>();
+    let failure = response.extensions_mut().remove::<ApiError>();
+    let header = match (failure, attached) {
+        // The answer of an error is made anew with the field. An error that has metadata of its own
+        // keeps that.
         (Some(failure), _) => {
-            let own = failure.field(METADATA).map(own_header_of);
-            let failure = failure.with(METADATA, brought());
-            let header = own.unwrap_or_else(|| header_of(&brought()));
+            let own_header = failure.field(METADATA).map(own_header_of);
+            let failure = failure.with(METADATA, echo());
+            let header = own_header.unwrap_or_else(|| header_of(&echo()));
             response = failure.into_response();
             header
         }
         (None, Some(AnswerMetadata(seen))) => own_header_of(&seen),
-        (None, None) => header_of(&brought()),
+        (None, None) => header_of(&echo()),
     };
     if let Some(header) = header {
         response.headers_mut().insert(HEADER, header);
     }
     response
+}
+
+/// The metadata that a request has in its body, or else in its query or `headers`. Null if it has
+/// none that is a JSON object.
+fn metadata_to_echo(body: &[u8], uri: &Uri, headers: &[HeaderValue]) -> Value {
+    if let Ok((Some(text), _)) = take_field(body, METADATA)
+        && let Ok(tree) = Tree::of(Lane::Bulk, text, METADATA)
+    {
+        let in_body = without_null(tree.json);
+        if in_body.is_object() {
+            return in_body;
+        }
+    }
+
+    match RequestMetadata::read(Lane::Bulk, uri, headers) {
+        Ok(RequestMetadata { tree, .. }) if tree.is_object() => tree.json,
+        _ => Value::Null,
+    }
 }
 
 #[cfg(test)]
