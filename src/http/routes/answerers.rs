@@ -25,8 +25,13 @@ const MAX_OPEN_QUERIES: usize = 1_024;
 /// Maximum bytes of the queries that their programs have not read yet.
 const MAX_UNREAD_BYTES: usize = 64 << 20;
 
-/// A query for a program's stream, with its share of `MAX_UNREAD_BYTES`.
-type Queued = (String, OwnedSemaphorePermit);
+/// A query on its way to a program's stream.
+struct Queued {
+    /// The data of its event.
+    data: String,
+    /// Its share of `MAX_UNREAD_BYTES`.
+    room: OwnedSemaphorePermit,
+}
 
 /// A query between two peers. It is sent as JSON.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +47,8 @@ impl Query {
     }
 }
 
-/// The answer of a program, or the reason why it has none. As JSON it is also the reply between peers.
+/// The answer of a program, or the reason why it has none. As JSON it is also the reply between
+/// peers.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
@@ -51,7 +57,8 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Reads the body of `PUT /answers`. An empty text counts as unset only beside the other field.
+    /// Reads the body of `PUT /answers`, which has either the field `answer` or the field `error`.
+    /// None if it is invalid.
     fn of_body(body: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -59,9 +66,16 @@ impl Answer {
             answer: Option<String>,
             error: Option<String>,
         }
+
         // Serde would also take a list for the fields.
         let object = without_mark(body).trim_ascii_start();
-        let fields = object.starts_with(b"{").then(|| serde_json::from_slice(object).ok())??;
+        if !object.starts_with(b"{") {
+            return None;
+        }
+        let fields = serde_json::from_slice(object).ok()?;
+
+        // Generated clients send an empty text for a field that is unset. It is also a valid
+        // answer, so it counts as unset only beside the other field.
         match fields {
             Fields { answer: Some(text), error } if error.as_ref().is_none_or(String::is_empty) => {
                 Some(Self::Answer(text))
@@ -85,44 +99,70 @@ async fn reply(request: Request, answer: &Answer) -> bool {
     request.reply(serde_json::to_vec(answer).unwrap_or_default()).await.is_ok()
 }
 
+/// A program that answers the queries of one name.
+struct Program {
+    query: String,
+    stream: mpsc::Sender<Queued>,
+}
+
+/// A query that a program has got, and has not answered yet.
+struct OpenQuery {
+    /// The number of that program.
+    program: u64,
+    request: Request,
+}
+
 #[derive(Default)]
 struct Programs {
-    /// The name of the query and the stream of each program, by its number. The newest one of a name
-    /// gets the queries, so that a restarted program need not wait until its old stream is found dead.
-    streams: SortedMap<u64, (String, mpsc::Sender<Queued>)>,
+    /// The programs by their numbers. The newest program of a name gets the queries, so that a
+    /// restarted program need not wait until its old stream is found dead.
+    by_number: SortedMap<u64, Program>,
     last_number: u64,
-    /// The queries without an answer, by their id, each with the number of its program.
-    open: SortedMap<String, (u64, Request)>,
+    /// The queries without an answer, by their id.
+    open: SortedMap<String, OpenQuery>,
 }
 
 impl Programs {
-    /// Sends a query to its program. Returns the program's number, or why no program gets it.
+    /// Sends a query to the stream of its program, which has to answer with this `id`. Returns the
+    /// program's number, or why no program gets the query.
+    ///
+    /// `room` has a permit for each byte of queries that the programs may leave unread.
     fn offer(&mut self, id: &str, request: &Request, room: &Arc<Semaphore>) -> Result<u64, String> {
         let Query { query, payload } =
             serde_json::from_slice(&request.payload).map_err(|_| "the query is malformed")?;
-        let newest = self.streams.iter().rev().find(|(_, (name, _))| *name == query);
-        let (number, (_, stream)) = newest.ok_or_else(|| not_served(&query))?;
-        self.open.retain(|_, (_, request)| !request.time_left().is_zero());
+        let newest = self.by_number.iter().rev().find(|(_, program)| program.query == query);
+        let (number, program) = newest.ok_or_else(|| not_served(&query))?;
+
+        // Queries whose time is over do not count against the limit.
+        self.open.retain(|_, open| !open.request.time_left().is_zero());
+
         let left = u64::try_from(request.time_left().as_millis()).unwrap_or(u64::MAX);
         let data = json!({ "id": id, "from": request.from, "payload": payload, "left_ms": left });
         let data = marked(data, request.is_incomplete()).to_string();
-        let room =
-            Arc::clone(room).try_acquire_many_owned(data.len().try_into().unwrap_or(u32::MAX));
-        let is_sent = self.open.len() < MAX_OPEN_QUERIES
-            && room.is_ok_and(|room| stream.try_send((data, room)).is_ok());
-        if is_sent { Ok(*number) } else { Err("too many queries wait for its program".to_owned()) }
+
+        let bytes = data.len().try_into().unwrap_or(u32::MAX);
+        let room = Arc::clone(room).try_acquire_many_owned(bytes);
+        if self.open.len() < MAX_OPEN_QUERIES
+            && let Ok(room) = room
+            && program.stream.try_send(Queued { data, room }).is_ok()
+        {
+            return Ok(*number);
+        }
+        Err("too many queries wait for its program".to_owned())
     }
 }
 
-/// Cheap to clone.
+/// The programs that answer queries at one peer. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Answerers {
     programs: Arc<Mutex<Programs>>,
+    /// Set once the task runs that passes the peer's queries to the programs.
     dispatcher: Arc<OnceCell<()>>,
 }
 
 impl Answerers {
-    /// The programs of a peer. All its routers share them, because only one part can take the peer's queries.
+    /// The programs of a peer. All its routers share them, because only one part can take the
+    /// peer's queries.
     pub async fn of(peer: &PeerHandle) -> Result<Self, Stopped> {
         peer.shared_by_routers().await
     }
@@ -132,8 +172,9 @@ impl Answerers {
         lock(&self.programs)
     }
 
-    /// Answers with the stream of the queries of this name. It ends when `reader` shows that the program
-    /// has closed its connection, so that no query waits for a program that is gone.
+    /// Registers a program that answers the queries of this name, and returns the stream on which
+    /// it gets them. The stream ends when `reader` shows that the program has closed its
+    /// connection, so that no query waits for a program that is gone.
     pub async fn serve(
         &self,
         peer: &PeerHandle,
@@ -141,23 +182,27 @@ impl Answerers {
         query: String,
         reader: Option<ClientSocket>,
     ) -> Served {
+        // The first program starts the task that takes the peer's queries.
         let start = async || {
             task::spawn(self.clone().dispatch(peer.queries().await?));
             Ok::<_, Stopped>(())
         };
         self.dispatcher.get_or_try_init(start).await?;
+
         long_requests.stream(Form::BareIds, |client| {
             let mut programs = self.lock();
             programs.last_number += 1;
             let number = programs.last_number;
             let (queue, mut queued) = mpsc::channel(MAX_OPEN_QUERIES);
-            programs.streams.insert(number, (query, queue));
-            let registration = Registration(self.clone(), number);
+            programs.by_number.insert(number, Program { query, stream: queue });
+            let registration = Registration { answerers: self.clone(), number };
+
             async move {
+                // The program stays registered for as long as this future exists.
                 let _registration = registration;
                 let send = async {
                     client.send(Event::default().event("serving").data(&json!({}))).await?;
-                    while let Some((data, _room)) = queued.recv().await {
+                    while let Some(Queued { data, room: _room }) = queued.recv().await {
                         client.send(Event::default().text(data.into())).await?;
                     }
                     Ok(())
@@ -170,6 +215,8 @@ impl Answerers {
         })
     }
 
+    /// Passes each query that arrives at the peer to its program, until the peer stops. If no
+    /// program gets a query, the member that has asked is sent the reason at once.
     async fn dispatch(self, mut requests: Requests) {
         let room = Arc::new(Semaphore::new(MAX_UNREAD_BYTES));
         while let Some(mut request) = requests.next().await {
@@ -177,10 +224,12 @@ impl Answerers {
             let refused = {
                 let mut programs = self.lock();
                 let offered = programs.offer(&id, &request, &room);
+
+                // From here on the request is only needed for the reply, so its payload is freed.
                 request.payload = Bytes::new();
                 match offered {
-                    Ok(number) => {
-                        programs.open.insert(id, (number, request));
+                    Ok(program) => {
+                        programs.open.insert(id, OpenQuery { program, request });
                         continue;
                     }
                     Err(reason) => Answer::Error(reason),
@@ -190,16 +239,17 @@ impl Answerers {
         }
     }
 
-    /// Sends a program's answer to the member that has asked.
+    /// Answers `PUT /answers/ID`: sends a program's answer to the member that has asked.
     pub async fn answer(&self, id: &str, body: &Bytes) -> Served {
         let answer = Answer::of_body(body)
             .ok_or_else(|| bad("the body has to be {\"answer\": TEXT} or {\"error\": TEXT}"))?;
-        let open =
-            self.lock().open.remove(id).filter(|(_, request)| !request.time_left().is_zero());
-        let Some((_, request)) = open else {
+
+        let open = self.lock().open.remove(id).filter(|open| !open.request.time_left().is_zero());
+        let Some(OpenQuery { request, .. }) = open else {
             let what = "no query with this id waits for an answer; its time may be over";
             return Err(ApiError::new(StatusCode::NOT_FOUND, what));
         };
+
         if reply(request, &answer).await {
             Ok(ok(&json!({ "result": "sent" })))
         } else {
@@ -209,19 +259,25 @@ impl Answerers {
 }
 
 /// Removes a program once its stream has ended, and fails its open queries.
-struct Registration(Answerers, u64);
+struct Registration {
+    answerers: Answerers,
+    number: u64,
+}
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut programs = self.0.lock();
-        programs.streams.remove(&self.1);
-        let (lost, open): (SortedMap<_, _>, _) =
-            std::mem::take(&mut programs.open).into_iter().partition(|(_, (of, _))| *of == self.1);
-        programs.open = open;
+        let mut programs = self.answerers.lock();
+        programs.by_number.remove(&self.number);
+        let (lost, others): (SortedMap<_, _>, _) = std::mem::take(&mut programs.open)
+            .into_iter()
+            .partition(|(_, open)| open.program == self.number);
+        programs.open = others;
+
+        // A drop cannot await, so a task sends the replies.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             task::spawn_on(&runtime, async move {
-                for (_, request) in lost.into_values() {
-                    reply(request, &Answer::Error("its program has ended".to_owned())).await;
+                for open in lost.into_values() {
+                    reply(open.request, &Answer::Error("its program has ended".to_owned())).await;
                 }
             });
         }

@@ -1,4 +1,4 @@
-//! The routes of claims: taking, renewing and releasing a name, and finding its holder
+//! The routes of claims: taking, renewing and releasing a lock, and finding its holder
 //! (docs/reference/http.md).
 
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::response::{AppendHeaders, IntoResponse};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::{Extension, Router};
 use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::routing::{delete, get, put};
@@ -33,8 +34,8 @@ use crate::proto::machine::claims::{
 use crate::proto::message::claims::{LEASES, NamedClaim};
 use crate::task;
 
-/// Time for which a claim that does not wait ignores that its client has closed the connection. A client
-/// such as `nc -N` closes its sending side at once, and still reads the answer.
+/// Time for which a claim that does not wait ignores that its client has closed the connection. A
+/// client such as `nc -N` closes its sending side at once, and still reads the answer.
 const HALF_CLOSED: Duration = Duration::from_millis(250);
 /// Longest time for which a release waits until the seeds have it. The peer repeats it afterwards.
 const RELEASING: Duration = Duration::from_millis(500);
@@ -46,17 +47,16 @@ type Parameters = SortedMap<String, String>;
 
 /// Returns the routes of claims. Those that wait or last are counted in `long_claims`.
 pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {
-    let claim = move |State(peer): State<PeerHandle>, client, uri, name, brought, body| {
-        claim(peer.for_urgent_work(), long_claims, client, uri, name, brought, body)
+    let claim = move |State(peer): State<PeerHandle>, client, uri, name, sent_metadata, body| {
+        claim(peer.for_urgent_work(), long_claims, client, uri, name, sent_metadata, body)
     };
     let holder = move |State(peer): State<PeerHandle>, lane: Option<Extension<Lane>>, uri, name| {
-        let peer = if lane.is_some_and(|lane| *lane == Lane::Front) {
-            peer.for_urgent_work()
-        } else {
-            peer
-        };
+        // Only the few lookups that have got a place in the front lane are urgent.
+        let is_urgent = lane.is_some_and(|lane| *lane == Lane::Front);
+        let peer = if is_urgent { peer.for_urgent_work() } else { peer };
         holder(peer, long_requests, uri, name)
     };
+
     Router::new()
         .route("/claims", get(claims))
         .route("/claims/{*name}", get(holder).merge(put(claim)).merge(delete(release)))
@@ -64,6 +64,8 @@ pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<
 }
 
 impl From<ClaimError> for ApiError {
+    /// Gives the error its HTTP status, and adds the present holder or the missing writes as
+    /// fields.
     fn from(error: ClaimError) -> Self {
         let status = match error {
             ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
@@ -74,6 +76,7 @@ impl From<ClaimError> for ApiError {
             ClaimError::Over => StatusCode::PRECONDITION_FAILED,
             ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
         };
+
         let failure = ApiError::new(status, error.to_string());
         match error {
             ClaimError::Held { by } => failure.with("holder", by.to_string()),
@@ -91,32 +94,48 @@ pub fn with_missing(failure: ApiError, missing: &MissingWrites) -> ApiError {
     if *are_lost { failure.with("lost_writes", true) } else { failure }
 }
 
+/// Removes the fencing token of a grant from a query.
 pub fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
     let token = parameters.remove("token").map(|text| text.parse());
     token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
 }
 
-/// Applies the parameters `finished` and `used`, which say what the next holder is told about the grant with this token.
+/// Applies the parameters `finished` and `used`, with which the holder of the grant with this token
+/// reports how far its work has got. The next holder of the lock gets that report in `last_holder`.
+///
+/// Does nothing if the parameters report nothing. Fails with 400 if they contradict each other, or
+/// if there is no token.
 async fn report_work(
     peer: &PeerHandle,
     name: &Arc<str>,
     token: Option<u64>,
     parameters: &mut Parameters,
 ) -> Result<(), ApiError> {
-    let mut flag =
-        |name| parameters.contains_key(name).then(|| flag_of(parameters, name)).transpose();
-    let (parameter, work) = match (flag("finished")?, flag("used")?) {
+    let finished = optional_flag_of(parameters, "finished")?;
+    let used = optional_flag_of(parameters, "used")?;
+    let work = match (finished, used) {
         (None, None | Some(true)) => return Ok(()),
-        (None, Some(false)) => ("used", Work::NotBegun),
+        (None, Some(false)) => Work::NotBegun,
         (Some(_), Some(false)) => {
             return Err(bad("used=false says that no work has begun; leave out finished"));
         }
-        (Some(true), _) => ("finished", Work::Finished),
-        (Some(false), _) => ("finished", Work::Unfinished),
+        (Some(true), _) => Work::Finished,
+        (Some(false), _) => Work::Unfinished,
     };
-    let token =
-        token.ok_or_else(|| bad(format!("{parameter} is about one grant, and needs its token")))?;
+
+    let Some(token) = token else {
+        let parameter = if finished.is_some() { "finished" } else { "used" };
+        return Err(bad(format!("{parameter} is about one grant, and needs its token")));
+    };
     Ok(peer.finish(Arc::clone(name), token, work).await?)
+}
+
+/// Removes a boolean parameter without a default from a query.
+fn optional_flag_of(parameters: &mut Parameters, name: &str) -> Result<Option<bool>, ApiError> {
+    if !parameters.contains_key(name) {
+        return Ok(None);
+    }
+    flag_of(parameters, name).map(Some)
 }
 
 /// Reads how a claim waits for the writes of the last holders.
@@ -128,14 +147,15 @@ fn data_wait_of(parameters: &mut Parameters) -> Result<DataWait, ApiError> {
     if let Some(limit) = time_of(parameters, "data-wait")? {
         data = data.at_most(limit);
     }
-    if data != DataWait::default() && parameters.get("unordered").is_some_and(|flag| flag == "true")
-    {
+
+    let is_unordered = parameters.get("unordered").is_some_and(|flag| flag == "true");
+    if is_unordered && data != DataWait::default() {
         return Err(bad("unordered=true waits for no data; leave out require-data and data-wait"));
     }
     Ok(data)
 }
 
-/// The token of a grant, and what it says about the last holders.
+/// The token of a grant, and its report about the last holders.
 fn grant_json(claim: &Claim) -> Value {
     let mut grant = marked(json!({ "token": claim.token() }), claim.is_incomplete());
     match claim.last_holder() {
@@ -148,17 +168,21 @@ fn grant_json(claim: &Claim) -> Value {
 
 // Holders.
 
-/// Lists all names that members hold.
+/// Lists all locks that members hold.
 async fn claims(State(peer): State<PeerHandle>) -> Served {
-    let claim = |claim: &NamedClaim| json!({ "name": claim.name, "holder": claim.holder, "token": claim.token });
-    Ok(ok(&json!({ "claims": peer.claims().await?.iter().map(claim).collect::<Value>() })))
+    let claims = peer.claims().await?;
+    let claims = claims
+        .iter()
+        .map(|claim| json!({ "name": claim.name, "holder": claim.holder, "token": claim.token }));
+    Ok(ok(&json!({ "claims": claims.collect::<Value>() })))
 }
 
 fn holder_json(claim: Option<&NamedClaim>) -> Value {
     json!({ "holder": claim.map(|held| held.holder), "token": claim.map(|held| held.token) })
 }
 
-/// Answers with the holder of a name, or with a stream of its holders.
+/// Answers `GET /claims/NAME` with the holder of a lock, or with 404 if the lock is free. With
+/// `watch=true` the answer is a stream, which has the present holder and then each change.
 async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: Name) -> Served {
     let name: Arc<str> = path_of(name)?.into();
     if !flag_of(&mut parameters_of(&uri)?, "watch")? {
@@ -167,24 +191,32 @@ async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: N
             None => Err(free(peer.look(move |machine| machine.awaited_writes(&name)).await?)),
         };
     }
+
+    // The first result is awaited before the stream opens, so that a failure is an error of the
+    // request.
     let mut watch = peer.watch_holder(name, WAITING_CHANGES).await?;
-    let mut found = Ok(watch.found.recv().await.ok_or(ClaimError::Leaving)??);
+    let first = watch.found.recv().await.ok_or(ClaimError::Leaving)??;
+    let mut found = Ok(first);
+
     long_requests.stream(Form::BareIds, |client| async move {
         // The whole watch moves into the task, because dropping it ends the lookup.
         let watch = &mut watch;
         loop {
             let event = match found {
                 Ok(claims) => Event::default().data(&holder_json(claims.first())),
+                // The holder is unknown, as while no quorum of seeds answers. The stream goes on.
                 Err(error) => named("unknown", &json!({ "error": ClaimError::to_string(&error) })),
             };
             client.send(event).await?;
+
             let Some(next) = watch.found.recv().await else { return Ok(()) };
             found = next;
         }
     })
 }
 
-/// The answer about a name that is free. A claim at this peer may wait for the writes that are `missing`.
+/// The answer about a lock that is free. A claim at this peer may wait for the writes that are
+/// `missing`.
 fn free(missing: Option<MissingWrites>) -> ApiError {
     let free = "no member holds that name";
     let Some(missing) = missing else { return ApiError::new(StatusCode::NOT_FOUND, free) };
@@ -196,102 +228,188 @@ fn named(kind: &'static str, data: &Value) -> Event {
     Event::default().event(kind).data(data)
 }
 
-// Taking a name.
+// Taking a lock.
 
-/// Claims a name on behalf of the client, or renews its time to live.
+/// What a `PUT` requests.
+enum Intent {
+    /// A new time to live for the grant with this token.
+    Renew { token: u64, ttl: Duration },
+    /// A new grant, which lasts for this term.
+    Take(ClaimTerm),
+}
+
+/// The parameters of a `PUT` about the times of its claim.
+struct ClaimQuery {
+    intent: Intent,
+    /// Time for which the claim waits in line.
+    wait: Duration,
+    /// Time for which the lock stays taken after a crash of this peer.
+    lease: Duration,
+    /// Whether the lock stays taken for a while after the client has closed its connection
+    /// (`hold=lease`).
+    outlasts_connection: bool,
+}
+
+impl ClaimQuery {
+    /// Removes its parameters from a query. Fails with 400 if one is invalid, or if they do not go
+    /// together.
+    fn take(parameters: &mut Parameters) -> Result<Self, ApiError> {
+        let wait = time_of(parameters, "wait")?;
+        let lease = time_of(parameters, "lease")?;
+        let ttl = time_of(parameters, "ttl")?;
+        let token = token_of(parameters)?;
+        let (shortest, longest) = LEASES;
+        if ttl.is_some_and(|ttl| !(shortest..=longest).contains(&ttl)) {
+            return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
+        }
+
+        // With `ttl` the client renews the grant. With `hold` the peer renews it while the client's
+        // connection is open. With neither, the peer holds the lock until it is released.
+        let hold = parameters.remove("hold");
+        let intent = match (hold.as_deref(), ttl, token) {
+            (None, Some(ttl), Some(token)) => Intent::Renew { token, ttl },
+            (None, Some(ttl), None) => Intent::Take(ClaimTerm::Ttl(ttl)),
+            (None, None, None) => Intent::Take(ClaimTerm::Program),
+            (None, None, Some(_)) => {
+                return Err(bad("token renews a grant, and needs a ttl such as 10s"));
+            }
+            (Some("connection" | "lease"), None, None) => Intent::Take(ClaimTerm::Client),
+            (Some(hold @ ("connection" | "lease")), ..) => {
+                return Err(bad(format!("hold={hold} needs no renewal; leave out ttl and token")));
+            }
+            (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
+        };
+
+        // A `ttl` keeps the lock taken by itself, also after a crash.
+        let default_lease = if ttl.is_some() { shortest } else { DEFAULT_LEASE };
+        Ok(Self {
+            intent,
+            wait: wait.unwrap_or_default(),
+            lease: lease.unwrap_or(default_lease),
+            outlasts_connection: hold.as_deref() == Some("lease"),
+        })
+    }
+}
+
+/// Answers `PUT /claims/NAME`: claims a lock on behalf of the client, or renews the time to live of
+/// its grant.
+///
+/// The answer has the fencing token of the grant. With `hold=` it is a stream of events instead,
+/// and the client holds the lock while it keeps the connection open.
 async fn claim(
     peer: PeerHandle,
     long_claims: LongRequests,
     client: Option<Extension<ClientSocket>>,
     uri: Uri,
     name: Name,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
-    let brought = brought.with_body(&body, &[METADATA])?[METADATA].clone();
-    let (wait, lease) = (time_of(parameters, "wait")?, time_of(parameters, "lease")?);
-    let (ttl, token) = (time_of(parameters, "ttl")?, token_of(parameters)?);
-    if ttl.is_some_and(|ttl| !(LEASES.0..=LEASES.1).contains(&ttl)) {
-        return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
-    }
-    let hold_until = parameters.remove("hold");
-    let (term, usual_lease) = match (hold_until.as_deref(), ttl, token) {
-        (None, Some(ttl), Some(token)) => {
+    let name = Arc::from(path_of(name)?);
+    let parameters = &mut parameters_of(&uri)?;
+    let sent_metadata = sent_metadata.with_body(&body, &[METADATA])?[METADATA].clone();
+    let ClaimQuery { intent, wait, lease, outlasts_connection } = ClaimQuery::take(parameters)?;
+
+    let term = match intent {
+        Intent::Take(term) => term,
+        Intent::Renew { token, ttl } => {
             report_work(&peer, &name, Some(token), parameters).await?;
             peer.renew(name, token, ttl).await?;
             return Ok(ok(&json!({ "token": token })));
         }
-        (None, Some(ttl), None) => (ClaimTerm::Ttl(ttl), LEASES.0),
-        (None, None, None) => (ClaimTerm::Program, DEFAULT_LEASE),
-        (None, None, Some(_)) => {
-            return Err(bad("token renews a grant, and needs a ttl such as 10s"));
-        }
-        (Some("connection" | "lease"), None, None) => (ClaimTerm::Client, DEFAULT_LEASE),
-        (Some(hold @ ("connection" | "lease")), ..) => {
-            return Err(bad(format!("hold={hold} needs no renewal; leave out ttl and token")));
-        }
-        (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
     };
+
+    // A new claim has no token, so this only refuses parameters that report on a grant.
     report_work(&peer, &name, None, parameters).await?;
-    let (data, peer) = (data_wait_of(parameters)?, ordered_as_asked(&peer, parameters)?);
-    let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
-    let slot =
-        (term == ClaimTerm::Client || !wait.is_zero()).then(|| long_claims.enter()).transpose()?;
+    let data = data_wait_of(parameters)?;
+    let peer = ordered_as_asked(&peer, parameters)?;
+
+    // A claim that waits or streams keeps its connection, so the number of those is limited.
+    let is_long = term == ClaimTerm::Client || !wait.is_zero();
+    let slot = if is_long { Some(long_claims.enter()?) } else { None };
     let client = client.map(|Extension(client)| client);
-    let hung_up = async {
-        if wait.is_zero() {
-            sleep(HALF_CLOSED).await;
-        }
-        closed(client.as_ref()).await;
-    };
     let claim = tokio::select! {
         biased;
-        // A client that has given up would never release the name.
-        () = hung_up => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
+        // A client that has given up would never release the lock.
+        () = hung_up(client.as_ref(), wait) => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
         claim = peer.claim_for(ClaimRequest { name, lease, wait }, term, data) => claim?,
     };
-    let metadata = match header_of_grant(&peer, &brought, claim.past()).await {
+
+    // With the causal metadata of the grant, the client sees the last holders' writes at any peer.
+    let metadata = match header_of_grant(&peer, &sent_metadata, claim.past()).await {
         Ok(header) => AppendHeaders(header),
         Err(failure) => {
+            // The client has done no work, so the next grant must not report a release.
             claim.decline();
             return Err(failure);
         }
     };
+
+    // Without `hold=`, the grant outlasts this request.
     if term != ClaimTerm::Client {
         let grant = grant_json(&claim);
         claim.keep();
         return Ok((metadata, ok(&grant)).into_response());
     }
+
     if let Some(client) = &client {
         client.give_up_after(lease);
     }
+    let answer = stream_grant(peer, claim, client, slot, outlasts_connection);
+    Ok((metadata, answer).into_response())
+}
+
+/// Waits until the client of a claim has closed its connection. If the claim does not `wait` in
+/// line, a close counts only after `HALF_CLOSED`.
+async fn hung_up(client: Option<&ClientSocket>, wait: Duration) {
+    if wait.is_zero() {
+        sleep(HALF_CLOSED).await;
+    }
+    closed(client).await;
+}
+
+/// Returns the stream of events for a grant with `hold=`. A task keeps the claim while the client
+/// is connected, and gives the lock up when it ends. `slot` counts the claim until the stream has
+/// ended.
+fn stream_grant(
+    peer: PeerHandle,
+    claim: Claim,
+    client: Option<ClientSocket>,
+    slot: Option<OwnedSemaphorePermit>,
+    outlasts_connection: bool,
+) -> Response {
     let (events, answer) = open_stream(Form::BareIds);
     task::spawn(async move {
         let promised = hold(&claim, events, client.as_ref()).await;
         drop(slot);
-        // A client that is cut off may still be at work. So may one behind a proxy that closes its connections.
-        if client.is_some_and(|client| client.has_vanished())
-            || hold_until.as_deref() == Some("lease")
-        {
+
+        // A client that is cut off may still be at work. So may a client behind a proxy that closes
+        // its connections, which is what `hold=lease` is for. The lock then stays taken for the
+        // time that the client was promised.
+        let has_vanished = client.is_some_and(|client| client.has_vanished());
+        if has_vanished || outlasts_connection {
             sleep_until(promised).await;
-            // The client has not released the name.
+            // The client has not released the lock, so its work counts as unfinished.
             let _ = peer.finish(claim.name().into(), claim.token(), Work::Unfinished).await;
         }
     });
-    Ok((metadata, answer).into_response())
+    answer
 }
 
-/// Keeps a claim until its client closes the connection, and sends the client each time that is left.
+/// Keeps a claim until its client closes the connection. The client gets the event `granted`, then
+/// `renewed` for each renewal of the lease, and `lost` if the lock is lost. Each event promises a
+/// time for which no other claim gets the lock.
 ///
-/// If the claim or the stream ends in another way, the client may still be at work. So the name is
-/// released only when the client closes the connection, or the time that it was promised is over.
-/// Returns the end of that time.
+/// If the claim or the stream ends in another way, the client may still be at work. So this
+/// returns only when the client closes the connection, or the time that it was promised is over.
+/// The result is the end of that time.
 async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>) -> Instant {
     let mut promised = Instant::now();
-    let (token, mut validity) = (claim.token(), claim.validity());
+    let token = claim.token();
+    let mut validity = claim.validity();
     let clock = validity.get().clock();
     let granted = clock.now();
+
     let follow = async {
         let mut kind = "granted";
         loop {
@@ -299,23 +417,31 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
             let left = validity.get().left();
             promised = Instant::now() + left;
             // After a pause of this process, a renewal may be noticed when its time is over.
-            kind = if left.is_zero() { "lost" } else { kind };
+            if left.is_zero() {
+                kind = "lost";
+            }
+
             let mut data =
                 if kind == "granted" { grant_json(claim) } else { json!({ "token": token }) };
-            (data["left_ms"], data["held_ms"]) = (json!(left.as_millis()), json!(held.as_millis()));
+            data["left_ms"] = json!(left.as_millis());
+            data["held_ms"] = json!(held.as_millis());
             // A client that does not read misses renewals, but is sent the loss.
             let _ = timeout(left.max(HALF_CLOSED), events.send_urgent(named(kind, &data))).await;
             if kind == "lost" {
                 break;
             }
+
             kind = tokio::select! {
                 renewed = validity.next() => if renewed.is_some() { "renewed" } else { "lost" },
                 () = events.closed() => break,
             };
         }
+
+        // The events have ended, but the client may rely on the time that is left.
         let left = validity.get().left();
         sleep(left).await;
     };
+
     tokio::select! {
         () = closed(client) => {}
         () = follow => {}
@@ -323,34 +449,42 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
     promised
 }
 
-/// Releases a name that this peer holds. With `token` it releases only that grant. The next holder gets the writes in
-/// the client's metadata, so this peer waits for those first.
+/// Answers `DELETE /claims/NAME`: releases a lock that this peer holds. With `token` it releases
+/// only that grant. With `force` an operator takes the lock from its holder.
 async fn release(
     State(peer): State<PeerHandle>,
     uri: Uri,
     name: Name,
-    brought: RequestMetadata,
+    sent_metadata: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
-    let (peer, token) = (peer.for_urgent_work(), token_of(parameters)?);
-    let body = brought.with_body(&body, &[METADATA])?;
+    let name = Arc::from(path_of(name)?);
+    let parameters = &mut parameters_of(&uri)?;
+    let peer = peer.for_urgent_work();
+    let token = token_of(parameters)?;
+
+    // The next holder gets the writes in the client's metadata, so this peer waits for those first.
+    let body = sent_metadata.with_body(&body, &[METADATA])?;
     if !body[METADATA].is_null() {
         wait_for_past(&peer, &body).await?;
     }
+
     let is_forced = flag_of(parameters, "force")?;
     if is_forced && token.is_some() {
         return Err(bad("force takes the lock from any holder; with a token, use finished=false"));
     }
+
     report_work(&peer, &name, token, parameters).await?;
-    if !peer.release(Arc::clone(&name), token, is_forced).await? {
+    let was_held = peer.release(Arc::clone(&name), token, is_forced).await?;
+    if !was_held {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),
             None => ApiError::new(StatusCode::NOT_FOUND, "this peer does not hold that name"),
         });
     }
-    // The lookup follows the release over each connection. So the client's next claim, at any peer,
-    // finds the name free.
+
+    // A lookup follows the release over each connection to a seed. Once it is answered, the seeds
+    // have the release. So the client's next claim, at any peer, finds the lock free.
     let _ = timeout(RELEASING, peer.holder_of(name)).await;
     Ok(ok(&json!({ "result": "released" })))
 }

@@ -17,7 +17,7 @@ use super::members::{Selection, require_members, reserve_list};
 use super::routing::{get, post, put};
 use super::tags::TagFilter;
 use crate::http::answer::{ApiError, Served, bad, ok, ordered_as_asked, parameters_of, path_of};
-use crate::http::guards::budget::BUDGET;
+use crate::http::guards::budget::{BUDGET, Charge};
 use crate::http::guards::cross_site::refuse_navigation;
 use crate::http::guards::long_requests::LongRequests;
 use crate::http::guards::request_body::{as_documented, body_of};
@@ -29,6 +29,7 @@ use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::calls::CallError;
 use crate::proto::message::call::{CallKind, MAX_QUERY, Undelivered};
 use crate::task::Tasks;
+use crate::views::MemberView;
 
 /// Maximum length of a query's name in bytes.
 const MAX_QUERY_NAME: usize = 128;
@@ -43,16 +44,32 @@ const MAX_ANSWERS_BYTES: usize = 64 << 20;
 
 type Name = Result<Path<String>, PathRejection>;
 
+/// The text with which a member has answered a query.
+#[derive(Clone)]
+struct MemberAnswer {
+    text: String,
+    /// Whether it was delivered although earlier writes or messages of that member may be missing.
+    is_incomplete: bool,
+}
+
+/// The answer of a member, or the reason why there is none.
+type Outcome = Result<MemberAnswer, String>;
+
+/// Returns the routes of queries. A client asks with `POST /queries/NAME`. A program that answers
+/// gets the queries from `GET /queries/NAME`, and sends each answer with `PUT /answers/ID`.
 pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let answer = async |State(peer): State<PeerHandle>, id: Name, body: Bytes| {
         Answerers::of(&peer).await?.answer(&path_of(id)?, &body).await
     };
+
+    // A query waits for its answers, so it is a long request, which ends with its client.
     let ask = {
         let long_requests = long_requests.clone();
         async move |peer, reader: Option<Extension<ClientSocket>>, name, uri, body| {
             long_requests.wait(reader.as_deref(), ask(peer, name, uri, body)).await?
         }
     };
+
     let serve = async move |State(peer): State<PeerHandle>,
                             name: Name,
                             headers: HeaderMap,
@@ -61,6 +78,7 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
         refuse_navigation(&headers)?;
         Answerers::of(&peer).await?.serve(&peer, &long_requests, name_of(name)?, socket).await
     };
+
     Router::new()
         .route("/queries/{query}", get(serve).merge(post(ask)))
         .route("/answers/{id}", put(answer))
@@ -70,9 +88,12 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
 fn name_of(name: Name) -> Result<String, ApiError> {
     let name = path_of(name)?;
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
-    let what =
-        || format!("the name of a query has up to {MAX_QUERY_NAME} letters, digits and -_.:");
-    if is_plain && name.len() <= MAX_QUERY_NAME { Ok(name) } else { Err(bad(what())) }
+    if !is_plain || name.len() > MAX_QUERY_NAME {
+        return Err(bad(format!(
+            "the name of a query has up to {MAX_QUERY_NAME} letters, digits and -_.:"
+        )));
+    }
+    Ok(name)
 }
 
 fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
@@ -82,84 +103,134 @@ fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
     timeout.ok_or_else(|| bad("timeout is a time of up to 1h, such as 500ms or 10s"))
 }
 
-/// Asks all matching members, and answers once each has answered or the timeout is over.
+/// Reads the text of a query from its body, which is optional.
+fn payload_of(body: &[u8]) -> Result<String, ApiError> {
+    match body_of(body, &["payload"])?.json {
+        Value::Null => Ok(String::new()),
+        Value::Object(mut fields) => match fields.remove("payload") {
+            Some(Value::String(text)) => Ok(text),
+            Some(other) if !is_unset(&other) => Err(bad("payload has to be a text")),
+            _ => Ok(String::new()),
+        },
+        _ => Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),
+    }
+}
+
+/// Answers `POST /queries/NAME`: sends the query to all present members that have the requested
+/// tags. The result comes once each has answered, or the timeout is over.
 async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) -> Served {
-    let (query, deadline) = (name_of(name)?, Instant::now() + timeout_of(&uri)?);
+    let query = name_of(name)?;
+    let deadline = Instant::now() + timeout_of(&uri)?;
     let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
-    let payload = match body_of(&body, &["payload"])?.json {
-        Value::Null => String::new(),
-        Value::Object(mut body) => match body.remove("payload") {
-            Some(Value::String(text)) => text,
-            Some(other) if !is_unset(&other) => return Err(bad("payload has to be a text")),
-            _ => String::new(),
-        },
-        _ => return Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),
-    };
-    let request = Query { query: query.clone(), payload }.encode();
+
+    let request = Query { query: query.clone(), payload: payload_of(&body)? }.encode();
     if request.len() > MAX_QUERY {
         let what = format!("a query has at most {MAX_PAYLOAD} bytes as JSON, with its name");
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
     }
+
+    // The list of members and their answers are charged to the budget of memory until the result is
+    // made.
     require_members(&peer).await?;
     let mut charges = Vec::from_iter(reserve_list(&peer).await?);
     let members = selection.members(&peer).await?;
-    let mut results = vec![Err(String::new()); members.len()];
-    let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), Tasks::new(), 0);
+    let outcomes = ask_all(&peer, &members, &query, &request, deadline, &mut charges).await;
+    Ok(ok(&result_json(&members, outcomes)))
+}
+
+/// Sends `request`, the encoded query, to each member. Returns the outcomes in the order of the
+/// members.
+///
+/// The answers are kept in memory, so each adds a charge to `charges`. An answer for which there is
+/// no room becomes an error.
+async fn ask_all(
+    peer: &PeerHandle,
+    members: &[MemberView],
+    query: &str,
+    request: &Bytes,
+    deadline: Instant,
+    charges: &mut Vec<Charge>,
+) -> Vec<Outcome> {
+    let mut outcomes = vec![Err(String::new()); members.len()];
+    let mut unasked = members.iter().enumerate();
+    let mut asking = Tasks::new();
+    let mut answer_bytes = 0;
+
     loop {
-        for (index, member) in waiting.by_ref().take(AT_ONCE - asking.len()) {
+        // Each member takes a connection, so only `AT_ONCE` are asked at a time.
+        for (index, member) in unasked.by_ref().take(AT_ONCE - asking.len()) {
             let asked =
-                ask_one(peer.clone(), member.address, query.clone(), request.clone(), deadline);
+                ask_one(peer.clone(), member.address, query.to_owned(), request.clone(), deadline);
             asking.spawn(async move { (index, asked.await) });
         }
-        let Some(Ok((index, mut result))) = asking.join_next().await else { break };
-        if let Ok((answer, _)) = &result {
-            bytes += String::len(answer);
-            if bytes > MAX_ANSWERS_BYTES {
-                result = Err(format!(
+        let Some(Ok((index, mut outcome))) = asking.join_next().await else { break };
+
+        if let Ok(MemberAnswer { text, .. }) = &outcome {
+            answer_bytes += text.len();
+            if answer_bytes > MAX_ANSWERS_BYTES {
+                outcome = Err(format!(
                     "all answers together exceed {MAX_ANSWERS_BYTES} bytes; ask fewer members"
                 ));
-            } else if let Some(charge) = BUDGET.try_charge(2 * answer.len()) {
-                // The answer is kept, and then copied into the text.
+            } else if let Some(charge) = BUDGET.try_charge(2 * text.len()) {
+                // The answer counts twice: it is kept, and then copied into the result.
                 charges.push(charge);
             } else {
-                result = Err("other clients of the asking peer have left no memory for its answer"
-                    .to_owned());
+                outcome =
+                    Err("other clients of the asking peer have left no memory for its answer"
+                        .to_owned());
             }
         }
-        results[index] = result;
+        outcomes[index] = outcome;
     }
-    let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
-    for (member, result) in members.iter().zip(results) {
-        let (list, field, (text, is_incomplete)) = match result {
-            Ok(answer) => (&mut answers, "answer", answer),
-            Err(reason) => (&mut unanswered, "reason", (reason, false)),
-        };
-        let mut shown = marked(json!({ "member": member.address, field: text }), is_incomplete);
+    outcomes
+}
+
+/// The result of a query: the `answers`, and in `unanswered` the other members with a reason. A
+/// member with the tag `name` is shown with it.
+fn result_json(members: &[MemberView], outcomes: Vec<Outcome>) -> Value {
+    let mut answers = Vec::new();
+    let mut unanswered = Vec::new();
+    for (member, outcome) in members.iter().zip(outcomes) {
+        let mut shown = json!({ "member": member.address });
         if let Some(name) = member.tags.get("name") {
             shown["name"] = json!(name);
         }
-        list.push(shown);
+
+        match outcome {
+            Ok(MemberAnswer { text, is_incomplete }) => {
+                shown["answer"] = json!(text);
+                answers.push(marked(shown, is_incomplete));
+            }
+            Err(reason) => {
+                shown["reason"] = json!(reason);
+                unanswered.push(shown);
+            }
+        }
     }
-    Ok(ok(&Value::from_iter([("answers", answers), ("unanswered", unanswered)])))
+    Value::from_iter([("answers", answers), ("unanswered", unanswered)])
 }
 
-/// Returns the answer of one member and whether it is incomplete, or the reason why there is none.
+/// Sends `request`, the encoded query, to one member, and waits for its answer until the
+/// `deadline`. The error is the reason why there is no answer, in words for the client.
 async fn ask_one(
     peer: PeerHandle,
     member: Addr,
     query: String,
     request: Bytes,
     deadline: Instant,
-) -> Result<(String, bool), String> {
+) -> Outcome {
     let left = deadline.saturating_duration_since(Instant::now());
     if left.is_zero() {
         return Err("the time was over before it was asked".to_owned());
     }
+
     let reply = peer.send_request(member, CallKind::Query, request, left).await;
     match reply.map_err(|_| RequestError::Stopped.to_string())? {
         Ok(reply) => match serde_json::from_slice(&reply.payload) {
-            Ok(Answer::Answer(text)) => Ok((text, reply.is_incomplete)),
+            Ok(Answer::Answer(text)) => {
+                Ok(MemberAnswer { text, is_incomplete: reply.is_incomplete })
+            }
             Ok(Answer::Error(reason)) => Err(reason),
             Err(_) => Err("its reply is no answer to a query; upgrade that peer".to_owned()),
         },
