@@ -1,8 +1,8 @@
-//! Server-sent events for clients that follow the log, the store or members. Events are numbered, so that a
-//! client can resume after it lost its connection.
+//! Server-sent events for clients that follow the log, the store or members. Events are numbered,
+//! so that a client can resume after it lost its connection.
 //!
-//! A connection may break after any event. So an id is sent only once the client has all before it, or
-//! was told of the gap.
+//! A connection may break after any event. So an id is sent only once the client has all items
+//! before it, or has been sent the event that reports the gap.
 //!
 //! A slow client delays neither the node nor other clients.
 
@@ -53,8 +53,8 @@ pub fn id_before(next: u64) -> u64 {
     next - 1
 }
 
-/// The first event of a stream, with which a client can resume before the first item. None if the
-/// client has to be told of a gap first.
+/// The first event of a stream, with which a client can resume before the first item. None if a gap
+/// has to be reported to the client first.
 pub fn opening<T>(follower: &Follower<T>, client: &EventSender) -> Option<Event> {
     (!follower.is_lost()).then(|| client.position(id_before(follower.number())))
 }
@@ -77,44 +77,53 @@ pub fn numbered(number: u64, data: &Value) -> Event {
     Event::default().id(number).data(data)
 }
 
-/// Sends a follower's gaps and items to a client, until that is gone. With a
+/// Sends the items of a `follower` that pass the `filter` to a client as numbered events, until the
+/// client or the node is gone. Items that the follower has missed are reported as a gap. With a
 /// `wakeup`, the stream sleeps through the items that are not for it.
+///
+/// A client resumes after the last id that it got, and the node keeps only recent items. So if
+/// items are left out, the client is sent its *position* from time to time: an event with only an
+/// id.
 pub async fn pass_on<T>(
     mut follower: Follower<T>,
     mut wakeup: Option<Wakeup>,
     mut filter: impl Show<T>,
     client: EventSender,
 ) -> Ended {
-    // The first item that the client's last id does not cover, and the bytes of the items since then.
-    let (mut resumes_at, mut left_out_bytes) = (follower.number(), 0);
+    // The first item that the client's last id does not cover, and the bytes of the items since
+    // then.
+    let mut resumes_at = follower.number();
+    let mut left_out_bytes = 0;
     let mut position_due = Instant::now() + KEEP_ALIVE;
+
     loop {
-        let is_quiet = |wakeup: &&mut Wakeup| {
-            !follower.is_lost() && wakeup.skip_from(follower.number()).is_some()
+        // While no wanted item is pending, the wakeup decides when the stream goes on.
+        let is_quiet = skippable_to(&follower, wakeup.as_ref()).is_some();
+        let is_running = match &mut wakeup {
+            Some(wakeup) if is_quiet => timeout_at(position_due, wakeup.wait()).await,
+            _ => timeout_at(position_due, follower.wait()).await,
         };
-        let has_news = match wakeup.as_mut().filter(is_quiet) {
-            Some(wakeup) => timeout_at(position_due, wakeup.wait()).await,
-            None => timeout_at(position_due, follower.wait()).await,
-        };
-        if has_news == Ok(false) {
+        if is_running == Ok(false) {
             return Ok(());
         }
+
         // Items are taken only when they can be sent, so that a client that waits holds none.
         let room = client.room().await?;
-        let skipped = wakeup
-            .as_ref()
-            .filter(|_| !follower.is_lost())
-            .and_then(|wakeup| wakeup.skip_from(follower.number()));
+        let skipped = skippable_to(&follower, wakeup.as_ref());
         if let Some(next) = skipped {
             follower.skip_to(next);
         }
         let (News { missed, items }, bytes) = follower.take(WRITE_BYTES);
+
+        // A gap is reported before any id behind it, because the connection may break after any
+        // event.
         let mut events = Event::default();
         if let Some(gap) = missed_event_of(missed) {
             resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
             events = gap.then(client.position(id_before(resumes_at)));
             filter.gap();
         }
+
         left_out_bytes += bytes;
         for (number, item) in items {
             if let Some(data) = filter.show(&item) {
@@ -122,6 +131,8 @@ pub async fn pass_on<T>(
                 resumes_at = number + 1;
             }
         }
+
+        // The position is sent once many items were left out, or some time has passed.
         let left_out = follower.number() - resumes_at;
         let is_far =
             skipped.is_some() || left_out >= MAX_PASSED_ITEMS || left_out_bytes >= MAX_PASSED_BYTES;
@@ -130,10 +141,21 @@ pub async fn pass_on<T>(
             events = events.then(client.position(id_before(resumes_at)));
         }
         if resumes_at == follower.number() {
-            (left_out_bytes, position_due) = (0, Instant::now() + KEEP_ALIVE);
+            left_out_bytes = 0;
+            position_due = Instant::now() + KEEP_ALIVE;
         }
+
         room.send(events);
     }
+}
+
+/// The number to which a follower can move without reading, because no item before it is for its
+/// stream. None if one may be, if a gap has to be reported first, or if the stream has no `wakeup`.
+fn skippable_to<T>(follower: &Follower<T>, wakeup: Option<&Wakeup>) -> Option<u64> {
+    if follower.is_lost() {
+        return None;
+    }
+    wakeup?.skip_from(follower.number())
 }
 
 /// Returns the route of the log.
@@ -142,25 +164,29 @@ pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
     Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
 }
 
-/// Follows the log.
+/// Answers `GET /events` with a stream of the log. A client that resumes continues after its
+/// `Last-Event-ID`. Another one begins with the next line, or with the newest N lines if it sends
+/// `?last=N`.
 async fn events(
     log: EventLog,
     long_requests: LongRequests,
     uri: Uri,
     headers: HeaderMap,
 ) -> Served {
-    let earlier = parameters_of(&uri)?.remove("last").map(|many| many.parse::<u64>());
-    let earlier = earlier.transpose().map_err(|_| bad("last is a number of lines"))?;
+    let earlier_lines = parameters_of(&uri)?.remove("last").map(|count| count.parse::<u64>());
+    let earlier_lines = earlier_lines.transpose().map_err(|_| bad("last is a number of lines"))?;
+
     // Subscribe before responding, so that the client gets every line logged after the response.
-    let follower = match (last_of(&headers), earlier) {
-        (None, Some(many)) => log.follow_newest(many),
+    let follower = match (last_of(&headers), earlier_lines) {
+        (None, Some(count)) => log.follow_newest(count),
         (Some(FROM_START), _) => log.follow_newest(u64::MAX),
         (last, _) => log.follow(last),
     };
+
     long_requests.stream(Form::of(&headers), |client| async move {
         client.send_all(opening(&follower, &client)).await?;
-        pass_on(follower, None, |line: &Logged| Some(to_json(line).to_string().into()), client)
-            .await
+        let show = |line: &Logged| Some(to_json(line).to_string().into());
+        pass_on(follower, None, show, client).await
     })
 }
 

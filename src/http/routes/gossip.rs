@@ -44,7 +44,8 @@ const MAX_PAYLOADS: usize = 10_000;
 const PAYLOAD_BYTES: usize = 256;
 /// Time for which a list waits for room for its next payload.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
-/// Maximum number of topics and prefixes in one request. A stream checks each of them whenever it wakes.
+/// Maximum number of topics and prefixes in one request. A stream checks each of them whenever it
+/// wakes.
 const MAX_FILTERS: usize = 256;
 /// Bytes that a stream keeps for each topic or prefix, beside its text.
 const FILTER_BYTES: usize = 256;
@@ -59,6 +60,8 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
         .route_layer(from_fn(as_documented))
 }
 
+/// Answers `GET /gossip` with the messages that the peer holds, or with `watch=true` with a stream
+/// of messages. Both can be limited to some topics.
 async fn messages(
     State(peer): State<PeerHandle>,
     long_requests: LongRequests,
@@ -66,76 +69,141 @@ async fn messages(
     headers: HeaderMap,
 ) -> Served {
     let mut parameters = parameters_of(&uri)?;
-    let (is_watch, has_old) =
-        (flag_of(&mut parameters, "watch")?, flag_of(&mut parameters, "old")?);
+    let is_watch = flag_of(&mut parameters, "watch")?;
+    let has_old = flag_of(&mut parameters, "old")?;
     let may_repeat = flag_of(&mut parameters, "repeats")?;
     let has_clock = flag_of(&mut parameters, "clock")?;
-    let (filter, filter_bytes) = filter_of(&uri)?;
+    let topics = Topics::of(&uri)?;
     let most = match parameters.remove("last") {
         None => usize::MAX,
         Some(_) if is_watch => return Err(bad("last does not go with watch=true; old=true does")),
         Some(last) => last.parse().map_err(|_| bad("last is a number of messages"))?,
     };
-    if is_watch {
-        let start = match last_id_of(&headers) {
-            Some(id) => {
-                let cursor = id.parse::<Cursor>().ok();
-                Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
-            }
-            None if has_old => Start::Oldest,
-            None => Start::Now,
-        };
-        let charge = match filter_bytes {
-            0 => None,
-            bytes => Some(reserve(bytes).await?),
-        };
-        let feed = MessageFeed::open(peer, start, filter).await?;
-        return watch(&long_requests, Form::of(&headers), feed, has_clock, charge);
+    if !is_watch {
+        return list(&peer, topics.filter, most).await;
     }
+
+    // A client that resumes sends its last id. With `repeats` it accepts messages that it has had,
+    // so that it misses none.
+    let start = match last_id_of(&headers) {
+        Some(id) => {
+            let cursor = id.parse::<Cursor>().ok();
+            Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
+        }
+        None if has_old => Start::Oldest,
+        None => Start::Now,
+    };
+
+    // A stream keeps its topics in memory for as long as it lasts.
+    let charge = match topics.extra_bytes {
+        0 => None,
+        bytes => Some(reserve(bytes).await?),
+    };
+    let feed = MessageFeed::open(peer, start, topics.filter).await?;
+    watch(&long_requests, Form::of(&headers), feed, has_clock, charge)
+}
+
+/// Answers with the newest messages that match the `filter`, up to `most` of them. The answer is
+/// sent in pieces from a copy of the list, which is charged to the budget of memory.
+async fn list(peer: &PeerHandle, filter: Option<Arc<TopicFilter>>, most: usize) -> Served {
+    // The size of the copy is known only once it is made, so room for the largest one is reserved.
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
-    let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
+    let reserved = reserve(held.min(most) * size_of::<MessageView>()).await?;
     let mut newest =
         peer.look(move |machine| views::marked_messages(machine, filter.as_deref(), most)).await?;
-    drop(copies);
-    // The peer may drop the messages while the client reads. All readers share the long payloads.
+    drop(reserved);
+
+    // The peer may drop the messages while the client reads, so the payloads are charged too. All
+    // readers share the long payloads, and those count only once.
     let mut copied = newest.len() * size_of::<MessageView>();
     for (MessageView { payload, .. }, _) in &mut newest {
-        match payload.is_unique() {
-            true => copied += payload.len(),
-            false => *payload = BUDGET.share_source(payload),
+        if payload.is_unique() {
+            copied += payload.len();
+        } else {
+            *payload = BUDGET.share_source(payload);
         }
     }
     let charge = BUDGET.try_charge(copied).ok_or_else(out_of_memory)?;
+
     let newest = joined(newest.into_iter(), |text, (message, mark)| {
         write_message(text, message, *mark, None);
     });
-    Ok(in_pieces(
-        "application/json",
-        plain("{\"messages\":[").chain(newest).chain(plain("]}\n")),
-        charge,
-    ))
+    let parts = plain("{\"messages\":[").chain(newest).chain(plain("]}\n"));
+    Ok(in_pieces("application/json", parts, charge))
 }
 
-/// The topics that a request selects, if any. Also returns the bytes that it takes beyond a request for one topic.
-fn filter_of(uri: &Uri) -> Result<(Option<Arc<TopicFilter>>, usize), ApiError> {
-    let pairs = pairs_of(uri)?;
-    let [names, prefixes] = [TOPIC, TOPIC_PREFIX].map(|wanted| {
-        let given = pairs.iter().filter(|(name, _)| name == wanted);
-        given.map(|(_, value)| value.as_str()).collect::<Vec<_>>()
-    });
-    let (all, count) = (names.iter().chain(&prefixes), names.len() + prefixes.len());
-    if names.contains(&"") || all.clone().any(|text| text.len() > MAX_TOPIC) {
-        return Err(bad(TopicError::Length.to_string()));
-    }
-    if count > MAX_FILTERS {
-        return Err(bad(format!(
-            "too many topics and prefixes: {count}, at most {MAX_FILTERS}; use a {TOPIC_PREFIX} that they share"
-        )));
-    }
-    let bytes = all.skip(1).map(|text| FILTER_BYTES + text.len()).sum();
-    Ok(((count > 0).then(|| Arc::new(TopicFilter::new(&names, &prefixes))), bytes))
+/// The topics that a request selects.
+struct Topics {
+    /// None selects all messages.
+    filter: Option<Arc<TopicFilter>>,
+    /// Bytes that the filter takes beyond a filter for one topic.
+    extra_bytes: usize,
 }
 
+impl Topics {
+    /// Reads each `topic` and `topic-prefix` of a query. Fails with 400 if one has an invalid
+    /// length, or if they are too many.
+    fn of(uri: &Uri) -> Result<Self, ApiError> {
+        let pairs = pairs_of(uri)?;
+        let names = values_of(&pairs, TOPIC);
+        let prefixes = values_of(&pairs, TOPIC_PREFIX);
+        let all = names.iter().chain(&prefixes);
+
+        // A prefix may be empty, but a topic may not.
+        if names.contains(&"") || all.clone().any(|text| text.len() > MAX_TOPIC) {
+            return Err(bad(TopicError::Length.to_string()));
+        }
+        let count = names.len() + prefixes.len();
+        if count > MAX_FILTERS {
+            return Err(bad(format!(
+                "too many topics and prefixes: {count}, at most {MAX_FILTERS}; use a {TOPIC_PREFIX} that they share"
+            )));
+        }
+
+        let extra_bytes = all.skip(1).map(|text| FILTER_BYTES + text.len()).sum();
+        let filter = (count > 0).then(|| Arc::new(TopicFilter::new(&names, &prefixes)));
+        Ok(Self { filter, extra_bytes })
+    }
+}
+
+/// The values of a query parameter that may be repeated.
+fn values_of<'a>(pairs: &'a [(String, String)], wanted: &str) -> Vec<&'a str> {
+    pairs.iter().filter(|(name, _)| name == wanted).map(|(_, value)| value.as_str()).collect()
+}
+
+/// What a stream copies out of the peer for one message.
+struct StreamedMessage {
+    view: MessageView,
+    /// The time of its publication by the origin's clock.
+    by_origin: Time,
+    /// The same time by this peer's clock.
+    by_age: Time,
+    mark: Option<Incomplete>,
+}
+
+impl StreamedMessage {
+    fn copy(machine: &PeerMachine, message: HeldMessage<'_>, mark: Option<Incomplete>) -> Self {
+        Self {
+            view: MessageView::of(machine, message),
+            by_origin: message.published(),
+            by_age: message.published_by_age(),
+            mark,
+        }
+    }
+
+    fn write(&self, text: &mut Text, has_clock: bool) {
+        let published =
+            Published { by_origin: self.by_origin, by_age: has_clock.then_some(self.by_age) };
+        write_message(text, &self.view, self.mark, Some(published));
+    }
+}
+
+/// Answers with a stream that has an event for each message of the `feed`, until the client or the
+/// peer is gone. The id of an event is the feed's cursor, with which the client can resume. A
+/// *position* is an event with only such an id.
+///
+/// With `has_clock`, each message has its time by this peer's clock, and the event `synced` follows
+/// the messages that were delivered before this request. `charge` is kept while the stream lasts.
 fn watch(
     long_requests: &LongRequests,
     form: Form,
@@ -143,18 +211,18 @@ fn watch(
     has_clock: bool,
     charge: Option<Charge>,
 ) -> Served {
-    let copy = |machine: &PeerMachine, message: HeldMessage<'_>, mark| {
-        (MessageView::of(machine, message), message.published(), message.published_by_age(), mark)
-    };
     long_requests.stream(form, move |client| async move {
         let _charge = charge;
         let position = |cursor: &Cursor| client.position(cursor);
         // With this id a client can resume even if it disconnects before the first message.
         client.send_all(feed.cursor().map(position)).await?;
+
         loop {
             match timeout(KEEP_ALIVE, feed.wait()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(Stopped)) => break,
+                // The stream is quiet. Its position moves past the messages of other topics, so
+                // that the client resumes without a gap.
                 Err(_) => {
                     if feed.skip() {
                         client.send_all(feed.cursor().map(position)).await?;
@@ -162,22 +230,29 @@ fn watch(
                     continue;
                 }
             }
+
+            // Messages are read only when the client and the budget of memory have room. Their text
+            // is charged only once it is made, so few streams may read at a time.
             let room = client.room().await?;
             let _turn = READING.acquire().await;
             BUDGET.wait_for_room().await;
             let before = feed.cursor().cloned();
-            let Ok(Batch { missed, messages }) = feed.take(copy).await else { break };
+            let Ok(Batch { missed, messages }) = feed.take(StreamedMessage::copy).await else {
+                break;
+            };
+
+            // A gap is reported first. If the cursor has moved without a message, the client gets
+            // the new position.
             let mut events = missed_event_of(missed).unwrap_or_default();
             if messages.is_empty()
-                && let Some(cursor) =
-                    feed.cursor().filter(|cursor| Some(*cursor) != before.as_ref())
+                && let Some(cursor) = feed.cursor()
+                && Some(cursor) != before.as_ref()
             {
                 events = events.then(position(cursor));
             }
-            for (cursor, (message, by_origin, by_age, mark)) in messages {
-                let published = Published { by_origin, by_age: has_clock.then_some(by_age) };
-                events = events
-                    .then_with(cursor, |text| write_message(text, &message, mark, Some(published)));
+
+            for (cursor, message) in messages {
+                events = events.then_with(cursor, |text| message.write(text, has_clock));
             }
             if has_clock && let Some(opened) = feed.take_synced() {
                 let data = json!({ "clock": opened.micros() });
@@ -197,8 +272,11 @@ struct Published {
     by_age: Option<Time>,
 }
 
-/// Appends a message as JSON, with its fields in alphabetical order. In a stream, a payload that is no text is also
-/// given in Base64.
+/// Appends a message as JSON, with its fields in alphabetical order. `mark` is the reason why its
+/// delivery was incomplete, if it was.
+///
+/// `published` is set only for a stream. There a payload that is no UTF-8 is also given in Base64,
+/// because the field `message` replaces the invalid bytes.
 fn write_message(
     text: &mut Text,
     message: &MessageView,
@@ -217,11 +295,13 @@ fn write_message(
     if mark.is_some() {
         text.name("incomplete").push("true");
     }
+
     let payload = payload.map_or_else(|_| String::from_utf8_lossy(&message.payload), Into::into);
     text.name("message").json(&*payload).name("origin").json(&message.origin);
     if let Some(published) = published {
         text.name("published").json(&json::rfc3339(published.by_origin.micros()));
     }
+
     if let Some(mark) = mark {
         text.name("reason").json(match mark {
             Incomplete::Writes => "writes",
@@ -236,6 +316,8 @@ fn write_message(
     text.push("}");
 }
 
+/// Answers `POST /gossip`: publishes the text in the field `payload`, or each text of the list
+/// `payloads`, with an optional `topic`. The 202 has the id of each message.
 async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let peer = ordered_as_asked(&peer, &mut parameters_of(&uri)?)?;
     let body = body_of(&body, &["payload", "payloads", "topic"])?;
@@ -243,7 +325,10 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
         None => None,
         Some(topic) => Some(topic.as_str().ok_or_else(|| bad("topic has to be a text"))?),
     };
-    // An empty text is a message, and an empty list publishes none. Each counts as unset only beside the other field.
+
+    // Generated clients send an empty text or list for a field that is unset. But an empty text is
+    // also a message, and an empty list publishes none. So each counts as unset only beside the
+    // other field.
     let payload = match (&body["payload"], &body["payloads"]) {
         (Value::String(payload), payloads) if json::is_unset(payloads) => payload,
         (payload, payloads) if json::is_unset(payload) && !payloads.is_null() => {
@@ -254,6 +339,7 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
         }
         _ => return Err(bad("payload has to be a text")),
     };
+
     let published = match topic {
         None => peer.publisher().publish(payload.to_owned()).await.map_err(TopicError::from),
         Some(topic) => peer.publisher().publish_to(topic, payload).await,
@@ -267,7 +353,11 @@ async fn publish(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Serve
     }
 }
 
-/// Publishes a list. A mistake in any of its payloads publishes none.
+/// Publishes a list of payloads in their order. A mistake in any of them publishes none.
+///
+/// The list waits while the peer has no room for messages. If that takes too long, the error has
+/// the number and the ids of the payloads that were accepted, so that the client sends only the
+/// others again.
 async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -> Served {
     let texts = payloads.as_array().ok_or_else(|| bad("payloads has to be a list of texts"))?;
     if texts.len() > MAX_PAYLOADS {
@@ -276,40 +366,46 @@ async fn publish_all(peer: &PeerHandle, topic: Option<&str>, payloads: &Value) -
             texts.len()
         )));
     }
-    let payload_of = |(index, text): (usize, &Value)| {
-        let text =
-            text.as_str().ok_or_else(|| bad(format!("payloads[{index}] has to be a text")))?;
-        let payload = match topic {
-            None => Bytes::copy_from_slice(text.as_bytes()),
-            Some(topic) => with_topic(topic, text.as_bytes())
-                .ok_or_else(|| bad(TopicError::Length.to_string()))?,
-        };
-        match payload.len() {
-            ..=MAX_PAYLOAD => Ok(payload),
-            length => Err(bad(format!("payloads[{index}]: {}", PublishError::TooLong(length)))),
-        }
-    };
+
+    // Each payload gets a copy of the topic and an id, which the charge of the body does not cover.
     let _copies = reserve(texts.len() * (topic.map_or(0, str::len) + PAYLOAD_BYTES)).await?;
-    let payloads = texts.iter().enumerate().map(payload_of).collect::<Result<Vec<_>, _>>()?;
-    let (ids, rest) = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
-    let (accepted, ids) = (ids.len(), ids.iter().map(MessageId::to_string).collect::<Value>());
-    let error = match rest {
-        Ok(()) => {
-            return Ok(json_of(StatusCode::ACCEPTED, &json!({ "accepted": accepted, "ids": ids })));
-        }
-        Err(error) if accepted == 0 => {
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-        }
-        // A 503 would say that nothing has changed.
-        Err(error) => ApiError::new(
-            StatusCode::GATEWAY_TIMEOUT,
-            format!(
-                "only the first {accepted} of {} payloads were accepted: {error}",
-                payloads.len()
-            ),
-        ),
+    let payloads = texts.iter().enumerate().map(|(index, text)| payload_of(index, text, topic));
+    let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
+
+    let (ids, outcome) = peer.publisher().publish_all(&payloads, ROOM_WAIT).await;
+    let accepted = ids.len();
+    let ids = ids.iter().map(MessageId::to_string).collect::<Value>();
+    let Err(error) = outcome else {
+        return Ok(json_of(StatusCode::ACCEPTED, &json!({ "accepted": accepted, "ids": ids })));
     };
-    Err(error.with("accepted", accepted).with("ids", ids))
+
+    // A 503 means that nothing has changed, so it fits only if no payload was accepted.
+    let failure = if accepted == 0 {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    } else {
+        let what = format!(
+            "only the first {accepted} of {} payloads were accepted: {error}",
+            payloads.len()
+        );
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, what)
+    };
+    Err(failure.with("accepted", accepted).with("ids", ids))
+}
+
+/// Makes the payload of a message of the item of `payloads` with this index.
+fn payload_of(index: usize, item: &Value, topic: Option<&str>) -> Result<Bytes, ApiError> {
+    let text = item.as_str().ok_or_else(|| bad(format!("payloads[{index}] has to be a text")))?;
+    let payload = match topic {
+        None => Bytes::copy_from_slice(text.as_bytes()),
+        Some(topic) => {
+            with_topic(topic, text.as_bytes()).ok_or_else(|| bad(TopicError::Length.to_string()))?
+        }
+    };
+
+    if payload.len() > MAX_PAYLOAD {
+        return Err(bad(format!("payloads[{index}]: {}", PublishError::TooLong(payload.len()))));
+    }
+    Ok(payload)
 }
 
 #[cfg(test)]

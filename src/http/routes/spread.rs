@@ -17,6 +17,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
 use crate::task::Tasks;
+use crate::views::MessageView;
 use crate::{json, views};
 
 /// Maximum number of members that are asked, in the order of their addresses. They show how a
@@ -25,29 +26,39 @@ const MAX_ASKED: usize = 256;
 /// Number of members that are asked at the same time.
 const AT_ONCE: usize = 16;
 
-/// When a member received a message, by this peer's clock. None if the member does not have it, and an
-/// error if it does not answer.
-type Receipt = Result<Option<Time>, String>;
+/// What a member has answered about a message.
+struct Report {
+    member: Addr,
+    /// When the member received the message, by this peer's clock. None if it does not have the
+    /// message, and an error if it does not answer.
+    received: Result<Option<Time>, String>,
+}
 
 /// Converts a time of another clock to this one. The other clock showed `theirs` at some time
-/// between `asked` and `answered`.
+/// between `asked` and `answered`, which are times of this clock.
 fn by_our_clock(time: Time, theirs: Time, asked: Time, answered: Time) -> Time {
-    let (asked, answered) = (asked.micros(), answered.micros());
-    let shift = if theirs.micros() < asked {
-        i128::from(asked) - i128::from(theirs.micros())
-    } else if theirs.micros() > answered {
-        i128::from(answered) - i128::from(theirs.micros())
+    // The shift is the least by which the clocks must differ. If `theirs` lies between the two
+    // times, the clocks may agree.
+    let asked = i128::from(asked.micros());
+    let answered = i128::from(answered.micros());
+    let theirs = i128::from(theirs.micros());
+    let shift = if theirs < asked {
+        asked - theirs
+    } else if theirs > answered {
+        answered - theirs
     } else {
         return time;
     };
+
     let shifted = i128::from(time.micros()) + shift;
     Time::from_micros(u64::try_from(shifted).unwrap_or_default())
 }
 
-async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> (Addr, Receipt) {
+/// Asks one member when it received a message.
+async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> Report {
     let asked = wall_clock();
-    let order = OperatorCommand::Ask { peer: member, topic: Topic::Message(id) };
-    let told = match peer.operate(order).await {
+    let command = OperatorCommand::Ask { peer: member, topic: Topic::Message(id) };
+    let received = match peer.operate(command).await {
         Ok(OperatorReply::Asked(Ok(Holding::Arrival(Arrival { received, now })))) => {
             Ok(received.map(|at| by_our_clock(at, now, asked, wall_clock())))
         }
@@ -55,23 +66,26 @@ async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> (Addr, Receipt) {
         Ok(other) => Err(format!("unexpected answer: {other:?}")),
         Err(stopped) => Err(stopped.to_string()),
     };
-    (member, told)
+    Report { member, received }
 }
 
 /// Asks the members, a few at a time.
-async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<(Addr, Receipt)> {
-    let mut told = Vec::with_capacity(members.len());
+async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<Report> {
+    let mut reports = Vec::with_capacity(members.len());
     let mut asking = Tasks::new();
     for member in members {
-        if asking.len() >= AT_ONCE {
-            told.extend(asking.join_next().await.and_then(Result::ok));
+        if asking.len() >= AT_ONCE
+            && let Some(Ok(report)) = asking.join_next().await
+        {
+            reports.push(report);
         }
         asking.spawn(ask(peer.clone(), member, id));
     }
-    while let Some(answer) = asking.join_next().await {
-        told.extend(answer.ok());
+
+    while let Some(report) = asking.join_next().await {
+        reports.extend(report.ok());
     }
-    told
+    reports
 }
 
 /// Answers when each member received a message: `arrivals`, the first one first, by the clock of
@@ -89,6 +103,7 @@ pub async fn answer(
     let only = only.transpose().map_err(|_| bad("member is IP:PORT"))?;
     let id = hex::parse(&path_of(id)?).and_then(|bytes| bytes.try_into().ok());
     let Some(id) = id.map(MessageId) else { return Err(bad("an id is 64 hexadecimal digits")) };
+
     let (message, members) = peer
         .look(move |machine| {
             let members = machine.members().members().map(|(address, _)| *address);
@@ -98,16 +113,27 @@ pub async fn answer(
     let Some(message) = message else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no such message"));
     };
-    let of = members.len();
+
+    // The client may name the only member to ask. Otherwise the first ones are asked, because
+    // asking a thousand would cost more than the message did.
+    let member_count = members.len();
     let asked: Vec<Addr> = members
         .into_iter()
         .filter(|member| only.is_none_or(|only| only == *member))
         .take(MAX_ASKED)
         .collect();
-    let told = ask_all(&peer, asked, id).await;
-    let (mut arrivals, mut missing, mut silent) = (Vec::new(), Vec::new(), Vec::new());
-    for (member, told) in told {
-        match told {
+    let reports = ask_all(&peer, asked, id).await;
+    Ok(ok(&spread_json(&message, member_count, reports)))
+}
+
+/// Formats the spread of a message. Each member that was asked is in one of three lists: `arrivals`
+/// if it has the message, `missing` if it does not, and `silent` if it has not answered.
+fn spread_json(message: &MessageView, member_count: usize, reports: Vec<Report>) -> Value {
+    let mut arrivals = Vec::new();
+    let mut missing = Vec::new();
+    let mut silent = Vec::new();
+    for Report { member, received } in reports {
+        match received {
             Ok(Some(at)) => arrivals.push((at, member)),
             Ok(None) => missing.push(member),
             Err(reason) => silent.push((member, reason)),
@@ -116,20 +142,24 @@ pub async fn answer(
     sort(&mut arrivals);
     sort(&mut missing);
     sort(&mut silent);
+
+    // Each arrival also has the time since the first one. That is capped, so that its microseconds
+    // fit 64 bits.
     let first = arrivals.first().map(|(at, _)| *at).unwrap_or_default();
-    let arrival = |(at, member): &(Time, Addr)| {
+    let arrivals = arrivals.iter().map(|(at, member)| {
         let after = at.since(first).min(Duration::from_secs(1 << 32)).as_micros() as u64;
         json!({ "address": member, "received": json::rfc3339(at.micros()), "after_us": after })
-    };
-    let silence =
-        |(member, reason): &(Addr, String)| json!({ "address": member, "reason": reason });
-    Ok(ok(&json!({
-        "message": json::message(&message),
-        "members": of,
-        "arrivals": arrivals.iter().map(arrival).collect::<Value>(),
+    });
+    let silent =
+        silent.iter().map(|(member, reason)| json!({ "address": member, "reason": reason }));
+
+    json!({
+        "message": json::message(message),
+        "members": member_count,
+        "arrivals": arrivals.collect::<Value>(),
         "missing": missing,
-        "silent": silent.iter().map(silence).collect::<Value>(),
-    })))
+        "silent": silent.collect::<Value>(),
+    })
 }
 
 #[cfg(test)]
