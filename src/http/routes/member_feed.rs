@@ -39,19 +39,26 @@ pub struct MemberChange {
 }
 
 impl MemberChange {
-    /// None if the list of members shows no difference.
+    /// Names the kind of a change for the stream of members. None if the list of members shows no
+    /// difference.
     fn of(MemberDiff { address, before, after, .. }: &MemberDiff) -> Option<Self> {
-        let (before, after) = (views::member(address, before), views::member(address, after));
+        let before = views::member(address, before);
+        let after = views::member(address, after);
+
         let kind = match (&before, &after) {
             (None, None) => return None,
             (_, None) => "forgotten",
+            // The incarnation and the status of the record are the same.
             (Some(old), Some(new)) if old.record.same_transition(&new.record) => {
-                match old.tags == new.tags {
-                    // Nothing follows a death or a leave, until the member joins again.
-                    true if new.record.status != Status::Alive => return None,
-                    true if json::member(old) == json::member(new) => return None,
-                    true => UPDATE,
-                    false => "tags",
+                if old.tags != new.tags {
+                    "tags"
+                } else if new.record.status != Status::Alive {
+                    // No update follows a death or a leave, until the member joins again.
+                    return None;
+                } else if json::member(old) == json::member(new) {
+                    return None;
+                } else {
+                    UPDATE
                 }
             }
             (_, Some(new)) => match new.record.status {
@@ -81,6 +88,7 @@ impl MemberChange {
 pub struct MemberFeed(Arc<OnceCell<Recent<MemberChange>>>);
 
 impl MemberFeed {
+    /// The recent changes. The first call starts the task that records them.
     pub async fn changes(&self, peer: &PeerHandle) -> Result<&Recent<MemberChange>, Stopped> {
         self.0
             .get_or_try_init(async || {
@@ -92,32 +100,57 @@ impl MemberFeed {
     }
 }
 
-/// Records changes until the peer stops.
+/// An update that is held back until it is `due`.
+struct HeldUpdate {
+    due: Instant,
+    change: MemberChange,
+}
+
+/// Adds each change of a member to `changes`, from which the streams of clients read. Returns None
+/// when the peer stops.
+///
+/// A change of the kind `UPDATE`, such as a suspicion, is held back for `UPDATE_DELAY`. Most
+/// suspicions end in a join or a death before that, and clients then get only that change.
 async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option<()> {
-    let mut updates: SortedMap<Addr, (Instant, MemberChange)> = SortedMap::new();
-    let add = |change: MemberChange| {
-        let tags: usize = change.sides().map(|member| size_of(&member.tags)).sum();
-        changes.add(change, CHANGE_BYTES + tags);
-    };
+    let mut updates: SortedMap<Addr, HeldUpdate> = SortedMap::new();
     loop {
-        let next = updates.iter().map(|(address, (due, _))| (*due, *address)).min();
+        let next = updates.iter().map(|(address, held)| (held.due, *address)).min();
+        let next_due = next.map_or_else(Instant::now, |(due, _)| due);
         let diff = tokio::select! {
             diff = diffs.next() => diff?,
-            () = sleep_until(next.map_or_else(Instant::now, |(due, _)| due)), if next.is_some() => {
-                add(updates.remove(&next?.1)?.1);
+            () = sleep_until(next_due), if next.is_some() => {
+                let (_, address) = next?;
+                let held = updates.remove(&address)?;
+                add(&changes, held.change);
                 continue;
             }
         };
-        match diff.map(|diff| MemberChange::of(&diff)) {
-            Ok(None) => {}
-            Ok(Some(change)) => match (change.kind, updates.remove(&change.address)) {
-                (UPDATE, held) => {
-                    let due = held.map_or_else(|| Instant::now() + UPDATE_DELAY, |(due, _)| due);
-                    updates.insert(change.address, (due, change));
-                }
-                _ => add(change),
-            },
-            Err(missed) => changes.skip(missed + std::mem::take(&mut updates).len() as u64),
+
+        // After a gap, clients get the whole list again. The held updates count as missed too.
+        let change = match diff {
+            Ok(diff) => MemberChange::of(&diff),
+            Err(missed) => {
+                let held = std::mem::take(&mut updates).len();
+                changes.skip(missed + held as u64);
+                continue;
+            }
+        };
+        let Some(change) = change else { continue };
+
+        // Each change replaces the held update of its member. A further update keeps the time of
+        // the first.
+        let replaced = updates.remove(&change.address);
+        if change.kind == UPDATE {
+            let due = replaced.map_or_else(|| Instant::now() + UPDATE_DELAY, |held| held.due);
+            updates.insert(change.address, HeldUpdate { due, change });
+        } else {
+            add(&changes, change);
         }
     }
+}
+
+/// Adds a change with an estimate of its bytes.
+fn add(changes: &Recent<MemberChange>, change: MemberChange) {
+    let tag_bytes: usize = change.sides().map(|member| size_of(&member.tags)).sum();
+    changes.add(change, CHANGE_BYTES + tag_bytes);
 }

@@ -22,12 +22,13 @@ use crate::node::{Missed, News, PeerHandle, Stopped};
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
-use crate::views::{self, MemberView};
+use crate::views::{self, LinkView, MemberView};
 
 /// The start of the label of each tag, for Prometheus.
 const LABEL_PREFIX: &str = "__meta_rumormill_";
 
-/// Approximate bytes of a member while a list is made of it: its copy, its tree of JSON and its text.
+/// Approximate bytes of a member while a list is made of it: its copy, its tree of JSON and its
+/// text.
 const MEMBER_BYTES: usize = 1 << 10;
 /// Number of members up to which the charge of a connection covers their list.
 const FEW_MEMBERS: usize = 8;
@@ -40,9 +41,10 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
 
 /// Answers 503 while the peer's list is incomplete. A load balancer would drop the missing members.
 pub async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
-    let why =
-        |machine: &PeerMachine| (!machine.knows_members()).then(|| machine.readiness().reason);
-    let Some(why) = peer.look(why).await? else { return Ok(()) };
+    let why_unknown = peer.look(|machine: &PeerMachine| {
+        (!machine.knows_members()).then(|| machine.readiness().reason)
+    });
+    let Some(why) = why_unknown.await? else { return Ok(()) };
     let what = format!("the members are not known yet: {why}; try again, or ask another peer");
     Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
 }
@@ -67,6 +69,8 @@ impl Selection {
     }
 }
 
+/// Answers `GET /members` with the members that the query selects: as a list, as a stream of
+/// changes (`watch=true`), or as targets for Prometheus (`format=prometheus`).
 async fn members(
     State(peer): State<PeerHandle>,
     long_requests: LongRequests,
@@ -74,7 +78,8 @@ async fn members(
     uri: Uri,
     headers: HeaderMap,
 ) -> Served {
-    let (mut parameters, tags) = (parameters_of(&uri)?, TagFilter::of(&uri)?);
+    let mut parameters = parameters_of(&uri)?;
+    let tags = TagFilter::of(&uri)?;
     let is_watch = flag_of(&mut parameters, "watch")?;
     let is_for_prometheus = match parameters.remove("format").as_deref() {
         None | Some("json") => false,
@@ -85,33 +90,40 @@ async fn members(
     if port.is_some() && !is_for_prometheus {
         return Err(bad("port goes only with format=prometheus"));
     }
-    // A client that selects members wants to send them work.
-    let by_default = tags.is_empty() && !is_for_prometheus;
+
+    // A client that selects members wants to send them work. So by default only the plain list has
+    // the members that have left or died.
     let former = if parameters.contains_key("former") {
         flag_of(&mut parameters, "former")?
     } else {
-        by_default
+        tags.is_empty() && !is_for_prometheus
     };
     let selection = Selection { tags, former };
+
     require_members(&peer).await?;
     if is_watch {
         return watch(peer, &long_requests, &feed, selection, &headers).await;
     }
+
     let _charge = reserve_list(&peer).await?;
     let members = selection.members(&peer).await?;
     if is_for_prometheus {
-        return Ok(ok(&members
-            .iter()
-            .filter_map(|member| target(member, port.as_deref()))
-            .collect()));
+        let targets = members.iter().filter_map(|member| target(member, port.as_deref()));
+        return Ok(ok(&targets.collect()));
     }
+
     let mut list = list(&members);
     let links = peer.look(views::links).await?;
+    list["round_trips_us"] = round_trips(&links, &members);
+    Ok(ok(&list))
+}
+
+/// The round trip to each neighbour that is one of these members, by its address.
+fn round_trips(links: &[LinkView], members: &[MemberView]) -> Value {
     let listed =
         links.iter().filter(|link| members.iter().any(|member| member.address == link.address));
-    let round_trips = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
-    list["round_trips_us"] = Value::Object(round_trips.collect());
-    Ok(ok(&list))
+    let by_address = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
+    Value::Object(by_address.collect())
 }
 
 /// Charges a copy of the member list, until its text is made.
@@ -128,7 +140,8 @@ fn list(members: &[MemberView]) -> Value {
     json!({ "members": members.iter().map(json::member).collect::<Value>(), "neighbours": neighbours })
 }
 
-/// Formats a member for Prometheus's HTTP service discovery. None if it has no port in the tag `port`.
+/// Formats a member for Prometheus's HTTP service discovery. None if it has no port in the tag
+/// `port`.
 fn target(member: &MemberView, port: Option<&str>) -> Option<Value> {
     let port = match port {
         Some(tag) => member.tags.get(tag)?.parse().ok().filter(|port| *port > 0)?,
@@ -138,24 +151,32 @@ fn target(member: &MemberView, port: Option<&str>) -> Option<Value> {
     Some(json!({ "targets": [target], "labels": labels(&member.tags) }))
 }
 
-/// A label for each tag. Of several tags with the same label the last one keeps it, and the others are numbered.
+/// A label of Prometheus for each tag. Each character of a tag's name that is no ASCII letter or
+/// digit becomes `_`. So several tags can get the same label. Then the last one keeps it, and the
+/// others are numbered from 2.
 fn labels(tags: &TagMap) -> Map<String, Value> {
-    let label = |name: &str| {
-        LABEL_PREFIX.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
-    };
     let mut labels = Map::new();
-    let displaced = tags
-        .iter()
-        .filter_map(|(name, value)| Some((label(name), labels.insert(label(name), json!(value))?)));
-    for (label, value) in displaced.collect::<Vec<_>>() {
-        let free =
-            (2..).map(|number| format!("{label}_{number}")).find(|free| !labels.contains_key(free));
-        labels.extend(free.map(|free| (free, value)));
+    let mut displaced = Vec::new();
+    for (name, value) in tags.iter() {
+        let label =
+            LABEL_PREFIX.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        if let Some(earlier) = labels.insert(label.clone(), json!(value)) {
+            displaced.push((label, earlier));
+        }
+    }
+
+    for (label, value) in displaced {
+        let mut numbered = (2..).map(|number| format!("{label}_{number}"));
+        if let Some(free) = numbered.find(|candidate| !labels.contains_key(candidate)) {
+            labels.insert(free, value);
+        }
     }
     labels
 }
 
-/// Answers with the list and then with each change. A client that has missed changes gets the list again.
+/// Answers with a stream that has the list of the selected members, and then each of their changes.
+/// A client that resumes with `Last-Event-ID` gets only the changes since then. A client that has
+/// missed changes gets the list again.
 async fn watch(
     peer: PeerHandle,
     long_requests: &LongRequests,
@@ -166,23 +187,29 @@ async fn watch(
     let last = last_of(headers);
     let changes = feed.changes(&peer).await?.clone();
     let mut follower = changes.follow(last);
+
     long_requests.stream(Form::of(headers), |client| async move {
         let mut needs_list = last.is_none();
         loop {
-            if std::mem::take(&mut needs_list) {
+            if needs_list {
                 let room = client.room().await?;
                 let Ok(_charge) = reserve_list(&peer).await else { return Ok(()) };
-                // The list has all changes before this follower's first.
+                // The follower begins before the list is read, so the list has all changes before
+                // the follower's first.
                 follower = changes.follow(None);
                 let Ok(members) = selection.members(&peer).await else { return Ok(()) };
                 room.send(numbered(follower.number() - 1, &list(&members)).event("list"));
             }
+
             let Some(News { missed, items }) = follower.next().await else { return Ok(()) };
             needs_list = missed != Missed::Nothing;
             if let Some(event) = missed_event_of(missed) {
                 client.send(event).await?;
                 continue;
             }
+
+            // A change is sent if its member is selected before or after it. If the last change is
+            // left out, the client gets only its id, so that it resumes behind it.
             for (index, (number, change)) in items.iter().enumerate() {
                 if change.sides().any(|side| selection.has(side)) {
                     client.send(numbered(*number, &change.to_json())).await?;

@@ -16,42 +16,57 @@ use crate::node::{Metric, MetricKind};
 
 /// The metrics with one name.
 #[derive(Debug)]
-struct Family(MetricKind, Vec<Metric>);
+struct Family {
+    kind: MetricKind,
+    metrics: Vec<Metric>,
+}
+
+impl Family {
+    fn encode_value(&self, value: u64, encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        match self.kind {
+            MetricKind::Counter => ConstCounter::new(value).encode(encoder),
+            MetricKind::Gauge => ConstGauge::new(value).encode(encoder),
+        }
+    }
+}
 
 impl EncodeMetric for Family {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
-        let encode = |value: u64, encoder: MetricEncoder<'_>| match self.0 {
-            MetricKind::Counter => ConstCounter::new(value).encode(encoder),
-            MetricKind::Gauge => ConstGauge::new(value).encode(encoder),
-        };
-        for Metric { label, value, .. } in &self.1 {
-            let Some(label) = label else { return encode(*value, encoder) };
-            encode(*value, encoder.encode_family(&[*label])?)?;
+        for Metric { label, value, .. } in &self.metrics {
+            // A metric without a label is the only one of its name.
+            let Some(label) = label else { return self.encode_value(*value, encoder) };
+            self.encode_value(*value, encoder.encode_family(&[*label])?)?;
         }
         Ok(())
     }
 
     fn metric_type(&self) -> MetricType {
-        match self.0 {
+        match self.kind {
             MetricKind::Counter => MetricType::Counter,
             MetricKind::Gauge => MetricType::Gauge,
         }
     }
 }
 
-/// The sum and the buckets of a histogram.
 #[derive(Debug)]
-struct Histogram((f64, Vec<(f64, u64)>));
+struct Histogram {
+    /// The sum of all times in seconds.
+    sum: f64,
+    /// The bound and the count of each bucket, as the encoder takes them.
+    buckets: Vec<(f64, u64)>,
+}
+
+impl Histogram {
+    fn of(timings: &Timings) -> Self {
+        let (sum, buckets) = timings.read();
+        Self { sum, buckets }
+    }
+}
 
 impl EncodeMetric for Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
-        let (sum, buckets) = &self.0;
-        encoder.encode_histogram::<NoLabelSet>(
-            *sum,
-            buckets.iter().map(|(_, count)| count).sum(),
-            buckets,
-            None,
-        )
+        let count = self.buckets.iter().map(|(_, count)| count).sum();
+        encoder.encode_histogram::<NoLabelSet>(self.sum, count, &self.buckets, None)
     }
 
     fn metric_type(&self) -> MetricType {
@@ -59,41 +74,40 @@ impl EncodeMetric for Histogram {
     }
 }
 
+/// The metrics of the HTTP clients: their budget of memory, and the refusals because of the load.
 fn of_clients() -> impl Iterator<Item = Metric> {
-    let memory = [
-        (
-            "client_memory_bytes",
-            "Bytes that HTTP clients take of their budget",
-            BUDGET.used() as u64,
-        ),
-        (
-            "client_memory_limit_bytes",
-            "Bytes of that budget; from three quarters on, new work waits",
-            MAX_CLIENT_BYTES as u64,
-        ),
-    ];
+    let help = "Bytes that HTTP clients take of their budget";
+    let used = MetricKind::Gauge.metric(("client_memory_bytes", help, BUDGET.used() as u64));
+
+    let help = "Bytes of that budget; from three quarters on, new work waits";
+    let limit =
+        MetricKind::Gauge.metric(("client_memory_limit_bytes", help, MAX_CLIENT_BYTES as u64));
+
     let help = "HTTP clients that were refused or disconnected because of the load, by reason";
-    let refused = Overload::LABELS.map(|(why, label)| (label, BUDGET.refusals(why)));
-    let refused = MetricKind::Counter.family(("clients_refused", help, "reason"), refused);
-    memory.into_iter().map(|row| MetricKind::Gauge.metric(row)).chain(refused)
+    let counts = Overload::LABELS.map(|(why, label)| (label, BUDGET.refusals(why)));
+    let refused = MetricKind::Counter.family(("clients_refused", help, "reason"), counts);
+
+    [used, limit].into_iter().chain(refused)
 }
 
-/// Answers a scrape.
+/// Answers a scrape with the `metrics` of a node, the times of its disk's `syncs`, and the metrics
+/// of the HTTP server.
 pub fn answer(mut metrics: Vec<Metric>, syncs: &Timings) -> Response {
     metrics.extend(of_clients());
+
+    // Consecutive metrics with one name differ in their label, and are registered together.
     let mut registry = Registry::with_prefix("rumormill");
     for family in metrics.chunk_by(|one, other| one.name == other.name) {
         if let Some(Metric { name, help, kind, .. }) = family.first() {
-            registry.register(*name, *help, Family(*kind, family.to_vec()));
+            registry.register(*name, *help, Family { kind: *kind, metrics: family.to_vec() });
         }
     }
-    registry.register(
-        "disk_sync_seconds",
-        "Time of each commit to the disk, with its sync",
-        Histogram(syncs.read()),
-    );
+
+    let help = "Time of each commit to the disk, with its sync";
+    registry.register("disk_sync_seconds", help, Histogram::of(syncs));
     let help = "Time until the answer to an HTTP request begins, without claims and watches, which wait on purpose";
-    registry.register("request_seconds", help, Histogram(REQUEST_TIMES.read()));
+    registry.register("request_seconds", help, Histogram::of(&REQUEST_TIMES));
+
     let mut text = String::new();
     // Writing into a string cannot fail.
     let _ = encode(&mut text, &registry);

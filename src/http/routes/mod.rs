@@ -1,4 +1,5 @@
-//! The routes of the two programs, except those of the store and the dashboard. `peer` and `seed` put them together.
+//! The routes of the two programs, except those of the store and the dashboard. `peer` and `seed`
+//! put them together.
 
 pub(super) mod answerers;
 pub(super) mod claims;

@@ -37,22 +37,26 @@ use crate::proto::base::address::Addr;
 use crate::proto::machine::operator::{Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::Role;
 use crate::proto::peer::PeerMachine;
-use crate::views::LinkView;
 use crate::{json, views};
 
 type PathOf<T> = Result<Path<T>, PathRejection>;
 
-/// Returns all routes of a peer. A program may `nest` them below a path of its own, such as `/cluster`.
+/// Returns all routes of a peer. A program may `nest` them below a path of its own, such as
+/// `/cluster`.
 ///
-/// That path should have none of the segments `kvs`, `claims`, `queries`, `answers`, `view`, `gossip` and `replica`. The server
-/// recognises a route by the first such segment, so it would take `/gossip/health` for an ordinary request below `/gossip`.
-/// Health checks and lock renewals would then lose their *lanes*, the capacity that is reserved for them, and could be refused
+/// That path should have none of the segments `kvs`, `claims`, `queries`, `answers`, `view`,
+/// `gossip` and `replica`. The server recognises a route by the first such segment, so it would
+/// take `/gossip/health` for an ordinary request below `/gossip`. Health checks and lock renewals
+/// would then lose their *lanes*, the capacity that is reserved for them, and could be refused
 /// under load like any other request.
 ///
-/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
-/// server, each client and each web page can use them, unless the program guards them.
+/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's
+/// own routes. With another server, each client and each web page can use them, unless the program
+/// guards them.
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
-    let (peer, long_requests) = (peer.for_bulk_work(), LongRequests::new(&peer));
+    let long_requests = LongRequests::new(&peer);
+    // The commands of clients wait behind the peer's own work, unless a handler makes them urgent.
+    let peer = peer.for_bulk_work();
     let store = StoreRoutes {
         peer: peer.clone(),
         long_requests: long_requests.clone(),
@@ -60,6 +64,10 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     };
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
+
+    // A `route_layer` applies to the routes above it. The first five routes question other members,
+    // so few of them run at a time. `/health` is not checked against the description of the API,
+    // because load balancers may add parameters.
     Router::new()
         .route("/gossip/{id}/spread", get(spread::answer))
         .route("/view/{address}", get(writes_of))
@@ -104,16 +112,22 @@ async fn seeds(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json::seeds(&peer.look(views::seeds_of_peer).await?)))
 }
 
+/// Answers with each link to a neighbour, and the messages, writes and bytes that wait for it.
 async fn links(State(peer): State<PeerHandle>) -> Served {
     let with_backlogs = |machine: &PeerMachine, now| {
-        let with_backlog =
-            |link: LinkView| (machine.backlog_of(now, &link.address, link.conn), link);
-        views::links(machine).into_iter().map(with_backlog).collect::<Vec<_>>()
+        let links = views::links(machine).into_iter();
+        links
+            .map(|link| (machine.backlog_of(now, &link.address, link.conn), link))
+            .collect::<Vec<_>>()
     };
-    let (links, queued) = (peer.look_now(with_backlogs).await?, peer.waiting().await?);
+    let links = peer.look_now(with_backlogs).await?;
+    let send_queues = peer.waiting().await?;
+
     let links = links.into_iter().map(|(backlog, link)| {
-        let mut shown =
-            json::link(&link, backlog.bytes.max(queued.get(&link.conn).copied().unwrap_or(0)));
+        // The machine and the host each count bytes that wait for a link. The greater number is
+        // shown.
+        let queued = send_queues.get(&link.conn).copied().unwrap_or(0);
+        let mut shown = json::link(&link, backlog.bytes.max(queued));
         shown["mode"] = backlog.mode.into();
         shown["waiting_messages"] = backlog.messages.into();
         shown["waiting_writes"] = backlog.writes.into();
@@ -122,11 +136,13 @@ async fn links(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json!({ "links": links.collect::<Value>() })))
 }
 
+/// Answers with the *view*: the addresses of all members, each of which has a replica of the store.
 async fn view(State(peer): State<PeerHandle>) -> Served {
     // Without seeds the view begins as the list in the settings, and operators edit it from there.
     if peer.look(PeerMachine::has_seeds).await? {
         require_members(&peer).await?;
     }
+
     let view: Vec<Addr> = peer
         .look(|machine| machine.members().members().map(|(address, _)| *address).collect())
         .await?;
@@ -188,9 +204,10 @@ async fn sync(State(peer): State<PeerHandle>) -> Served {
     }
 }
 
-async fn order(peer: &PeerHandle, order: OperatorCommand) -> Served {
+/// Runs an operator's command that adds or removes a member, in a network without seeds.
+async fn change_view(peer: &PeerHandle, command: OperatorCommand) -> Served {
     let done = |status, what: &str| Ok(json_of(status, &json!({ "result": what })));
-    match peer.operate(order).await? {
+    match peer.operate(command).await? {
         OperatorReply::Admitted => done(StatusCode::CREATED, "added"),
         OperatorReply::AlreadyMember => done(StatusCode::OK, "already present"),
         OperatorReply::Removed => done(StatusCode::OK, "deleted"),
@@ -203,12 +220,12 @@ async fn order(peer: &PeerHandle, order: OperatorCommand) -> Served {
 
 async fn admit(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     refuse_where_seeds_decide(&peer).await?;
-    order(&peer, OperatorCommand::Admit(replica_of(body)?)).await
+    change_view(&peer, OperatorCommand::Admit(replica_of(body)?)).await
 }
 
 async fn remove(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     refuse_where_seeds_decide(&peer).await?;
-    order(&peer, OperatorCommand::Remove(replica_of(body)?)).await
+    change_view(&peer, OperatorCommand::Remove(replica_of(body)?)).await
 }
 
 fn seeds_decide() -> ApiError {
@@ -218,8 +235,8 @@ fn seeds_decide() -> ApiError {
 /// Refuses to change the view where seeds decide about membership. This comes first, because no
 /// correction of the request would help.
 async fn refuse_where_seeds_decide(peer: &PeerHandle) -> Result<(), ApiError> {
-    match peer.look(PeerMachine::has_seeds).await? {
-        true => Err(seeds_decide()),
-        false => Ok(()),
+    if peer.look(PeerMachine::has_seeds).await? {
+        return Err(seeds_decide());
     }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use super::event_stream;
@@ -22,7 +22,6 @@ use crate::http::guards::request_body::as_documented;
 use crate::node::{EventLog, SeedHandle};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::Hex;
-use crate::proto::base::signature::Signature;
 use crate::proto::membership::change::Decision;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
@@ -31,11 +30,15 @@ use crate::{json, views};
 /// Returns all routes of a seed. A program may `nest` them below a path of its own, chosen as for
 /// [`peer_routes`](crate::http::peer_routes).
 ///
-/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's own routes. With another
-/// server, each client and each web page can use them, unless the program guards them.
+/// **The routes check no access.** [`serve`](crate::http::serve) does that, also for the program's
+/// own routes. With another server, each client and each web page can use them, unless the program
+/// guards them.
 pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
     let long_requests = LongRequests::new(&seed);
     let page = dashboard::routes(Role::Seed, &seed.address());
+
+    // A `route_layer` applies to the routes above it. `/health` is not checked against the
+    // description of the API, because load balancers may add parameters.
     Router::new()
         .route("/openapi.json", get(|request| describe(Role::Seed, request)))
         .route("/ready", get(ready))
@@ -73,12 +76,17 @@ async fn seeds(State(seed): State<SeedHandle>) -> Served {
 /// Answers 503 while the registry may lack members, as after a start with an empty disk. A seed
 /// votes once it has them all.
 async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
+    if seed.look(SeedMachine::is_voting).await? {
+        return Ok(());
+    }
+
     let what = "the members are not known yet: this seed has not compared its registry with \
                 enough other seeds; try again, or ask another seed";
-    let is_voting = seed.look(SeedMachine::is_voting).await?;
-    is_voting.then_some(()).ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
 }
 
+/// Answers with the records of the registry. The parameters that a peer takes at this path are
+/// refused.
 async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     let parameters = parameters_of(&uri)?;
     if parameters.contains_key("tag") {
@@ -87,12 +95,15 @@ async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     if let Some(name) = parameters.keys().next() {
         return Err(bad(format!("a seed takes no {name} for its members; ask a peer")));
     }
+
     require_members(&seed).await?;
     let members = seed.look(views::registry).await?;
     let members: Vec<Value> = members.iter().map(json::member).collect();
     Ok(ok(&json!({ "members": members })))
 }
 
+/// Answers `GET /members/IP:PORT` with the record of one member, the votes for that record, and the
+/// member's history, which is complete from `since` on.
 async fn member(
     State(seed): State<SeedHandle>,
     address: Result<Path<String>, PathRejection>,
@@ -100,38 +111,46 @@ async fn member(
     let Ok(address) = path_of(address)?.parse::<Addr>() else {
         return Err(bad("that is no IP:PORT"));
     };
+
     require_members(&seed).await?;
-    match seed.look(move |machine| views::history(machine, &address)).await? {
-        Some(views::HistoryView { member, identity, votes, history, since }) => {
-            let mut member = json::member(&member);
-            member["identity"] = identity.map(|identity| identity.to_string()).into();
-            let vote = |(seed, signature): &(Addr, Option<Signature>)| json!({ "seed": seed.to_string(), "signature": signature.map(|s| s.to_string()) });
-            member["votes"] = votes.iter().map(vote).collect();
-            member["history"] = history.iter().map(decision_json).collect();
-            member["since"] = json::rfc3339(since.micros()).into();
-            Ok(ok(&member))
-        }
-        None => Err(ApiError::new(StatusCode::NOT_FOUND, "no such member")),
-    }
+    let found = seed.look(move |machine| views::history(machine, &address)).await?;
+    let Some(views::HistoryView { member, identity, votes, history, since }) = found else {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "no such member"));
+    };
+
+    let votes = votes.iter().map(|(seed, signature)| {
+        let signature = signature.map(|signature| signature.to_string());
+        json!({ "seed": seed.to_string(), "signature": signature })
+    });
+    let mut member = json::member(&member);
+    member["identity"] = identity.map(|identity| identity.to_string()).into();
+    member["votes"] = votes.collect();
+    member["history"] = history.iter().map(decision_json).collect();
+    member["since"] = json::rfc3339(since.micros()).into();
+    Ok(ok(&member))
 }
 
 /// Answers with the state of each registry, this seed's open proposals, and the last decisions.
 async fn votes(State(seed): State<SeedHandle>) -> Served {
     let views::VotesView { held, open, decisions } = seed.look(views::votes).await?;
-    let about = |decision: &Decision, mut json: Value| {
-        json["peer"] = decision.change.peer.to_string().into();
-        json
-    };
-    let held = held.iter().map(|(seed, (records, digest))| {
+
+    let registries = held.iter().map(|(seed, (records, digest))| {
         json!({ "address": seed.to_string(), "records": records, "digest": Hex(digest).to_string() })
     });
-    let open = open.iter().map(|of| about(of, proposal_json(of)));
-    let decisions = decisions.iter().map(|of| about(of, decision_json(of)));
+    let open = open.iter().map(|proposal| with_peer(proposal_json(proposal), proposal));
+    let decisions = decisions.iter().map(|decision| with_peer(decision_json(decision), decision));
+
     Ok(ok(&json!({
-        "registries": held.collect::<Value>(),
+        "registries": registries.collect::<Value>(),
         "open": open.collect::<Value>(),
         "decisions": decisions.collect::<Value>(),
     })))
+}
+
+/// Adds the address of the peer that a decision is about to its JSON.
+fn with_peer(mut json: Value, decision: &Decision) -> Value {
+    json["peer"] = decision.change.peer.to_string().into();
+    json
 }
 
 fn decision_json(decision: &Decision) -> Value {
@@ -156,20 +175,18 @@ fn proposal_json(decision: &Decision) -> Value {
     })
 }
 
+/// Answers with the graph of the links between peers, as JSON or for Graphviz.
 async fn topology(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     let format = parameters_of(&uri)?.remove("format");
     let topology = seed.look(SeedMachine::topology).await?;
     match format.as_deref() {
-        None | Some("json") => Ok((
-            [(header::CONTENT_TYPE, "application/json")],
-            Body::from(Text::from(topology.to_json())),
-        )
-            .into_response()),
-        Some("dot") => Ok((
-            [(header::CONTENT_TYPE, "text/vnd.graphviz; charset=utf-8")],
-            Body::from(Text::from(topology.to_dot())),
-        )
-            .into_response()),
+        None | Some("json") => Ok(text_answer("application/json", topology.to_json())),
+        Some("dot") => Ok(text_answer("text/vnd.graphviz; charset=utf-8", topology.to_dot())),
         Some(_) => Err(bad("format is json or dot")),
     }
+}
+
+/// Answers with a text, which is charged to the budget until it is sent.
+fn text_answer(content_type: &'static str, text: String) -> Response {
+    ([(header::CONTENT_TYPE, content_type)], Body::from(Text::from(text))).into_response()
 }

@@ -27,16 +27,25 @@ const MAX_TAG_TTL: Duration = Duration::from_secs(30 * 86_400);
 
 /// The tags that a member must all have.
 #[derive(Clone, Debug)]
-pub struct TagFilter(Vec<(String, String)>);
+pub struct TagFilter(Vec<WantedTag>);
+
+#[derive(Clone, Debug)]
+struct WantedTag {
+    name: String,
+    value: String,
+}
 
 impl TagFilter {
     /// Reads each `tag=NAME=VALUE` of a query.
     pub fn of(uri: &Uri) -> Result<Self, ApiError> {
-        let tags = pairs_of(uri)?.into_iter().filter(|(name, _)| name == TAG).map(|(_, tag)| {
-            let (name, value) = tag.split_once('=').ok_or_else(|| bad("tag is NAME=VALUE"))?;
-            Ok((name.to_owned(), value.to_owned()))
-        });
-        tags.collect::<Result<_, _>>().map(Self)
+        let mut wanted = Vec::new();
+        for (parameter, tag) in pairs_of(uri)? {
+            if parameter == TAG {
+                let (name, value) = tag.split_once('=').ok_or_else(|| bad("tag is NAME=VALUE"))?;
+                wanted.push(WantedTag { name: name.to_owned(), value: value.to_owned() });
+            }
+        }
+        Ok(Self(wanted))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -44,9 +53,9 @@ impl TagFilter {
     }
 
     pub fn matches(&self, tags: &TagMap) -> bool {
-        self.0
-            .iter()
-            .all(|(name, value)| tags.get(name.as_str()).is_some_and(|set| **set == **value))
+        self.0.iter().all(|WantedTag { name, value }| {
+            tags.get(name.as_str()).is_some_and(|set| **set == **value)
+        })
     }
 }
 
@@ -67,6 +76,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 /// The tags of a body by name. None stands for null.
 type Fields = SortedMap<Arc<str>, Option<Arc<str>>>;
 
+/// Parses a body that is an object of texts and nulls. `wrong` makes the error for any other body.
 fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {
     let _charge = Tree::charge(Lane::Bulk, body, "the body")?;
     let fields: Map<String, Value> =
@@ -77,15 +87,20 @@ fn fields_of(body: &[u8], wrong: fn() -> ApiError) -> Result<Fields, ApiError> {
     fields.into_iter().map(field).collect()
 }
 
+/// Answers `PUT /tags`: replaces all tags of this peer. A field that is null counts as left out.
 async fn replace(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
     let fields = fields_of(&body, wrong)?.into_iter();
     let new: TagMap = fields.filter_map(|(name, value)| Some((name, value?))).collect();
-    new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
+    for (name, value) in new.iter() {
+        check(name, Some(value))?;
+    }
+
     edit(&peer, &uri, TagEdit::Replace(new)).await
 }
 
-/// Applies a JSON merge patch (RFC 7396): a text sets a tag, and null removes it.
+/// Answers `PATCH /tags` with a JSON merge patch (RFC 7396): a text sets a tag, and null removes
+/// it. With `?ttl=` the tags end after that time.
 async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || {
         bad(
@@ -93,29 +108,41 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
         )
     };
     let patch = fields_of(&body, wrong)?;
-    patch.iter().try_for_each(|(name, value)| check(name, value.as_deref()))?;
-    let ttl = parameters_of(&uri)?.remove("ttl").map(|text| {
-        let ttl =
-            json::parse_duration(&text).ok().filter(|ttl| !ttl.is_zero() && *ttl <= MAX_TAG_TTL);
-        ttl.ok_or_else(|| bad("ttl is a time of up to 30 days, such as 10s"))
-    });
-    edit(&peer, &uri, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await
+    for (name, value) in patch.iter() {
+        check(name, value.as_deref())?;
+    }
+
+    let ttl = ttl_of(&uri)?;
+    edit(&peer, &uri, TagEdit::Patch { patch, ttl }).await
 }
 
-/// A tag with control characters can still be removed, because earlier releases have stored such tags.
-fn check(name: &str, value: Option<&str>) -> Result<(), ApiError> {
-    check_name(name).map_err(bad)?;
-    match value.is_some_and(|value| [name, value].concat().contains(char::is_control)) {
-        true => Err(bad(format!("the tag {name:?} has a control character; leave it out"))),
-        false => Ok(()),
+fn ttl_of(uri: &Uri) -> Result<Option<Duration>, ApiError> {
+    let Some(text) = parameters_of(uri)?.remove("ttl") else { return Ok(None) };
+    match json::parse_duration(&text) {
+        Ok(ttl) if !ttl.is_zero() && ttl <= MAX_TAG_TTL => Ok(Some(ttl)),
+        _ => Err(bad("ttl is a time of up to 30 days, such as 10s")),
     }
 }
 
+/// Checks a tag that is set to a `value`, or removed. A tag with control characters can still be
+/// removed, because earlier releases have stored such tags.
+fn check(name: &str, value: Option<&str>) -> Result<(), ApiError> {
+    check_name(name).map_err(bad)?;
+    if let Some(value) = value
+        && (name.contains(char::is_control) || value.contains(char::is_control))
+    {
+        return Err(bad(format!("the tag {name:?} has a control character; leave it out")));
+    }
+    Ok(())
+}
+
+/// Changes the tags of this peer, and answers with all of them.
 async fn edit(peer: &PeerHandle, uri: &Uri, edit: TagEdit) -> Served {
     let peer = ordered_as_asked(peer, &mut parameters_of(uri)?)?;
     let tags = peer.edit_tags(edit).await.map_err(|error| match error {
         TagError::Invalid(_) => bad(error.to_string()),
         TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+        // The next start may still apply the change.
         TagError::Stalled => {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()).uncertain()
         }
