@@ -40,8 +40,8 @@ pub fn answer_all(open: Arc<OpenView>) -> Response {
     in_pieces("application/json", parts, open)
 }
 
-/// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's metadata if it is
-/// given. With `conflicts` it also names the keys that have siblings.
+/// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's
+/// metadata if it is given. With `conflicts` it also names the keys that have siblings.
 pub fn answer_list(
     open: Arc<OpenView>,
     listing: &Listing,
@@ -52,7 +52,10 @@ pub fn answer_list(
         let entries = open.view.entries(&Listing { values: true, ..listing.clone() });
         plain(",\"conflicts\":[").chain(joined(entries, conflict)).chain(plain("]"))
     });
-    let (view, listing, values) = (open.view.clone(), listing.clone(), listing.values);
+
+    let view = open.view.clone();
+    let listing = listing.clone();
+    let values = listing.values;
     let parts =
         list(move || view.entries(&listing), values, seen).chain(conflicts.into_iter().flatten());
     in_pieces("application/json", parts.chain(plain("}")), open)
@@ -67,7 +70,11 @@ pub fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -
     ([(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
 }
 
-/// The parts of a list, without its last brace. Each call of `entries` begins the same one.
+/// The parts of the JSON object of a list, without its last brace: the `keys`, then `values` and
+/// `siblings` if `values` is set, then the client's metadata if `seen` is given.
+///
+/// Each of those fields needs a pass over the entries, so each call of `entries` has to begin the
+/// same sequence. The parts are made only when they are read.
 fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
     entries: F,
     values: bool,
@@ -81,6 +88,7 @@ fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
             .chain(plain("}"))
     });
     let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_metadata()).into());
+
     plain("{\"keys\":[")
         .chain(joined(entries(), |text, (key, _)| _ = text.json(key)))
         .chain(plain("]"))
@@ -88,6 +96,7 @@ fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
         .chain(seen)
 }
 
+/// A fixed text as a single part.
 pub fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
     once(Text::from(text.into()))
 }
@@ -122,7 +131,8 @@ pub fn joined<T, I: Iterator<Item = T>>(
     items.map(move |item| {
         let mut text = Text::default();
         write(text.push(comma), &item);
-        if text.len() == comma.len() {
+        let is_left_out = text.len() == comma.len();
+        if is_left_out {
             return Text::default();
         }
         comma = ",";
@@ -157,14 +167,15 @@ impl Source for Arc<OpenView> {
     }
 }
 
-/// A copy, which never grows.
+/// The charge of a copy of the data. A copy never grows, so its answer is never cut off.
 impl Source for Charge {
     fn has_to_end(&self) -> bool {
         false
     }
 }
 
-/// The body of a long answer. A chunk is made only when the last one is sent, and the budget has room.
+/// The body of a long answer. A chunk is made only when the last one is sent, and the budget has
+/// room.
 struct Pieces {
     parts: Box<dyn Iterator<Item = Text> + Send>,
     piece: Parts,
@@ -174,6 +185,7 @@ struct Pieces {
 }
 
 impl Pieces {
+    /// Joins the next parts to a chunk of about `PIECE` bytes. None at the end of the answer.
     fn next_piece(&mut self) -> Option<Text> {
         let mut piece = self.parts.next()?;
         for _ in 1..MAX_VISITED {
@@ -190,21 +202,27 @@ impl Pieces {
 impl Stream for Pieces {
     type Item = io::Result<Bytes>;
 
+    /// Returns the next bytes of the present chunk, and makes a new chunk when that is sent. Fails
+    /// if the source has to be freed.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
             if let Some(part) = self.piece.next() {
                 return Poll::Ready(Some(Ok(part)));
             }
+
             // The client sees that the answer is cut off, because its last chunk is missing.
             if self.source.has_to_end() {
                 return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
             }
+
+            // Before each chunk other tasks get a turn, and the budget of memory has to have room.
             let pause = async {
                 tokio::task::yield_now().await;
                 BUDGET.wait_for_room().await;
             };
             ready!(self.pause.get_or_insert_with(|| Box::pin(pause)).as_mut().poll(cx));
             self.pause = None;
+
             let Some(piece) = self.next_piece() else { return Poll::Ready(None) };
             self.piece = piece.finish();
         }

@@ -1,14 +1,14 @@
 //! `GET /kvs/export`: the whole store as JSON lines.
 //!
 //! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
-//! written several values concurrently, `siblings` has all of them. `ttl` is the time that the value
-//! has left, and `expires` its deadline by the wall clock. With siblings, both are lists. Large siblings get a line each, and `add` marks
-//! all but the first. Lines are streamed, so the size of the store does not matter.
+//! written several values concurrently, `siblings` has all of them. `ttl` is the time that the
+//! value has left, and `expires` its deadline by the wall clock. With siblings, both are lists.
+//! Large siblings get a line each, and `add` marks all but the first. Lines are streamed, so the
+//! size of the store does not matter.
 //!
 //! A *framed* export begins and ends with a line without a key. So a cut file can be told from a
 //! whole one. It has to be requested, because readers of plain exports expect a key in each line.
 
-use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderName, StatusCode};
@@ -39,59 +39,68 @@ pub const MAX_SIBLINGS: usize = 1_024;
 /// The header with the number of keys.
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
 
-/// Streams all keys with their values, as they are at one moment.
+/// Streams all keys with their values as JSON lines, as they are at one moment. The replica first
+/// waits for the writes in `seen`. A framed export has a first and a last line with the number of
+/// keys, so that a cut file can be recognised.
 pub async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
     let peer = &routes.peer;
     peer.store().settle(seen).await?;
+
+    // The export of a new replica would look like a whole backup, and lack the keys of the others.
     if !peer.look(PeerMachine::has_whole_store).await? {
         let error = "This replica has not heard from the others yet; try again later";
         let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
     }
+
     let open = routes.views.open(peer, None).await?;
     let now = open.taken;
     let keys = open.view.key_count();
-    let frame = |name: &str| {
-        is_framed.then(|| Text::from(format!("{}\n", json!({ name: { "keys": keys } }))))
-    };
-    let lines = open
-        .view
-        .entries(&Listing { values: true, ..Listing::default() })
-        .map(move |entry| lines_of(entry, now));
-    let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
+    let entries = open.view.entries(&Listing { values: true, ..Listing::default() });
+    let key_lines = entries.map(move |entry| lines_of(entry, now));
+
+    let first = is_framed.then(|| frame_line(BEGIN, keys));
+    let last = is_framed.then(|| frame_line(END, keys));
+    let lines = first.into_iter().chain(key_lines).chain(last);
     let mut response = in_pieces(LINES_IN_UTF8, lines, open);
     response.headers_mut().insert(KEYS, keys.into());
     Ok(response)
 }
 
-/// The lines of a key that was read at `now`.
-fn lines_of((key, versions): Entry, now: SystemTime) -> Text {
-    let values: usize = versions.iter().map(|version| version.value.text().len()).sum();
-    let line = (values <= MAX_BODY && versions.len() <= MAX_SIBLINGS)
-        .then(|| line_of(&key, &versions, false, now));
-    line.filter(|line| line.len() <= MAX_BODY).unwrap_or_else(|| {
-        let mut lines = Text::default();
-        for (index, version) in versions.chunks(1).rev().enumerate() {
-            lines.append(line_of(&key, version, index > 0, now));
-        }
-        lines
-    })
+/// The first or last line of a framed export.
+fn frame_line(name: &str, keys: usize) -> Text {
+    Text::from(format!("{}\n", json!({ name: { "keys": keys } })))
 }
 
+/// The lines of a key that was read at `now`. That is one line, unless an import would refuse it
+/// for its length or its number of siblings.
+fn lines_of((key, versions): Entry, now: SystemTime) -> Text {
+    let value_bytes: usize = versions.iter().map(|version| version.value.text().len()).sum();
+    if value_bytes <= MAX_BODY && versions.len() <= MAX_SIBLINGS {
+        let line = line_of(&key, &versions, false, now);
+        if line.len() <= MAX_BODY {
+            return line;
+        }
+    }
+
+    // Each version gets a line, the oldest first. At an import the first line replaces the key's
+    // values, and the others add siblings.
+    let mut lines = Text::default();
+    for (index, version) in versions.chunks(1).rev().enumerate() {
+        lines.append(line_of(&key, version, index > 0, now));
+    }
+    lines
+}
+
+/// One line of JSON for these versions of a key, which were read at `now`. With `adds`, an import
+/// keeps the key's present values beside them.
 fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> Text {
     let add = if adds { "\"add\":true," } else { "" };
-    let times = |name: &str, format: &dyn Fn(Duration) -> Value| {
-        let times: Vec<_> =
-            versions.iter().map(|version| version.value.time_left().map(format)).collect();
-        match &times[..] {
-            _ if times.iter().all(Option::is_none) => String::new(),
-            [time] => format!("\"{name}\":{},", json!(time)),
-            _ => format!("\"{name}\":{},", json!(times)),
-        }
-    };
-    let expires =
-        times(EXPIRES, &|left| humantime::format_rfc3339_millis(now + left).to_string().into());
-    let ttl = times(TTL, &json::format_ttl);
+    let expires = times_field(EXPIRES, versions, &|left| {
+        humantime::format_rfc3339_millis(now + left).to_string().into()
+    });
+    let ttl = times_field(TTL, versions, &json::format_ttl);
+
     let mut line = Text::from(format!("{{{add}{expires}\"key\":"));
     line.json(key).push(",");
     if versions.len() > 1 {
@@ -102,6 +111,21 @@ fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> Text
     }
     line.push("}\n");
     line
+}
+
+/// The field `name` with the time that each version has left, and a comma. Several versions get a
+/// list, with null for each that does not expire. Empty if none expires.
+fn times_field(name: &str, versions: &[Version], format: &dyn Fn(Duration) -> Value) -> String {
+    let times: Vec<_> =
+        versions.iter().map(|version| version.value.time_left().map(format)).collect();
+    if times.iter().all(Option::is_none) {
+        return String::new();
+    }
+
+    match &times[..] {
+        [time] => format!("\"{name}\":{},", json!(time)),
+        _ => format!("\"{name}\":{},", json!(times)),
+    }
 }
 
 #[cfg(test)]

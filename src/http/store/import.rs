@@ -1,7 +1,7 @@
 //! `POST /kvs/import`: writes the lines of an export ([`super::export`]).
 //!
-//! A line that is invalid or does not fit is left out, and the answer names it. Only a fault of the body or of the
-//! whole store ends an import early.
+//! A line that is invalid or does not fit is left out, and the answer names it. Only a fault of the
+//! body or of the whole store ends an import early.
 
 use std::sync::Arc;
 
@@ -25,15 +25,37 @@ const BATCH_BYTES: usize = 1 << 20;
 const MAX_LISTED: usize = 100;
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
 
+/// A value of the import, with the number of its line.
+struct LineValue {
+    line: u64,
+    key: Arc<str>,
+    value: StoredValue,
+}
+
 /// Values that are written together.
 #[derive(Default)]
 struct Batch {
-    /// Each value with the number of its line.
-    values: Vec<(u64, Arc<str>, StoredValue)>,
-    /// Whether they become siblings. Otherwise each has a key of its own.
+    values: Vec<LineValue>,
+    /// Whether they become siblings. Otherwise each replaces the values of its key, and no key
+    /// comes twice.
     adds: bool,
     keys: SortedSet<Arc<str>>,
     bytes: usize,
+}
+
+/// The lines that have followed the first line of a framed export.
+#[derive(Default)]
+struct Frame {
+    keys: u64,
+    invalid_lines: u64,
+}
+
+impl Frame {
+    /// Whether the export is whole, if its last line has this number of keys. Each invalid line may
+    /// have been a key.
+    fn is_whole(&self, keys: u64) -> bool {
+        (self.keys..=self.keys + self.invalid_lines).contains(&keys)
+    }
 }
 
 /// A line that was left out.
@@ -53,49 +75,81 @@ struct Import<'a> {
     has_written: bool,
     /// Number of values that were left out because their deadline had passed.
     expired: usize,
-    /// The first refused lines, and the number of all.
-    refused: (Vec<Refusal>, usize),
-    /// The key of the last line, if all its values had expired. The next one that is added replaces the present ones.
+    /// The first refused lines, in their order.
+    refused: Vec<Refusal>,
+    /// Number of all refused lines.
+    refused_count: usize,
+    /// The key of the last line, if all its values had expired. The next value that is added to
+    /// that key replaces its present values.
     unreplaced: Option<Arc<str>>,
-    /// While the last line of a framed export is missing: the keys since its first line, and the invalid lines.
-    framed: Option<(u64, u64)>,
+    /// Set between the first and the last line of a framed export.
+    frame: Option<Frame>,
 }
 
-impl Import<'_> {
-    /// Writes all lines. Fails if it cannot go on.
+impl<'a> Import<'a> {
+    fn new(peer: &'a PeerHandle, max_key: usize) -> Self {
+        Self {
+            peer,
+            max_key,
+            batch: Batch::default(),
+            written: 0,
+            has_written: false,
+            expired: 0,
+            refused: Vec::new(),
+            refused_count: 0,
+            unreplaced: None,
+            frame: None,
+        }
+    }
+
+    /// Reads all lines, and writes their values in batches. An invalid line is noted and left out.
+    /// Fails if the body cannot be read or is cut off, or if the store takes no writes.
+    ///
+    /// A *framed* export has a first and a last line without a key. The last one has the number of
+    /// keys, so that a cut file is recognised.
     async fn run(&mut self, lines: &mut Lines) -> Result<(), ApiError> {
         for number in 1.. {
             let line = match lines.next(self.batch.bytes).await {
                 Ok(Some(line)) => line,
-                Ok(None) if self.framed.is_none() => break,
+                Ok(None) if self.frame.is_none() => break,
                 Ok(None) => return self.abort(number, CUT).await,
                 Err(Unreadable::Body(why)) => return self.abort(number, why).await,
                 Err(Unreadable::NoMemory(failure)) => {
                     return Err(self.ended_by(&refusal(number, failure)));
                 }
             };
-            match (line, self.framed) {
-                (Ok(ImportLine::Key(line)), framed) => {
-                    self.framed =
-                        framed.map(|(keys, invalid)| (keys + u64::from(!line.adds), invalid));
+
+            match line {
+                Ok(ImportLine::Key(line)) => {
+                    // A line that adds siblings continues the key before it.
+                    if !line.adds
+                        && let Some(frame) = &mut self.frame
+                    {
+                        frame.keys += 1;
+                    }
                     self.add(number, line).await?;
                 }
-                (Err(why), framed) => {
-                    self.framed = framed.map(|(keys, invalid)| (keys, invalid + 1));
+                Err(why) => {
+                    if let Some(frame) = &mut self.frame {
+                        frame.invalid_lines += 1;
+                    }
                     self.refuse(Refusal { line: number, status: StatusCode::BAD_REQUEST, why });
                 }
-                (Ok(ImportLine::Blank), _) => {}
-                (Ok(ImportLine::Begin), None) => self.framed = Some((0, 0)),
-                (Ok(ImportLine::End(all)), Some((keys, invalid)))
-                    if (keys..=keys + invalid).contains(&all) =>
+                Ok(ImportLine::Blank) => {}
+                Ok(ImportLine::Begin) if self.frame.is_none() => {
+                    self.frame = Some(Frame::default())
+                }
+                Ok(ImportLine::End(keys))
+                    if self.frame.as_ref().is_some_and(|frame| frame.is_whole(keys)) =>
                 {
-                    self.framed = None;
+                    self.frame = None;
                 }
-                (Ok(ImportLine::Begin | ImportLine::End(_)), _) => {
-                    return self.abort(number, CUT).await;
-                }
+                // A frame within a frame, or an end that does not fit, shows that lines are
+                // missing.
+                Ok(ImportLine::Begin | ImportLine::End(_)) => return self.abort(number, CUT).await,
             }
         }
+
         self.flush().await
     }
 
@@ -105,6 +159,11 @@ impl Import<'_> {
         Err(self.ended_by(&Refusal { line, status: StatusCode::BAD_REQUEST, why: why.to_owned() }))
     }
 
+    /// Adds the values of one line to the batch, and writes the batch first whenever a value does
+    /// not fit into it. A line with an invalid key is refused.
+    ///
+    /// The first value replaces the present values of the key, unless the line `adds`. All further
+    /// values become its siblings.
     async fn add(
         &mut self,
         line: u64,
@@ -115,29 +174,44 @@ impl Import<'_> {
             return Ok(());
         }
         self.expired += expired;
+
+        // If all values of the line before had expired, nothing has replaced the key's present
+        // values yet. Then this line does.
         let mut adds = adds && self.unreplaced.as_ref() != Some(&key);
         self.unreplaced = (!adds && values.is_empty()).then(|| key.clone());
+
         for value in values {
+            // A batch either adds or replaces, and it replaces each key at most once.
             let batch = &self.batch;
             let is_full = batch.values.len() >= BATCH_VALUES || batch.bytes >= BATCH_BYTES;
-            if is_full || batch.adds != adds || !adds && batch.keys.contains(&key) {
+            let is_other_kind = batch.adds != adds;
+            let repeats_key = !adds && batch.keys.contains(&key);
+            if is_full || is_other_kind || repeats_key {
                 self.flush().await?;
             }
+
             self.batch.adds = adds;
             self.batch.bytes += value.text().len();
             self.batch.keys.insert(key.clone());
-            self.batch.values.push((line, key.clone(), value));
+            self.batch.values.push(LineValue { line, key: key.clone(), value });
             adds = true;
         }
         Ok(())
     }
 
-    /// Writes the batch. If it does not fit, writes each of its values that does.
+    /// Writes the batch. If it does not fit into the store as a whole, writes each of its values
+    /// that does, and refuses the lines of the others.
     async fn flush(&mut self) -> Result<(), ApiError> {
         let Batch { values, adds, .. } = std::mem::take(&mut self.batch);
-        if values.is_empty() || self.write(&values, adds).await?.is_none() {
+        if values.is_empty() {
             return Ok(());
         }
+
+        let is_written = self.write(&values, adds).await?.is_none();
+        if is_written {
+            return Ok(());
+        }
+
         for value in values.chunks(1) {
             if let Some(refusal) = self.write(value, adds).await? {
                 self.refuse(refusal);
@@ -146,23 +220,31 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Writes all of these values. Returns a refusal if they do not fit, and fails if the store takes no writes.
+    /// Writes all of these values or none. With `adds` they become siblings of the present values.
+    ///
+    /// Returns None if they are written, and a refusal if they do not fit, after which the import
+    /// goes on. Fails if the store takes no writes, which ends the import.
     async fn write(
         &mut self,
-        values: &[(u64, Arc<str>, StoredValue)],
+        values: &[LineValue],
         adds: bool,
     ) -> Result<Option<Refusal>, ApiError> {
-        let line = values.first().map_or(0, |(line, ..)| *line);
-        let pairs = values.iter().map(|(_, key, value)| (key.clone(), value.clone()));
+        let line = values.first().map_or(0, |first| first.line);
+        let pairs = values.iter().map(|LineValue { key, value, .. }| (key.clone(), value.clone()));
+
         match self.peer.store().reporting_unconfirmed().restore(pairs.collect(), adds).await {
             Ok(()) => {
-                self.written += if adds { 0 } else { values.len() };
+                // `written` counts keys, and a sibling is no further key.
+                if !adds {
+                    self.written += values.len();
+                }
                 self.has_written = true;
                 Ok(None)
             }
             Err(error @ (StoreError::Full | StoreError::DiskFull | StoreError::Value(_))) => {
                 Ok(Some(refusal(line, error)))
             }
+            // The write may have taken effect.
             Err(error @ StoreError::Unconfirmed(_)) => {
                 Err(self.ended_by(&refusal(line, error)).uncertain())
             }
@@ -170,17 +252,22 @@ impl Import<'_> {
         }
     }
 
+    /// Notes a line that is left out.
     fn refuse(&mut self, refusal: Refusal) {
-        let (listed, count) = &mut self.refused;
         // The siblings of one line may be refused one by one.
-        if listed.last().is_none_or(|last| last.line != refusal.line) {
-            *count += 1;
-            listed.push(refusal);
-            sort_by_key(listed, |refusal| refusal.line);
-            listed.truncate(MAX_LISTED);
+        if self.refused.last().is_some_and(|last| last.line == refusal.line) {
+            return;
         }
+
+        // A line is refused when it is read or when its batch is written, so refusals come out of
+        // order.
+        self.refused_count += 1;
+        self.refused.push(refusal);
+        sort_by_key(&mut self.refused, |refusal| refusal.line);
+        self.refused.truncate(MAX_LISTED);
     }
 
+    /// The error of an import that cannot go on after this refusal.
     fn ended_by(&self, Refusal { line, status, why }: &Refusal) -> ApiError {
         ApiError::new(
             *status,
@@ -190,23 +277,24 @@ impl Import<'_> {
 
     /// The error of an import that has read all lines, if it has refused any.
     fn refusals(&self) -> Result<(), ApiError> {
-        let (listed, count) = &self.refused;
-        let Some(Refusal { line, status, why }) = listed.first() else { return Ok(()) };
+        let Some(Refusal { line, status, why }) = self.refused.first() else { return Ok(()) };
+        let count = self.refused_count;
         let others =
-            if *count > 1 { format!("{count} lines are refused, and ") } else { String::new() };
+            if count > 1 { format!("{count} lines are refused, and ") } else { String::new() };
         Err(ApiError::new(
             *status,
             format!("line {line}: {why}; {others}the other {} keys are written", self.written),
         ))
     }
 
-    /// Adds the counts to an error.
+    /// Adds the number of written keys and the refused lines to an error.
     fn explain(&self, failure: ApiError) -> ApiError {
         let refused = self
             .refused
-            .0
             .iter()
             .map(|refusal| json!({ "line": refusal.line, "error": refusal.why }));
+
+        // A plain 503 would mean that nothing has changed.
         let is_partial = self.has_written && failure.status() == StatusCode::SERVICE_UNAVAILABLE;
         let failure = if is_partial { failure.uncertain() } else { failure };
         failure.with("written", self.written).with("refused", refused.collect::<Value>())
@@ -219,44 +307,54 @@ fn refusal(line: u64, error: impl Into<ApiError>) -> Refusal {
     Refusal { line, status: failure.status(), why }
 }
 
-/// Writes the keys of a body with JSON lines. Keys that it does not name stay as they are.
-pub async fn import(peer: &PeerHandle, brought: &RequestMetadata, body: Body) -> Served {
+/// Answers `POST /kvs/import`: writes the keys of a body with JSON lines. Keys that the body does
+/// not name stay as they are.
+///
+/// An import is not atomic. If it refuses lines or ends early, its error has the number of keys
+/// that were written.
+pub async fn import(peer: &PeerHandle, sent_metadata: &RequestMetadata, body: Body) -> Served {
     let mut lines = Lines::new(body);
+
+    // The import begins once the replica has the writes that the client has seen, and the budget of
+    // memory has room.
     let begin = async {
-        wait_for_past(peer, &brought.with_body(&[], &[])?.json).await?;
+        wait_for_past(peer, &sent_metadata.with_body(&[], &[])?.json).await?;
         reserve(0).await?;
         Ok(peer.look(|machine| machine.replica().max_key()).await?)
     };
     let max_key = match begin.await {
-        Ok(begun) => begun,
+        Ok(max_key) => max_key,
         Err(failure) => {
+            // Many clients read the answer only after they have sent the whole body.
             lines.discard().await;
             return Err(failure);
         }
     };
-    let (batch, written, has_written, expired, refused, unreplaced, framed) = Default::default();
-    let mut import =
-        Import { peer, max_key, batch, written, has_written, expired, refused, unreplaced, framed };
+
+    let mut import = Import::new(peer, max_key);
     let result = import.run(&mut lines).await.and_then(|()| import.refusals());
     let result = result.map_err(|failure| import.explain(failure));
     if let Err(failure) = &result {
         lines.discard().await;
+        // Without a write, the client's metadata stays as it is.
         if !import.has_written {
             return Err(failure.clone());
         }
     }
-    // An import replaces all that this replica has, like a write without metadata. So its client has
-    // seen the replica's context, which covers the import and the client's past.
+
+    // An import replaces all that this replica has, like a write without metadata. So its client
+    // has seen the replica's context, which covers the import and the client's past.
     let seen = peer.store().view(None).await.map(|view| view.seen_with_all(None).to_metadata());
-    match (result, seen) {
-        (Ok(()), seen) => {
-            let mut body = json!({ "written": import.written, METADATA: seen? });
-            if import.expired > 0 {
-                body["expired"] = import.expired.into();
-            }
-            Ok(answer(StatusCode::OK, &body))
-        }
-        (Err(failure), Ok(seen)) => Err(failure.with(METADATA, seen)),
-        (Err(failure), Err(_)) => Err(failure),
+    if let Err(failure) = result {
+        return Err(match seen {
+            Ok(seen) => failure.with(METADATA, seen),
+            Err(_) => failure,
+        });
     }
+
+    let mut body = json!({ "written": import.written, METADATA: seen? });
+    if import.expired > 0 {
+        body["expired"] = import.expired.into();
+    }
+    Ok(answer(StatusCode::OK, &body))
 }

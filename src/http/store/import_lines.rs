@@ -1,7 +1,7 @@
 //! Reads the lines of an export ([`super::export`]) for an import.
 //!
-//! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a hundred
-//! times the bytes of its text. So a line is split without one.
+//! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a
+//! hundred times the bytes of its text. So a line is split without one.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -49,24 +49,80 @@ pub struct KeyLine {
     pub expired: usize,
 }
 
-/// Splits a line into the texts of its fields.
-fn fields_of(line: &[u8]) -> Result<SortedMap<&'static str, &[u8]>, String> {
-    let not_json = |error| format!("it {}", NotExactly::NotJson(error));
-    serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
-    let (mut fields, mut items) = (SortedMap::new(), json::items(line));
-    while line.trim_ascii().starts_with(b"{")
-        && let (Some(name), Some(text)) = (items.next(), items.next())
-    {
-        let name: String = serde_json::from_slice(name).map_err(not_json)?;
-        let Some(known) = FIELDS.into_iter().chain([BEGIN, END]).find(|known| *known == name)
-        else {
-            return Err(unknown(&name));
+/// The fields of a line by their names, each as its text of JSON.
+struct Fields<'a>(SortedMap<&'static str, &'a [u8]>);
+
+impl<'a> Fields<'a> {
+    /// Splits a line into its fields, without building a tree. JSON that is no object has none.
+    /// Fails if the line is not JSON, or has a field that is unknown or repeated.
+    fn of(line: &'a [u8]) -> Result<Self, String> {
+        let not_json = |error| format!("it {}", NotExactly::NotJson(error));
+        serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
+
+        let mut fields = SortedMap::new();
+        if !line.trim_ascii().starts_with(b"{") {
+            return Ok(Self(fields));
+        }
+
+        // The items of an object are its names and values in turn.
+        let mut items = json::items(line);
+        while let Some(name) = items.next()
+            && let Some(text) = items.next()
+        {
+            let name: String = serde_json::from_slice(name).map_err(not_json)?;
+            let Some(known) = FIELDS.into_iter().chain([BEGIN, END]).find(|known| *known == name)
+            else {
+                return Err(unknown(&name));
+            };
+            if fields.insert(known, text).is_some() {
+                return Err(format!("it has {name:?} twice"));
+            }
+        }
+        Ok(Self(fields))
+    }
+
+    /// The text of a field. A missing field is null.
+    fn text(&self, name: &'static str) -> &'a [u8] {
+        self.0.get(name).copied().unwrap_or(b"null")
+    }
+
+    /// Parses a field that is not a value. Its structure is measured first, because a tree takes
+    /// many times the bytes of its text.
+    fn tree(&self, name: &'static str) -> Result<Value, String> {
+        let text = self.text(name);
+        if json::Structure::of(text).bytes > MAX_FIELD {
+            return Err(format!("{name} is too long"));
+        }
+        json::exactly(text).map_err(|error| format!("it {error}"))
+    }
+
+    /// The texts of the line's values, newest first: its `siblings`, or its `value` if it has no
+    /// siblings.
+    fn values(&self) -> Result<Vec<&'a [u8]>, String> {
+        let mut values: Vec<&[u8]> = match self.text("siblings") {
+            b"null" | b"\"\"" => Vec::new(),
+            list if list.starts_with(b"[") => json::items(list).take(MAX_SIBLINGS + 1).collect(),
+            _ => return Err("siblings has to be a list of values".to_owned()),
         };
-        if fields.insert(known, text).is_some() {
-            return Err(format!("it has {name:?} twice"));
+
+        match values.len() {
+            0 => values.push(self.text("value")),
+            1..=MAX_SIBLINGS => {}
+            _ => return Err(format!("it has more than {MAX_SIBLINGS} siblings")),
+        }
+        Ok(values)
+    }
+
+    /// Parses a field with one time for all values, or a list with a time for each of `count`
+    /// values.
+    fn times(&self, name: &'static str, count: usize) -> Result<Value, String> {
+        match self.tree(name)? {
+            Value::Array(times) if !times.is_empty() && times.len() != count => {
+                Err(format!("a list in {name} needs one entry for each sibling"))
+            }
+            times => Ok(times),
         }
     }
-    Ok(fields)
 }
 
 fn unknown(name: &str) -> String {
@@ -74,11 +130,8 @@ fn unknown(name: &str) -> String {
     format!("unknown field {name:?}; a line has key, value, siblings, add, ttl and expires")
 }
 
-fn tree_of(text: &[u8]) -> Result<Value, String> {
-    json::exactly(text).map_err(|error| format!("it {error}"))
-}
-
-/// Reads a value with its times. None if its deadline has passed.
+/// Reads a value with its time to live and its deadline by the wall clock, which may both be unset.
+/// None if the deadline has passed.
 fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredValue>, String> {
     if text == b"null" {
         return Err("it has no value".to_owned());
@@ -87,62 +140,55 @@ fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredVa
     if json::is_unset(expires) {
         return Ok(Some(value));
     }
+
     let deadline = expires.as_str().and_then(|text| humantime::parse_rfc3339(text).ok());
     let deadline =
         deadline.ok_or("expires has to be a time in UTC, such as \"2030-01-31T12:00:00Z\"")?;
     let Ok(left) = deadline.duration_since(SystemTime::now()) else { return Ok(None) };
+
     // A clock that is behind the exporter's gives the value no more time than it had left.
     let left = value.ttl().map_or(left, |ttl| ttl.min(left));
     Ok(Some(value.with_ttl(left)))
 }
 
+/// Parses a line that is not blank. The error is the reason why it is invalid.
 fn parse(line: &[u8]) -> Result<ImportLine, String> {
-    let fields = fields_of(line)?;
-    let text = |name| fields.get(name).copied().unwrap_or(b"null");
-    let field = |name| match json::Structure::of(text(name)).bytes {
-        0..=MAX_FIELD => tree_of(text(name)),
-        _ => Err(format!("{name} is too long")),
-    };
-    match [BEGIN, END].into_iter().find(|name| fields.contains_key(name)) {
-        Some(name) if fields.len() > 1 => return Err(unknown(name)),
-        Some(BEGIN) => return Ok(ImportLine::Begin),
+    let fields = Fields::of(line)?;
+    let frame_field = [BEGIN, END].into_iter().find(|name| fields.0.contains_key(name));
+    match frame_field {
+        None => key_line_of(&fields).map(ImportLine::Key),
+        // The first and the last line of a framed export have no other field.
+        Some(name) if fields.0.len() > 1 => Err(unknown(name)),
+        Some(BEGIN) => Ok(ImportLine::Begin),
         Some(end) => {
-            let keys = field(end)?.get("keys").and_then(Value::as_u64);
-            return keys.map(ImportLine::End).ok_or_else(|| format!("{end} has no number of keys"));
+            let keys = fields.tree(end)?.get("keys").and_then(Value::as_u64);
+            keys.map(ImportLine::End).ok_or_else(|| format!("{end} has no number of keys"))
         }
-        None => {}
     }
-    let key: Arc<str> = field("key")?.as_str().ok_or("it has no key that is a text")?.into();
-    let mut values: Vec<&[u8]> = match text("siblings") {
-        b"null" | b"\"\"" => Vec::new(),
-        list if list.starts_with(b"[") => json::items(list).take(MAX_SIBLINGS + 1).collect(),
-        _ => return Err("siblings has to be a list of values".to_owned()),
-    };
-    match values.len() {
-        0 => values.push(text("value")),
-        1..=MAX_SIBLINGS => {}
-        _ => return Err(format!("it has more than {MAX_SIBLINGS} siblings")),
-    }
-    let [ttl, expires] = [TTL, EXPIRES].map(|name| match field(name)? {
-        Value::Array(times) if !times.is_empty() && times.len() != values.len() => {
-            Err(format!("a list in {name} needs one entry for each sibling"))
-        }
-        time => Ok(time),
-    });
-    let (ttl, expires) = (ttl?, expires?);
-    let add = field("add")?;
+}
+
+/// Reads the key and the values of a line. Values whose deadline has passed are only counted.
+fn key_line_of(fields: &Fields<'_>) -> Result<KeyLine, String> {
+    let key: Arc<str> = fields.tree("key")?.as_str().ok_or("it has no key that is a text")?.into();
+    let texts = fields.values()?;
+    let ttls = fields.times(TTL, texts.len())?;
+    let deadlines = fields.times(EXPIRES, texts.len())?;
+    let add = fields.tree("add")?;
     let adds = !json::is_unset(&add) && add.as_bool().ok_or("add has to be true or false")?;
-    let oldest_first = values.into_iter().enumerate().rev().map(|(index, text)| {
-        value_of(text, ttl.get(index).unwrap_or(&ttl), expires.get(index).unwrap_or(&expires))
-    });
-    let values: Vec<Option<StoredValue>> = oldest_first.collect::<Result<_, _>>()?;
-    let expired = values.iter().filter(|value| value.is_none()).count();
-    Ok(ImportLine::Key(KeyLine {
-        key,
-        adds,
-        values: values.into_iter().flatten().collect(),
-        expired,
-    }))
+
+    // An export lists the newest value first, and an import writes the oldest first.
+    let mut values = Vec::new();
+    let mut expired = 0;
+    for (index, text) in texts.into_iter().enumerate().rev() {
+        // A time that is no list applies to each value.
+        let ttl = ttls.get(index).unwrap_or(&ttls);
+        let deadline = deadlines.get(index).unwrap_or(&deadlines);
+        match value_of(text, ttl, deadline)? {
+            Some(value) => values.push(value),
+            None => expired += 1,
+        }
+    }
+    Ok(KeyLine { key, adds, values, expired })
 }
 
 /// Splits a body into lines.
@@ -170,24 +216,32 @@ impl Lines {
         }
     }
 
-    /// The next line, or why it is invalid. None at the end of the body. The caller holds `held` bytes of earlier lines.
+    /// Reads and parses the next line. None at the end of the body. The inner error is the reason
+    /// why this line is invalid, after which the caller can go on. The outer error means that the
+    /// rest of the body cannot be read.
+    ///
+    /// The caller holds `held` bytes of earlier lines, which are charged to the budget of memory
+    /// together with the buffer.
     pub async fn next(
         &mut self,
         held: usize,
     ) -> Result<Option<Result<ImportLine, String>>, Unreadable> {
         let mut is_too_long = false;
         let line = loop {
-            if let Some(more) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n')
-            {
-                let line = self.buffer.split_to(self.searched + more);
+            let unsearched = &self.buffer[self.searched..];
+            if let Some(offset) = unsearched.iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(self.searched + offset);
                 self.buffer.advance(1);
                 break line;
             }
+
+            // A line that is too long is dropped as it arrives, and refused at its end.
             if self.buffer.len() > MAX_LINE {
                 is_too_long = true;
                 self.buffer.clear();
             }
             self.searched = self.buffer.len();
+
             match timeout(STALL_TIMEOUT, self.body.next()).await {
                 Err(_) => return Err(Unreadable::Body("the rest of the body did not come")),
                 Ok(Some(Err(_))) => return Err(Unreadable::Body("the body ends too early")),
@@ -195,27 +249,30 @@ impl Lines {
                     self.buffer.extend_from_slice(&part);
                     // A line is there twice: in the buffer, and as its values.
                     let bytes = held + 2 * self.buffer.len();
-                    self.charge
-                        .cover(bytes, held + 2 * MAX_LINE)
-                        .await
-                        .map_err(Unreadable::NoMemory)?;
+                    let most_bytes = held + 2 * MAX_LINE;
+                    self.charge.cover(bytes, most_bytes).await.map_err(Unreadable::NoMemory)?;
                 }
                 Ok(None) if self.buffer.is_empty() && !is_too_long => return Ok(None),
+                // The last line needs no line break.
                 Ok(None) => break self.buffer.split(),
             }
         };
         self.searched = 0;
+
+        // A byte order mark of UTF-8 is ignored. After one of UTF-16 no line would be readable.
         let line = without_mark(&line);
         if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
             return Err(Unreadable::Body("it is UTF-16; save the file as UTF-8"));
         }
-        Ok(Some(if is_too_long {
+
+        let parsed = if is_too_long {
             Err(format!("it has more than {MAX_LINE} bytes; put one key on each line"))
         } else if line.trim_ascii().is_empty() {
             Ok(ImportLine::Blank)
         } else {
             parse(line)
-        }))
+        };
+        Ok(Some(parsed))
     }
 
     /// Reads the rest of the body, so that the client gets the answer.
