@@ -17,28 +17,37 @@ pub fn condition_of(headers: &HeaderMap) -> Result<Condition, ApiError> {
     })
 }
 
+/// Parses the header `name` of a condition: `*`, or a list of quoted ETags with commas between
+/// them. None if the request does not have that header.
 fn tags_of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ApiError> {
     if !headers.contains_key(name) {
         return Ok(None);
     }
+
+    // A header that is repeated counts as one list.
     let wrong = || bad(format!("{name} is * or the ETag of an answer, with its quotes"));
     let fields = headers.get_all(name).iter().map(|field| field.to_str().ok());
     let text = fields.collect::<Option<Vec<&str>>>().ok_or_else(wrong)?.join(",");
-    if text.trim() == "*" {
+    let mut rest = text.trim();
+    if rest == "*" {
         return Ok(Some(Tags::Any));
     }
-    let (mut tags, mut rest) = (Vec::new(), text.trim());
     if rest.is_empty() {
         return Err(wrong());
     }
+
+    let mut tags = Vec::new();
     while !rest.is_empty() {
         let quoted = rest.strip_prefix("W/").unwrap_or(rest).strip_prefix('"').ok_or_else(wrong)?;
         let (tag, after) = quoted.split_once('"').ok_or_else(wrong)?;
+
         // Compressing proxies alter ETags: nginx prepends `W/`, and Apache appends `-gzip`. This
         // store issues only strong ETags, so both can be stripped safely. An ETag in any other form
         // matches no version.
         let own = tag.split('-').next().unwrap_or(tag);
         tags.extend(own.parse::<ETag>().ok());
+
+        // Only a comma or the end may follow an ETag.
         let after = after.trim_start();
         rest = match after.strip_prefix(',') {
             Some(more) => more.trim_start_matches([',', ' ', '\t']),

@@ -12,13 +12,14 @@ use crate::http::server::client_socket::ClientSocket;
 use crate::node::Store;
 use crate::proto::kv::request::StoreError;
 
-/// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has at least
-/// two of them by default.
+/// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has
+/// at least two of them by default.
 const MAX_COPIES: usize = 3;
 /// Time for which a write waits for its copies by default.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`, and its claim.
+/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`, and its
+/// claim.
 pub struct Writer {
     copies: usize,
     timeout: Duration,
@@ -29,6 +30,8 @@ pub struct Writer {
 impl<S: Sync> FromRequestParts<S> for Writer {
     type Rejection = ApiError;
 
+    /// Reads the query of a write. `copies` is the number of replicas that must have the write
+    /// before its answer, this one included.
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let mut parameters = parameters_of(&parts.uri)?;
         let timeout = time_of(&mut parameters, "timeout")?;
@@ -40,6 +43,7 @@ impl<S: Sync> FromRequestParts<S> for Writer {
             (Some(Ok(copies @ 1..=MAX_COPIES)), _) => copies,
             (Some(_), _) => return Err(bad(format!("copies is a number from 1 to {MAX_COPIES}"))),
         };
+
         Ok(Self {
             copies,
             timeout: timeout.unwrap_or(TIMEOUT),
@@ -50,7 +54,8 @@ impl<S: Sync> FromRequestParts<S> for Writer {
 }
 
 impl Writer {
-    /// Runs `write` with the store that waits for the copies. Such a wait is a long request.
+    /// Runs `write` with a store that waits for the copies, and only while the client's grant lasts
+    /// if it names one. A wait for copies is a long request. The inner error is that of the store.
     pub async fn write<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         routes: &StoreRoutes,

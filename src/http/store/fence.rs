@@ -1,5 +1,5 @@
-//! The query parameters with which a request to the store names the claim that it depends on, the refusal for missing
-//! writes, and the way out of it.
+//! The query parameters with which a request to the store names the claim that it depends on, the
+//! refusal for missing writes, and the way out of it.
 
 use std::sync::Arc;
 
@@ -15,12 +15,22 @@ use crate::outer_lock::OuterLock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::claims::{HeldName, MissingWrites};
-use crate::proto::message::claims::{FencingToken, NamedClaim};
+use crate::proto::message::claims::FencingToken;
 
 /// The grants that a request names: the one of `?claim=` and `&token=`, and those of `&outer=`.
 pub struct Fence {
     own: Option<HeldName>,
+    /// The grants of the further locks inside which the client has taken its own.
     outer: Vec<OuterLock>,
+}
+
+/// What this peer knows about the grant of an outer lock.
+struct GrantState {
+    is_held_here: bool,
+    /// Whether it has lately ended here against the will of its holder.
+    is_lost: bool,
+    /// Whether this replica lacks writes of the lock's last holders.
+    is_behind: bool,
 }
 
 impl Fence {
@@ -42,37 +52,62 @@ impl Fence {
         }
     }
 
-    /// Lets a store depend on the grants. None if an outer one is over.
+    /// Returns a store that serves requests only while all these grants last. None if the grant of
+    /// an outer lock is over.
     ///
-    /// The peer checks a grant in the same turn as the request. That is impossible for a lock at another peer, and for one
-    /// that may be released meanwhile. So those are checked here, just before the request.
+    /// The peer checks a grant in the same turn as the request. That is impossible for a lock at
+    /// another peer, and for one that may be released meanwhile. So those are checked here, just
+    /// before the request.
     async fn apply(&self, mut store: Store) -> Result<Option<Store>, ApiError> {
         for OuterLock { name, token, keeps_children } in self.outer.iter().cloned() {
             let held = HeldName { name: Arc::clone(&name), token: FencingToken(token) };
-            let (grant, peer) = (held.clone(), &store.peer);
-            let (is_held_here, is_lost, is_behind) = peer
-                .look_now(move |peer, now| {
-                    let is_held = peer.claim_token(&grant.name) == Some(token);
-                    (is_held, peer.has_lost(now, &grant), peer.missing_for_holder(&grant).is_some())
+            let grant = held.clone();
+            let peer = &store.peer;
+            let state = peer
+                .look_now(move |machine, now| GrantState {
+                    is_held_here: machine.claim_token(&grant.name) == Some(token),
+                    is_lost: machine.has_lost(now, &grant),
+                    is_behind: machine.missing_for_holder(&grant).is_some(),
                 })
                 .await?;
-            let is_held_elsewhere =
-                |claim: NamedClaim| claim.token == token && claim.holder != Some(peer.address());
-            if is_lost || is_behind || is_held_here && !keeps_children {
+
+            // The store checks a grant that has to last at this peer. It also makes the refusal for
+            // a grant that is lost or lacks writes.
+            let has_to_last_here = state.is_held_here && !keeps_children;
+            if state.is_lost || state.is_behind || has_to_last_here {
                 store = store.for_holder(held);
-            } else if !keeps_children && !peer.holder_of(name).await?.is_some_and(is_held_elsewhere)
-            {
+                continue;
+            }
+
+            // With `keeps_children`, work may go on after the release of the lock.
+            if keeps_children {
+                continue;
+            }
+
+            // The grant is not at this peer, so the seeds have to confirm that another peer has it.
+            let holder = peer.holder_of(name).await?;
+            let is_held_elsewhere = holder
+                .is_some_and(|claim| claim.token == token && claim.holder != Some(peer.address()));
+            if !is_held_elsewhere {
                 return Ok(None);
             }
         }
-        Ok(Some(self.own.iter().cloned().fold(store, Store::for_holder)))
+
+        if let Some(own) = &self.own {
+            store = store.for_holder(own.clone());
+        }
+        Ok(Some(store))
     }
 
-    /// `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or those of all names.
+    /// Answers `DELETE /lost-writes`: gives up the lost writes of one claim's last holders, or
+    /// those of all locks. The store then serves the holders again.
     pub async fn give_up(State(routes): State<Arc<StoreRoutes>>, uri: Uri) -> Served {
-        let (mut parameters, store) = (parameters_of(&uri)?, routes.peer.store());
+        let mut parameters = parameters_of(&uri)?;
+        let store = routes.peer.store();
         let fence = Self::take(&mut parameters)?;
-        match (fence.names_claim(), flag_of(&mut parameters, "all")?) {
+        let is_for_all = flag_of(&mut parameters, "all")?;
+
+        match (fence.names_claim(), is_for_all) {
             (true, false) => {
                 fence.run(store, async |store| store.give_up_lost_writes().await).await??
             }
@@ -90,8 +125,9 @@ impl Fence {
         self.own.is_some()
     }
 
-    /// Makes a request only while the grant lasts, as [`Claim::store`](crate::Claim::store) does. The outer error is the
-    /// refusal for missing writes of the last holders.
+    /// Makes a request to the store. If the client names a grant, the request is served only while
+    /// that lasts, as with [`Claim::store`](crate::Claim::store). The inner error is that of the
+    /// store. The outer error is the refusal for missing writes of the last holders.
     pub async fn run<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         store: Store,
@@ -100,8 +136,12 @@ impl Fence {
         if !self.names_claim() {
             return Ok(request(store).await);
         }
+
         let Some(store) = self.apply(store).await? else { return Ok(Err(StoreError::ClaimLost)) };
         let result = request(store.clone()).await;
+
+        // `Behind` may also mean that the replica lacks writes of the client's metadata. If the
+        // last holders' writes are the cause, the refusal explains that.
         if matches!(result, Err(StoreError::Behind))
             && let Some((held, missing)) = store.missing_for_holder().await
         {
@@ -128,25 +168,32 @@ fn outer_locks(text: &str) -> Result<Vec<OuterLock>, ApiError> {
     })
 }
 
-/// The 503 for a holder that lacks writes. Its `error` is that of [`StoreError::Behind`], because programs compare it.
+/// The 503 for the holder of a lock whose peer lacks writes of the last holders. Its `error` is
+/// that of [`StoreError::Behind`], because programs compare it. Its `reason` names the way out, if
+/// the client has one.
 fn refusal(HeldName { name, .. }: &HeldName, missing: &MissingWrites) -> ApiError {
-    let go_on = match missing.are_writers_back {
-        true => "Go on",
-        false => "Start the writer again with its data, or go on",
-    };
-    let reason = match missing.are_lost {
-        true => format!(
+    let awaits_only_silent_members = missing.count == 0 && !missing.silent.is_empty();
+    let reason = if missing.are_lost {
+        let go_on = if missing.are_writers_back {
+            "Go on"
+        } else {
+            "Start the writer again with its data, or go on"
+        };
+        format!(
             "writes of the last holders of {name:?} are lost: {missing}. {go_on} \
              without them: `peer --attach ADDR give-up` inside `lock --fenced` gives them up, and so do one lock without \
              that option, and a holder's DELETE /lost-writes with its claim and token. After a restore, `peer --attach ADDR give-up --all` does that \
              for all locks"
-        ),
-        false if missing.count == 0 && !missing.silent.is_empty() => format!(
+        )
+    } else if awaits_only_silent_members {
+        format!(
             "this peer may lack writes of the last holders of {name:?}: {missing}. The writes of a member cannot be \
              given up; if it stays silent, repair it or stop it"
-        ),
-        false => format!("this peer may lack writes of the last holders of {name:?}: {missing}"),
+        )
+    } else {
+        format!("this peer may lack writes of the last holders of {name:?}: {missing}")
     };
+
     let failure = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, StoreError::Behind.to_string());
     with_missing(failure.with("reason", reason), missing)
 }

@@ -31,8 +31,9 @@ use crate::task;
 const SYNCED: &str = "synced";
 /// The id of a client that has only a part of the initial keys. No change has this number.
 const UNSYNCED: u64 = 0;
-/// Bytes that `KnownValues` may take for each key, and the number of keys that are charged at a time.
+/// Bytes that `KnownValues` may take for each key.
 const KNOWN_BYTES: usize = 40;
+/// Number of keys of `KnownValues` that are charged to the budget at a time.
 const CHARGED_KEYS: usize = 64;
 
 pub struct WatchQuery {
@@ -49,23 +50,34 @@ impl WatchQuery {
     }
 }
 
-/// Answers with an event for each change of a key with the prefix. The initial keys are skipped for a resuming client
-/// that has had them all.
+/// Answers with a stream that has an event for each change of a key with the prefix. With
+/// `initial`, the stream begins with the keys that exist, and the event `synced` ends those.
 pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &HeaderMap) -> Served {
-    let (last, form) = (last_of(headers), Form::of(headers));
-    if !query.initial || last.is_some_and(|id| id != UNSYNCED) {
-        let (watch, _) = Watch::begin(routes, &query, last, false).await?;
+    let last = last_of(headers);
+    let form = Form::of(headers);
+
+    // The initial keys are skipped for a resuming client that has had them all. Until then its id
+    // is `UNSYNCED`.
+    let has_had_keys = last.is_some_and(|id| id != UNSYNCED);
+    if !query.initial || has_had_keys {
+        let watch = Watch::begin(routes, &query, last, false).await?.watch;
         return routes.long_requests.stream(form, |client| async move {
             client.send_all(opening(&watch.follower, &client)).await?;
             watch.pass_on(client).await
         });
     }
+
     let is_whole = routes.peer.look(PeerMachine::was_ever_synced).await?;
     let mut list = InitialList::take(routes, &query).await?;
     let own_routes = Arc::clone(routes);
     routes.long_requests.stream(form, |client| async move {
-        // Keys of an interrupted list may have been deleted since.
-        client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
+        // A client that resumes here has a part of an earlier list, whose keys may have been
+        // deleted since. The event `missed` makes it drop them.
+        let gap = if last.is_some() { missed_event_of(Missed::Unknown) } else { None };
+        client.send_all(gap).await?;
+
+        // A replica that has never had the data of the network sends what it has, without `synced`.
+        // Once it has the data, the list begins anew.
         if !is_whole {
             let has_keys = list.send_until_synced(&own_routes.peer, &client).await?;
             // The client tries again if the list cannot be taken.
@@ -75,6 +87,7 @@ pub async fn answer(routes: &Arc<StoreRoutes>, query: WatchQuery, headers: &Head
                 client.send_all(missed_event_of(Missed::Unknown)).await?;
             }
         }
+
         list.send_as_whole(client).await
     })
 }
@@ -86,34 +99,53 @@ struct Watch {
     filter: Filter,
 }
 
+/// A new watch, with a view of the store at its start if one was taken.
+struct BegunWatch {
+    watch: Watch,
+    view: Option<Arc<OpenView>>,
+}
+
 impl Watch {
-    /// Begins now, or after the change `last`. It also returns a view of the store at its start if it has needed one, or
-    /// if `wants_view`.
+    /// Begins to follow the changes of the keys with the prefix: now, or after the change with the
+    /// number `last`.
+    ///
+    /// It also takes a view of the store if the caller `wants_view`, or if a new client wants only
+    /// the writes that change a value. Those are recognised by comparing them with the present
+    /// values.
     async fn begin(
         StoreRoutes { peer, views, .. }: &StoreRoutes,
         query: &WatchQuery,
         last: Option<u64>,
         wants_view: bool,
-    ) -> Result<(Self, Option<Arc<OpenView>>), ApiError> {
+    ) -> Result<BegunWatch, ApiError> {
         let WatchQuery { prefix, changed, .. } = query;
         let (follower, wakeup) = peer.store().changes_of(prefix.as_str().into(), last).await?;
         let known = changed.then(KnownValues::default);
         let mut filter = Filter { prefix: prefix.clone(), listed: None, known };
-        if !(wants_view || *changed && last.is_none()) {
-            return Ok((Self { follower, wakeup, filter }, None));
+
+        let needs_present_values = *changed && last.is_none();
+        if !wants_view && !needs_present_values {
+            return Ok(BegunWatch { watch: Self { follower, wakeup, filter }, view: None });
         }
+
+        // The view is taken after the follower has begun, so no change is lost between them. The
+        // filter leaves out the changes that the view has already.
         let open = views.open(peer, None).await?;
         filter.listed = Some(open.view.context().clone());
+
+        // Hashing the values visits every listed key, so it runs on a thread that may block.
         if *changed {
-            let (mut known, entries) =
-                (KnownValues::default(), open.view.entries(&query.listing()));
-            let learn = move || {
-                entries.for_each(|(key, versions)| _ = known.replace(&key, &versions));
+            let mut known = KnownValues::default();
+            let entries = open.view.entries(&query.listing());
+            let hash_all = move || {
+                for (key, versions) in entries {
+                    known.replace(&key, &versions);
+                }
                 known
             };
-            filter.known = Some(task::spawn_blocking(learn).await.map_err(|_| out_of_memory())?);
+            filter.known = Some(task::spawn_blocking(hash_all).await.map_err(|_| out_of_memory())?);
         }
-        Ok((Self { follower, wakeup, filter }, Some(open)))
+        Ok(BegunWatch { watch: Self { follower, wakeup, filter }, view: Some(open) })
     }
 
     async fn pass_on(self, client: EventSender) -> Ended {
@@ -131,8 +163,9 @@ struct InitialList {
 
 impl InitialList {
     async fn take(routes: &StoreRoutes, query: &WatchQuery) -> Result<Self, ApiError> {
-        let (watch, open) = Watch::begin(routes, query, None, true).await?;
-        let (open, listing) = (open.ok_or_else(out_of_memory)?, query.listing());
+        let BegunWatch { watch, view } = Watch::begin(routes, query, None, true).await?;
+        let open = view.ok_or_else(out_of_memory)?;
+        let listing = query.listing();
         let seen = Store::seen_with(&open.view, &listing, None).await?;
         Ok(Self { open, listing, seen, watch })
     }
@@ -140,15 +173,20 @@ impl InitialList {
     /// Sends the keys, `synced`, and then each change.
     async fn send_as_whole(self, client: EventSender) -> Ended {
         send_keys(self.open, &self.listing, &client).await?;
+
         // Browsers deliver no event without data.
         let synced = json!({ METADATA: self.seen.to_metadata() });
         let id = id_before(self.watch.follower.number());
         client.send(Event::default().id(id).event(SYNCED).data(&synced)).await?;
+
         self.watch.pass_on(client).await
     }
 
-    /// Sends the keys and the changes of a replica that has never had the data of the network, until it has. Returns
-    /// whether there were any. The whole list follows, so a gap needs no event.
+    /// Sends the keys and their changes while this replica has never had the data of the network.
+    /// Returns once it has that data, or the peer has stopped. The result is whether any key was
+    /// sent.
+    ///
+    /// All events have the id `UNSYNCED`, so a client that resumes gets the whole list.
     async fn send_until_synced(
         self,
         peer: &PeerHandle,
@@ -156,6 +194,7 @@ impl InitialList {
     ) -> Result<bool, StreamEnd> {
         let Watch { mut follower, mut filter, .. } = self.watch;
         let mut has_keys = send_keys(self.open, &self.listing, client).await?;
+
         let mut synced = pin!(peer.until(PeerMachine::was_ever_synced));
         loop {
             tokio::select! {
@@ -163,11 +202,14 @@ impl InitialList {
                 _ = &mut synced => return Ok(has_keys),
                 is_running = follower.wait() => if !is_running { return Ok(has_keys) },
             }
+
             let room = client.room().await?;
             let (News { missed, items }, _) = follower.take(WRITE_BYTES);
+            // The caller sends the whole list afterwards, so a gap needs no event.
             if missed != Missed::Nothing {
                 filter.gap();
             }
+
             let mut events = Event::default();
             for text in items.iter().filter_map(|(_, change)| filter.show(change)) {
                 events = events.then(Event::default().id(UNSYNCED).text(text));
@@ -178,20 +220,24 @@ impl InitialList {
     }
 }
 
-/// Sends an event for each listed key of a view. Returns whether there were any.
+/// Sends an event for each listed key of a view. Returns whether there were any. Fails if the
+/// client is gone, or reads so slowly that the view has to be freed.
 async fn send_keys(
     open: Arc<OpenView>,
     listing: &Listing,
     client: &EventSender,
 ) -> Result<bool, StreamEnd> {
-    let mut event = Event::default().id(UNSYNCED);
     let mut entries = open.view.entries(listing).take_while(|_| !open.has_to_end()).peekable();
     let has_keys = entries.peek().is_some();
+
+    // Only the first event has the id `UNSYNCED`. A client keeps an id until it gets another one.
+    let mut next_event = Event::default().id(UNSYNCED);
     let events = entries.map(|(key, versions)| {
         let change = KeyChange { seen: open.view.seen_with_key(&key), key, versions };
-        std::mem::take(&mut event).text(change_text(&change))
+        std::mem::take(&mut next_event).text(change_text(&change))
     });
     client.send_all(events).await?;
+
     if open.has_to_end() { Err(StreamEnd::Slow) } else { Ok(has_keys) }
 }
 
@@ -207,17 +253,31 @@ struct Filter {
     prefix: String,
     /// The writes of the view with which the stream has begun. The first changes may be among them.
     listed: Option<VersionVector>,
+    /// Set if the client wants only the writes that change a value.
     known: Option<KnownValues>,
 }
 
 impl Show<KeyChange> for Filter {
     fn show(&mut self, change: &KeyChange) -> Option<Text> {
-        let is_wanted = change.key.starts_with(&self.prefix)
-            && self.listed.as_ref().is_none_or(|listed| !change.seen.is_within(listed))
-            && self.known.as_mut().is_none_or(|known| known.replace(&change.key, &change.versions));
-        is_wanted.then(|| change_text(change))
+        if !change.key.starts_with(&self.prefix) {
+            return None;
+        }
+
+        let is_listed = self.listed.as_ref().is_some_and(|listed| change.seen.is_within(listed));
+        if is_listed {
+            return None;
+        }
+
+        if let Some(known) = &mut self.known {
+            let has_changed = known.replace(&change.key, &change.versions);
+            if !has_changed {
+                return None;
+            }
+        }
+        Some(change_text(change))
     }
 
+    /// After a gap it is unknown which values the client has.
     fn gap(&mut self) {
         if let Some(known) = &mut self.known {
             *known = KnownValues::default();
@@ -229,6 +289,7 @@ impl Show<KeyChange> for Filter {
 #[derive(Default)]
 struct KnownValues {
     hasher: RandomState,
+    /// The hash of each key's values, by the hash of the key.
     values: HashMap<u64, u64>,
     charges: Vec<Charge>,
 }
@@ -236,17 +297,28 @@ struct KnownValues {
 impl KnownValues {
     /// Notes the values of a key. Returns false if the client has exactly those already.
     fn replace(&mut self, key: &str, versions: &[Version]) -> bool {
-        let (key, mut values) = (self.hasher.hash_one(key), self.hasher.build_hasher());
+        let key_hash = self.hasher.hash_one(key);
+        let mut hasher = self.hasher.build_hasher();
         for version in versions {
-            values.write(&version.value.cid().0);
+            hasher.write(&version.value.cid().0);
         }
-        let before = self.values.remove(&key);
-        if self.values.len() == self.charges.len() * CHARGED_KEYS {
+        let values_hash = hasher.finish();
+        let before = self.values.remove(&key_hash);
+
+        // If the budget has no room for further keys, the values of this key stay unknown.
+        if self.values.len() == self.charged_keys() {
             self.charges.extend(BUDGET.try_charge(CHARGED_KEYS * KNOWN_BYTES));
         }
-        if !versions.is_empty() && self.values.len() < self.charges.len() * CHARGED_KEYS {
-            self.values.insert(key, values.finish());
+        let is_deleted = versions.is_empty();
+        if !is_deleted && self.values.len() < self.charged_keys() {
+            self.values.insert(key_hash, values_hash);
         }
-        before != Some(values.finish())
+
+        before != Some(values_hash)
+    }
+
+    /// Number of keys that the charges cover.
+    fn charged_keys(&self) -> usize {
+        self.charges.len() * CHARGED_KEYS
     }
 }
