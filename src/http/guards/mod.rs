@@ -1,5 +1,5 @@
-//! The checks of a request. `auth`, `cross_site` and `cors` decide about access. The others bound the memory, the connections
-//! and the work of clients (docs/design/load.md).
+//! The checks of a request. `auth`, `cross_site` and `cors` decide about access. The others bound
+//! the memory, the connections and the work of clients (docs/design/load.md).
 
 pub(super) mod auth;
 pub(super) mod budget;
