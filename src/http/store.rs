@@ -3,6 +3,7 @@
 pub(super) mod condition;
 pub(super) mod copies;
 pub(super) mod dump;
+pub(super) mod errors;
 pub(super) mod export;
 pub(super) mod fence;
 pub(super) mod import;
@@ -27,11 +28,11 @@ use serde_json::{Value, json};
 
 use self::condition::condition_of;
 use self::copies::Writer;
+use self::errors::explained;
 use self::export::{EXPORT, export};
 use self::fence::Fence;
 use self::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, explained, seen_of,
-    with_metadata,
+    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, seen_of, with_metadata,
 };
 use self::store_routes::StoreRoutes;
 use super::answer::accept;

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use super::condition::condition_of;
 use super::copies::Writer;
 use super::dump;
+use super::errors::explained;
 use super::fence::Fence;
 use super::key_watch::{self, WatchQuery};
 use super::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, explained, seen_of,
-    wait_for_past,
+    METADATA, RequestMetadata, advise_on_siblings, answer, attach_metadata, seen_of, wait_for_past,
 };
 use super::store_routes::StoreRoutes;
 use crate::http::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};

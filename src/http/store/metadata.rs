@@ -22,7 +22,6 @@ use crate::json::is_unset;
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, VersionVector, is_name};
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
-use crate::proto::kv::request::{KeyError, StoreError};
 use crate::proto::peer::PeerMachine;
 
 /// The field, header and query parameter with the metadata.
@@ -295,68 +294,6 @@ impl ParsedMetadata {
     }
 }
 
-impl From<StoreError> for ApiError {
-    /// Gives an error of the store its HTTP status and its text. Some errors get further fields,
-    /// such as the client's new causal metadata or the present values of the key.
-    fn from(error: StoreError) -> Self {
-        let status = match &error {
-            StoreError::NotFound(_) => StatusCode::NOT_FOUND,
-            StoreError::Unseen { .. } | StoreError::TooManySiblings => StatusCode::CONFLICT,
-            StoreError::Changed { .. } | StoreError::ClaimLost => StatusCode::PRECONDITION_FAILED,
-            StoreError::TooManyReplicas | StoreError::Full | StoreError::DiskFull => {
-                StatusCode::INSUFFICIENT_STORAGE
-            }
-            StoreError::Key(_)
-            | StoreError::NoKey
-            | StoreError::Value(_)
-            | StoreError::Step
-            | StoreError::Type { .. }
-            | StoreError::TooManyEdits
-            | StoreError::SameKey => StatusCode::BAD_REQUEST,
-            StoreError::Behind
-            | StoreError::Joining
-            | StoreError::Stopped
-            | StoreError::NoReplica
-            | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
-            StoreError::FewCopies { .. } | StoreError::CopiedLate => StatusCode::GATEWAY_TIMEOUT,
-            // These two wrap another error: that of a write which may have taken effect, and that
-            // of one key in a batch.
-            StoreError::Unconfirmed(error) => {
-                return Self::from(StoreError::clone(error)).uncertain();
-            }
-            StoreError::OneOf { key, error } => {
-                return Self::from(StoreError::clone(error)).with("key", &**key);
-            }
-        };
-
-        let failure = match error {
-            // `explained` adds the limit.
-            StoreError::Key(KeyError::TooLong) => ApiError::new(status, "Key is too long"),
-            _ => ApiError::new(status, error.to_string()),
-        };
-
-        match error {
-            StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
-            StoreError::FewCopies { copies, seen, .. } => {
-                failure.with("copies", copies).with(METADATA, seen.to_metadata())
-            }
-            StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
-                failure.with(METADATA, seen.to_metadata()).showing(versions)
-            }
-            StoreError::ClaimLost => failure
-                .with("claim", "lost")
-                .with("reason", "the grant is over, or another peer has made it; nothing was done"),
-            StoreError::Behind => failure.with(
-                "reason",
-                "this replica lacks writes that the client has seen; if they are lost for good, \
-                 as after all peers were restored from a backup, send the request without \
-                 causal-metadata",
-            ),
-            _ => failure,
-        }
-    }
-}
-
 /// Adds advice to the answer of a write that has left siblings, if the `request` had metadata that
 /// may have been full.
 pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
@@ -372,27 +309,6 @@ pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiErr
     let seen = seen_of(peer, body).await?;
     peer.store().settle(seen).await?;
     Ok(())
-}
-
-/// Converts an error of the store. For a key that is too long it adds the length, the limit and the
-/// fix. The field `error` keeps its text, because programs compare it.
-pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiError {
-    let excessive_length = match &error {
-        StoreError::Key(KeyError::TooLong) => Some(key.chars().count()),
-        StoreError::OneOf { key, error } if **error == KeyError::TooLong.into() => {
-            Some(key.chars().count())
-        }
-        _ => None,
-    };
-    let failure = ApiError::from(error);
-    let Some(length) = excessive_length else { return failure };
-
-    match peer.look(|machine| machine.replica().max_key()).await {
-        Ok(most) => {
-            failure.with("reason", format!("{length} characters, at most {most} (--max-key-bytes)"))
-        }
-        Err(_) => failure,
-    }
 }
 
 /// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
@@ -454,47 +370,5 @@ fn metadata_to_echo(body: &[u8], uri: &Uri, headers: &[HeaderValue]) -> Value {
     match RequestMetadata::read(Lane::Bulk, uri, headers) {
         Ok(RequestMetadata { tree, .. }) if tree.is_object() => tree.json,
         _ => Value::Null,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn each_store_error_has_the_text_and_status_of_the_contract() {
-        let contract = include_str!("../../../docs/reference/http.md");
-        let seen = Seen::default;
-        let errors = [
-            (StoreError::NotFound(seen()), 404),
-            (StoreError::Unseen { versions: Vec::new(), seen: seen() }, 409),
-            (StoreError::Changed { versions: Vec::new(), seen: seen() }, 412),
-            (StoreError::TooManyEdits, 400),
-            (StoreError::SameKey, 400),
-            (StoreError::TooManySiblings, 409),
-            (StoreError::TooManyReplicas, 507),
-            (StoreError::Full, 507),
-            (StoreError::DiskFull, 507),
-            (StoreError::Behind, 503),
-            (StoreError::Joining, 503),
-            (KeyError::TooLong.into(), 400),
-            (KeyError::Reserved.into(), 400),
-            (StoreError::NoKey, 400),
-            (StoreError::Step, 400),
-            (StoreError::Stopped, 503),
-            (StoreError::CopiedLate, 504),
-        ];
-        for (error, status) in errors {
-            // The library adds its own setting to this one.
-            let text = if error == KeyError::TooLong.into() {
-                "Key is too long".into()
-            } else {
-                error.to_string()
-            };
-            let row = format!("| {status} | `{text}` |");
-            assert!(contract.contains(&row), "docs/reference/http.md has no row {row}");
-            let response = ApiError::from(error).into_response();
-            assert_eq!(response.status().as_u16(), status, "{row}");
-        }
     }
 }
