@@ -1,7 +1,8 @@
 //! Converts messages to bytes and back. No module outside of this one depends on the format.
 //!
-//! `frame` has the length prefix and the limits, `opening` the frames of a handshake, `numbering` the short
-//! form of the store's messages, and `version` the protocol versions. The golden vectors in `tests/fixtures` pin the format.
+//! `frame` has the length prefix and the limits, `opening` the frames of a handshake, `numbering`
+//! the short form of the store's messages, and `version` the protocol versions. The golden vectors
+//! in `tests/fixtures` pin the format.
 //!
 //! Each link has a [`ProtocolVersion`]. For versions before 11, `compat::version_10` converts each
 //! message.
@@ -11,7 +12,6 @@ mod numbering;
 mod opening;
 mod version;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -79,8 +79,15 @@ impl Frame<'_> {
 #[derive(Debug, Default)]
 pub struct Encoder {
     buffer: Vec<u8>,
-    /// The records of the last member list, the protocol version used, and their encoding.
-    list: Option<(Records, ProtocolVersion, Bytes)>,
+    last_list: Option<EncodedRecords>,
+}
+
+/// The records of a member list, with their encoding in one protocol version.
+#[derive(Debug)]
+struct EncodedRecords {
+    records: Records,
+    version: ProtocolVersion,
+    bytes: Bytes,
 }
 
 impl Encoder {
@@ -95,19 +102,23 @@ impl Encoder {
         version: ProtocolVersion,
     ) -> Result<Frame<'_>, EncodeError> {
         self.buffer.clear();
+
         if let Envelope::Base(Message::ToPeer(ToPeer::List { request, records, more })) = message
             && !records.is_empty()
         {
             return self.encode_list(version, *request, records, *more);
         }
+
         encode_envelope(message, version, &mut self.buffer)?;
-        Ok(if self.buffer.len() < SHARED {
-            Frame { before: &self.buffer, shared: Bytes::new(), after: &[] }
+        if self.buffer.len() < SHARED {
+            Ok(Frame { before: &self.buffer, shared: Bytes::new(), after: &[] })
         } else {
-            Frame { before: &[], shared: Bytes::copy_from_slice(&self.buffer), after: &[] }
-        })
+            Ok(Frame { before: &[], shared: Bytes::copy_from_slice(&self.buffer), after: &[] })
+        }
     }
 
+    /// Encodes a `ToPeer::List` as a frame whose shared piece has the records. The peers that get
+    /// the same list differ only in the few bytes around that piece. The buffer has to be empty.
     fn encode_list(
         &mut self,
         version: ProtocolVersion,
@@ -115,82 +126,127 @@ impl Encoder {
         records: &Records,
         more: bool,
     ) -> Result<Frame<'_>, EncodeError> {
-        let shared = match &self.list {
-            Some((last, of, bytes)) if *of == version && Arc::ptr_eq(last, records) => {
-                bytes.clone()
-            }
-            _ => {
-                let mut bytes = Vec::new();
-                put(records, &mut bytes)?;
-                let bytes = Bytes::from(bytes);
-                // Cache the encoding only if the records have another owner, which may send them
-                // again.
-                let again = Arc::strong_count(records) > 1;
-                self.list = again.then(|| (Arc::clone(records), version, bytes.clone()));
-                bytes
-            }
-        };
-        // Encode the message with an empty list, then splice in the shared records. That encoding
-        // ends with two bytes: the record count (0) and `more`. The shared bytes include their own
-        // count, so they replace the 0.
-        let around = ToPeer::List { request, records: Arc::default(), more }.into();
+        let shared = self.encode_records(version, records)?;
+
+        // Encode the message with an empty list, behind room for the length prefix. That encoding
+        // ends with two bytes: the record count (0) and `more`.
+        let without_records = ToPeer::List { request, records: Arc::default(), more }.into();
         self.buffer.put_u32(0);
-        put_envelope(&around, version, &mut self.buffer)?;
-        let last = self.buffer.len().saturating_sub(1);
-        let length = (last + shared.len()).saturating_sub(HEADER);
-        let header = header(length)?;
-        let (before, after) = self.buffer.split_at_mut_checked(last).unwrap_or_default();
+        put_envelope(&without_records, version, &mut self.buffer)?;
+        let more_at = self.buffer.len().saturating_sub(1);
+        let count_at = more_at.saturating_sub(1);
+
+        // The shared bytes include their own count, so they replace the 0. The frame therefore has
+        // one byte less than the buffer and the shared bytes together.
+        let frame_bytes = more_at + shared.len();
+        let header = header(frame_bytes.saturating_sub(HEADER))?;
+        let (before, after) = self.buffer.split_at_mut_checked(more_at).unwrap_or_default();
         if let Some(prefix) = before.get_mut(..HEADER) {
             prefix.copy_from_slice(&header);
         }
-        let before = before.get(..last.saturating_sub(1)).unwrap_or_default();
+
+        let before = before.get(..count_at).unwrap_or_default();
         Ok(Frame { before, shared, after })
+    }
+
+    /// Encodes the records of a member list, or reuses the bytes of the last list if it is the
+    /// same.
+    fn encode_records(
+        &mut self,
+        version: ProtocolVersion,
+        records: &Records,
+    ) -> Result<Bytes, EncodeError> {
+        if let Some(last) = &self.last_list
+            && last.version == version
+            && Arc::ptr_eq(&last.records, records)
+        {
+            return Ok(last.bytes.clone());
+        }
+
+        let mut bytes = Vec::new();
+        put(records, &mut bytes)?;
+        let bytes = Bytes::from(bytes);
+
+        // Cache the encoding only if the records have another owner, which may send them again.
+        let has_other_owner = Arc::strong_count(records) > 1;
+        self.last_list = if has_other_owner {
+            Some(EncodedRecords { records: Arc::clone(records), version, bytes: bytes.clone() })
+        } else {
+            None
+        };
+        Ok(bytes)
     }
 }
 
-/// Serialises a message for this protocol version.
+/// Appends a message in the form that it has in this protocol version, without a length prefix.
+/// Fails with [`EncodeError::Version`] if the version has no form for the message.
+///
+/// The encoding of a store's value leaves out its time to live (TTL). So the TTLs of a message are
+/// sent separately, in a way that depends on the version.
 fn put_envelope(
     envelope: &Envelope,
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
+    // An older process gets a newer message as an earlier one that it knows, if there is one.
     if let Some(earlier) = envelope.earlier_form(version) {
         return put_envelope(&earlier, version, buffer);
     }
+
+    // Only the versions that tests invent have a mark.
     buffer.extend(version.mark());
-    let ttls = match envelope {
-        Envelope::Base(Message::StoreSync(message)) => Some((message, message.ttls())),
-        _ => None,
-    };
-    let ttls = ttls.filter(|(_, ttls)| !ttls.is_empty());
     if version < envelope.since() {
         return Err(EncodeError::Version(version));
     }
+
+    let ttls = match envelope {
+        Envelope::Base(Message::StoreSync(message)) => message.ttls(),
+        _ => Vec::new(),
+    };
+
+    // From version 12 on, a message with TTLs is wrapped in `Expiring`.
     if version >= VERSION_12 {
-        return match ttls {
-            Some((message, ttls)) => put(&Envelope::Expiring(message.clone(), ttls), buffer),
-            None => put(envelope, buffer),
+        return match envelope {
+            Envelope::Base(Message::StoreSync(message)) if !ttls.is_empty() => {
+                put(&Envelope::Expiring(message.clone(), ttls), buffer)
+            }
+            _ => put(envelope, buffer),
         };
     }
+
     if version >= VERSION_11 {
         put(envelope, buffer)?;
     } else {
-        let is_known = |message: &Cow<'_, Message>| {
-            version >= VERSION_10
-                || !matches!(**message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_))
-        };
-        let message = version_10::write(envelope).filter(is_known);
-        put::<Message>(&*message.ok_or(EncodeError::Version(version))?, buffer)?;
+        put_bare_message(envelope, version, buffer)?;
     }
-    // In version 9, a value expires only when the replica that wrote it deletes it.
-    match ttls {
-        Some((_, ttls)) if version >= VERSION_10 => put(&ttls, buffer),
-        _ => Ok(()),
+
+    // In versions 10 and 11, the TTLs follow the message. Version 9 has none: there, a value
+    // expires only when the replica that wrote it deletes it.
+    if version >= VERSION_10 && !ttls.is_empty() {
+        put(&ttls, buffer)?;
     }
+    Ok(())
 }
 
-/// Decodes the message in a frame, in the form that it has in this version. `sender` is the process at
-/// the other end of the connection.
+/// Appends a message for version 9 or 10, which send a [`Message`] without an envelope.
+fn put_bare_message(
+    envelope: &Envelope,
+    version: ProtocolVersion,
+    buffer: &mut Vec<u8>,
+) -> Result<(), EncodeError> {
+    let message = version_10::write(envelope).ok_or(EncodeError::Version(version))?;
+
+    let needs_version_10 =
+        matches!(*message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_));
+    if needs_version_10 && version < VERSION_10 {
+        return Err(EncodeError::Version(version));
+    }
+
+    put::<Message>(&*message, buffer)
+}
+
+/// Decodes the message in a frame, in the form that it has in this version. `sender` is the process
+/// at the other end of the connection.
 ///
 /// # Errors
 ///
@@ -206,31 +262,40 @@ pub fn decode_envelope(
     })
 }
 
-/// Like [`decode_envelope`], but a message of a version before 11 is not converted.
+/// Decodes the one message in a frame, and gives the values of the store their times to live
+/// (TTLs), which are sent separately. Unlike [`decode_envelope`], it does not convert a message of
+/// a version before 11.
 pub(crate) fn take_envelope(
     frame: &[u8],
     version: ProtocolVersion,
 ) -> Result<Envelope, DecodeError> {
+    // Only the versions that tests invent have a mark.
     let mark = version.mark();
     let frame = frame.strip_prefix(mark.as_slice()).ok_or(DecodeError::Version(version))?;
-    let (envelope, rest) = match version < VERSION_11 {
-        true => take(frame).map(|(message, rest)| (Envelope::Base(message), rest))?,
-        false => take(frame)?,
+
+    // Versions before 11 send a message without an envelope.
+    let (envelope, rest) = if version < VERSION_11 {
+        let (message, rest) = take(frame)?;
+        (Envelope::Base(message), rest)
+    } else {
+        take(frame)?
     };
+
+    // The TTLs are part of an `Expiring`, or follow the message in versions 10 and 11. Any other
+    // bytes after the message are an error.
+    let ttls_may_follow = (VERSION_10..VERSION_12).contains(&version);
     let (mut message, ttls) = match envelope {
         Envelope::Expiring(message, ttls) if rest.is_empty() => (message, ttls),
         envelope if rest.is_empty() => return Ok(envelope),
-        Envelope::Base(Message::StoreSync(message))
-            if (VERSION_10..VERSION_12).contains(&version) =>
-        {
-            (message, whole(rest)?)
-        }
+        Envelope::Base(Message::StoreSync(message)) if ttls_may_follow => (message, whole(rest)?),
         _ => return Err(DecodeError::LeftOver(rest.len())),
     };
-    match message.set_ttls(ttls) {
-        true => Ok(message.into()),
-        false => Err(DecodeError::Format("a time to live of no value".to_owned())),
+
+    let each_ttl_has_a_value = message.set_ttls(ttls);
+    if !each_ttl_has_a_value {
+        return Err(DecodeError::Format("a time to live of no value".to_owned()));
     }
+    Ok(message.into())
 }
 
 #[cfg(test)]

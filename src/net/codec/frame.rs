@@ -90,6 +90,7 @@ pub fn next_frame(
     codec.decode(buffer).map_err(|_| DecodeError::TooLong)
 }
 
+/// Appends the encoding of a value, without a length prefix.
 pub(super) fn put<T: Serialize>(value: &T, buffer: &mut Vec<u8>) -> Result<(), EncodeError> {
     let written = bincode::serde::encode_into_std_write(value, buffer, FORMAT);
     written.map(|_| ()).map_err(|error| EncodeError::Format(error.to_string()))
@@ -103,13 +104,17 @@ pub(super) fn header(length: usize) -> Result<[u8; HEADER], EncodeError> {
     }
 }
 
+/// Appends a frame: a length prefix, then the bytes that `body` appends. After an error the buffer
+/// is as it was before.
 pub(super) fn frame(
     buffer: &mut Vec<u8>,
     body: impl FnOnce(&mut Vec<u8>) -> Result<(), EncodeError>,
 ) -> Result<(), EncodeError> {
+    // The length is known only after the body is written, so the prefix starts as 0.
     let start = buffer.len();
     buffer.put_u32(0);
     let written = body(buffer).and_then(|()| header(buffer.len() - start - HEADER));
+
     match written {
         Ok(header) => {
             if let Some(prefix) = buffer.get_mut(start..start + HEADER) {
@@ -131,6 +136,7 @@ pub(super) fn take<T: DeserializeOwned>(frame: &[u8]) -> Result<(T, &[u8]), Deco
     Ok((value, frame.get(consumed..).unwrap_or_default()))
 }
 
+/// Decodes a value that fills all of these bytes.
 pub(super) fn whole<T: DeserializeOwned>(frame: &[u8]) -> Result<T, DecodeError> {
     match take(frame)? {
         (value, []) => Ok(value),

@@ -1,7 +1,8 @@
 //! Leaves out of the store's messages what a link has carried before (docs/design/store.md).
 //!
-//! Each lane of a link keeps its order. So both ends can number the replicas as they first occur, and a context
-//! needs only the entries that have changed (Singhal and Kshemkalyani, 1992).
+//! A link has two *lanes*: urgent messages go ahead of the others, but each lane keeps its order.
+//! So both ends of a lane can number the replicas as they first occur, and a context needs only the
+//! entries that have changed (Singhal and Kshemkalyani, 1992).
 
 use std::sync::Arc;
 
@@ -9,32 +10,38 @@ use super::frame::DecodeError;
 use crate::proto::base::replica_name::{Name, Replica};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, MAX_CLOCK, Seen, VersionVector};
-use crate::proto::kv::numbered::{Entries, Numbered, NumberedMessage, NumberedWrite};
+use crate::proto::kv::numbered::{Entries, Numbered, NumberedMessage, NumberedWrite, ValueTtl};
 use crate::proto::kv::write::Write;
 use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
 use crate::proto::message::{Envelope, Message, StoreSync};
 
-/// Bytes of names above which a sender begins anew.
+/// Bytes of names in a lane above which the sender forgets them all, and numbers from 0 again.
 const MAX_SENT_NAME_BYTES: usize = 2 * MAX_CLOCK;
-/// Bytes of names at which a receiver closes the link. One message names less than the difference between the two limits.
+/// Bytes of names in a lane above which the receiver closes the link. The new names of one message
+/// are less than the difference between the two limits.
 const MAX_RECEIVED_NAME_BYTES: usize = 12 * MAX_CLOCK;
 /// Approximate bytes that a name takes beside its text.
 const NAME_OVERHEAD: usize = 16;
-/// Number of names beyond twice the context at which a sender begins anew, and so drops those of ended runs.
+/// Number of names that a lane may have beyond twice the entries of the context. With more, the
+/// sender numbers from 0 again, and so drops the names of replicas whose runs have ended.
 const MAX_UNUSED: usize = 64;
 
-/// The sending end of a link.
+/// The sending end of a link. It replaces the names of replicas by numbers, separately in each
+/// lane.
 #[derive(Debug, Default)]
 pub struct Numbering([Sent; 2]);
 
+/// The names and the context that one lane has sent.
 #[derive(Debug, Default)]
 struct Sent {
     numbers: SortedMap<Replica, u32>,
-    bytes: usize,
+    /// Approximate size of all names in `numbers`.
+    name_bytes: usize,
+    /// The last context that was sent.
     context: VersionVector,
     /// The names that the present message has numbered.
-    new: Vec<Name>,
+    new_names: Vec<Name>,
 }
 
 impl Numbering {
@@ -52,89 +59,119 @@ impl Numbering {
         }
     }
 
-    /// The numbered form of a message, if it has one. It has to be sent, or this has to be replaced.
+    /// The numbered form of a message, if it has one. In that form, numbers stand for the names of
+    /// replicas, and a context has only its changes.
+    ///
+    /// Later messages build on the result. So the caller has to send it, or replace this
+    /// `Numbering` with a new one.
     pub fn shorten(&mut self, message: &Envelope) -> Option<Envelope> {
         let lane = &mut self.0[usize::from(message.goes_ahead())];
-        let context = match message {
-            Envelope::Base(Message::StoreSync(StoreSync::Context { context, .. })) => Some(context),
-            Envelope::Exchange(step) => step.context(),
-            _ => None,
-        };
-        if lane.bytes > MAX_SENT_NAME_BYTES
-            || context.is_some_and(|context| lane.numbers.len() > 2 * context.len() + MAX_UNUSED)
-        {
+
+        // A lane with too many names starts again. `is_first` makes the receiver do the same.
+        if lane.has_too_many_names(message) {
             *lane = Sent::default();
         }
         let is_first = lane.numbers.is_empty();
-        let message = match message {
-            Envelope::Base(Message::StoreSync(sync)) => match sync {
-                StoreSync::Write(write) => {
-                    NumberedMessage::Write(lane.write(write).into(), sync.ttls())
-                }
-                StoreSync::Writes(writes) => NumberedMessage::Writes(
-                    writes.iter().map(|write| lane.write(write)).collect(),
-                    sync.ttls(),
-                ),
-                StoreSync::Context { context, answer } => {
-                    NumberedMessage::Context { context: lane.changes(context), answer: *answer }
-                }
-                _ => return None,
-            },
-            Envelope::Progress(Progress::Raised(entries)) => {
-                NumberedMessage::Raised(lane.vector(entries))
-            }
-            Envelope::Exchange(Exchange::Offer(context)) => {
-                NumberedMessage::Offer(lane.changes(context))
-            }
-            Envelope::Exchange(Exchange::Accept(context)) => {
-                NumberedMessage::Accept(lane.changes(context))
-            }
-            Envelope::Exchange(Exchange::Decline(context)) => {
-                NumberedMessage::Decline(lane.changes(context))
-            }
-            _ => return None,
-        };
-        Some(Envelope::Numbered(Numbered {
-            is_first,
-            names: std::mem::take(&mut lane.new),
-            message,
-        }))
+
+        // The receiver needs the names that this message numbers for the first time.
+        let message = lane.message(message)?;
+        let names = std::mem::take(&mut lane.new_names);
+        Some(Envelope::Numbered(Numbered { is_first, names, message }))
     }
 }
 
 impl Sent {
-    fn entry(&mut self, replica: &Replica, count: u64) -> (u32, u64) {
+    /// Whether the names take too many bytes, or are far more than the context in the `next`
+    /// message has.
+    fn has_too_many_names(&self, next: &Envelope) -> bool {
+        let context = match next {
+            Envelope::Base(Message::StoreSync(StoreSync::Context { context, .. })) => Some(context),
+            Envelope::Exchange(step) => step.context(),
+            _ => None,
+        };
+
+        let is_too_large = self.name_bytes > MAX_SENT_NAME_BYTES;
+        let is_mostly_unused =
+            context.is_some_and(|context| self.numbers.len() > 2 * context.len() + MAX_UNUSED);
+        is_too_large || is_mostly_unused
+    }
+
+    /// Converts a message to its numbered form: numbers replace the names of replicas, and a
+    /// context is reduced to its changes. None if this kind of message has no such form.
+    fn message(&mut self, message: &Envelope) -> Option<NumberedMessage> {
+        let numbered = match message {
+            Envelope::Base(Message::StoreSync(sync)) => match sync {
+                StoreSync::Write(write) => {
+                    NumberedMessage::Write(self.write(write).into(), sync.ttls())
+                }
+                StoreSync::Writes(writes) => NumberedMessage::Writes(
+                    writes.iter().map(|write| self.write(write)).collect(),
+                    sync.ttls(),
+                ),
+                StoreSync::Context { context, answer } => {
+                    NumberedMessage::Context { context: self.changes(context), answer: *answer }
+                }
+                _ => return None,
+            },
+            Envelope::Progress(Progress::Raised(entries)) => {
+                NumberedMessage::Raised(self.vector(entries))
+            }
+            Envelope::Exchange(Exchange::Offer(context)) => {
+                NumberedMessage::Offer(self.changes(context))
+            }
+            Envelope::Exchange(Exchange::Accept(context)) => {
+                NumberedMessage::Accept(self.changes(context))
+            }
+            Envelope::Exchange(Exchange::Decline(context)) => {
+                NumberedMessage::Decline(self.changes(context))
+            }
+            _ => return None,
+        };
+        Some(numbered)
+    }
+
+    /// The number of a replica. A replica that is new in this lane gets the next one.
+    fn number_of(&mut self, replica: &Replica) -> u32 {
         if let Some(number) = self.numbers.get(replica) {
-            return (*number, count);
+            return *number;
         }
+
         let number = self.numbers.len() as u32;
         self.numbers.insert(replica.clone(), number);
-        self.bytes += replica.len() + NAME_OVERHEAD;
-        self.new.push(Name(replica.clone()));
-        (number, count)
+        self.name_bytes += replica.len() + NAME_OVERHEAD;
+        self.new_names.push(Name(replica.clone()));
+        number
     }
 
     fn vector(&mut self, vector: &VersionVector) -> Entries {
-        vector.iter().map(|(replica, count)| self.entry(replica, count)).collect()
+        vector.iter().map(|(replica, count)| (self.number_of(replica), count)).collect()
     }
 
     fn dots(&mut self, dots: &[Dot]) -> Entries {
-        dots.iter().map(|dot| self.entry(&dot.replica, dot.count)).collect()
+        dots.iter().map(|dot| (self.number_of(&dot.replica), dot.count)).collect()
     }
 
+    /// The entries in which `context` differs from the last one, which it replaces. A replica that
+    /// is gone has the count 0.
     fn changes(&mut self, context: &VersionVector) -> Entries {
         let last = std::mem::replace(&mut self.context, context.clone());
-        let changed = last.zip_counts(context).filter(|(_, count, before)| count != before);
-        let gone = context.zip_counts(&last).filter(|(_, _, count)| *count == 0);
-        let all =
-            changed.map(|(name, count, _)| (name, count)).chain(gone.map(|(name, ..)| (name, 0)));
-        all.map(|(replica, count)| self.entry(replica, count)).collect()
+
+        let changed = last
+            .zip_counts(context)
+            .filter(|(_, count, last_count)| count != last_count)
+            .map(|(replica, count, _)| (replica, count));
+        let gone = context
+            .zip_counts(&last)
+            .filter(|(_, _, count)| *count == 0)
+            .map(|(replica, ..)| (replica, 0));
+
+        changed.chain(gone).map(|(replica, count)| (self.number_of(replica), count)).collect()
     }
 
     fn write(&mut self, write: &Write) -> NumberedWrite {
         let Write { dot, past, own, lamport, at, key, replaces, value } = write;
         NumberedWrite {
-            dot: self.entry(&dot.replica, dot.count),
+            dot: (self.number_of(&dot.replica), dot.count),
             clock: self.vector(&past.clock),
             extra: self.dots(&past.extra),
             floor: self.vector(&past.floor),
@@ -148,14 +185,19 @@ impl Sent {
     }
 }
 
-/// The receiving end of a link.
+/// The receiving end of a link. It replaces the numbers of replicas by their names, separately in
+/// each lane.
 #[derive(Debug, Default)]
 pub struct Naming([Received; 2]);
 
+/// The names and the context that one lane has received.
 #[derive(Debug, Default)]
 struct Received {
+    /// The number of a replica is its index.
     names: Vec<Replica>,
-    bytes: usize,
+    /// Approximate size of all `names`.
+    name_bytes: usize,
+    /// The last context that was received.
     context: VersionVector,
 }
 
@@ -164,7 +206,8 @@ impl Naming {
     ///
     /// # Errors
     ///
-    /// If it uses a number that it has not given to a name, or there are too many names.
+    /// If the message uses a number that the sender has not given to a name, or there are too many
+    /// names.
     pub fn restore(&mut self, message: Envelope) -> Result<Envelope, DecodeError> {
         let Envelope::Numbered(numbered) = message else { return Ok(message) };
         let lane = &mut self.0[usize::from(numbered.goes_ahead())];
@@ -174,56 +217,69 @@ impl Naming {
 }
 
 impl Received {
+    /// Learns the new names in a numbered message, and rebuilds the message that it stands for.
+    /// None if the sender has sent too many names, a number without a name, or a time to live
+    /// without a value.
     fn restore(&mut self, Numbered { is_first, names, message }: Numbered) -> Option<Envelope> {
+        // The sender has forgotten its names and its last context, and numbers from 0 again.
         if is_first {
             *self = Self::default();
         }
-        self.bytes += names.iter().map(|name| name.0.len() + NAME_OVERHEAD).sum::<usize>();
+
+        // The new names get the next numbers.
+        self.name_bytes += names.iter().map(|name| name.0.len() + NAME_OVERHEAD).sum::<usize>();
         self.names.extend(names.into_iter().map(|name| name.0));
-        let timed = |mut writes: StoreSync, ttls| writes.set_ttls(ttls).then(|| writes.into());
+        if self.name_bytes > MAX_RECEIVED_NAME_BYTES {
+            return None;
+        }
+
         match message {
-            _ if self.bytes > MAX_RECEIVED_NAME_BYTES => None,
             NumberedMessage::Write(write, ttls) => {
-                timed(StoreSync::Write(self.write(*write)?), ttls)
+                with_ttls(StoreSync::Write(self.write(*write)?), ttls)
             }
             NumberedMessage::Writes(writes, ttls) => {
                 let writes =
                     writes.into_iter().map(|write| self.write(write)).collect::<Option<_>>()?;
-                timed(StoreSync::Writes(writes), ttls)
+                with_ttls(StoreSync::Writes(writes), ttls)
             }
             NumberedMessage::Raised(entries) => {
                 Some(Progress::Raised(self.vector(&entries)?).into())
             }
-            NumberedMessage::Context { context, answer } => {
-                Some(StoreSync::Context { context: self.changed(&context)?, answer }.into())
+            NumberedMessage::Context { context: changes, answer } => {
+                Some(StoreSync::Context { context: self.update_context(&changes)?, answer }.into())
             }
-            NumberedMessage::Offer(context) => {
-                Some(Exchange::Offer(self.changed(&context)?).into())
+            NumberedMessage::Offer(changes) => {
+                Some(Exchange::Offer(self.update_context(&changes)?).into())
             }
-            NumberedMessage::Accept(context) => {
-                Some(Exchange::Accept(self.changed(&context)?).into())
+            NumberedMessage::Accept(changes) => {
+                Some(Exchange::Accept(self.update_context(&changes)?).into())
             }
-            NumberedMessage::Decline(context) => {
-                Some(Exchange::Decline(self.changed(&context)?).into())
+            NumberedMessage::Decline(changes) => {
+                Some(Exchange::Decline(self.update_context(&changes)?).into())
             }
         }
     }
 
-    fn dot(&self, (number, count): (u32, u64)) -> Option<Dot> {
+    /// None if no replica has this number.
+    fn dot(&self, number: u32, count: u64) -> Option<Dot> {
         Some(Dot { replica: self.names.get(number as usize)?.clone(), count })
     }
 
     fn dots(&self, entries: &Entries) -> Option<Vec<Dot>> {
-        entries.iter().map(|entry| self.dot(*entry)).collect()
+        entries.iter().map(|&(number, count)| self.dot(number, count)).collect()
     }
 
-    /// Like a decoded vector, it is not checked yet.
+    /// The version vector with these entries. Like a decoded vector, it is not checked yet.
     fn vector(&self, entries: &Entries) -> Option<VersionVector> {
-        let named = |entry: &(u32, u64)| self.dot(*entry).map(|dot| (Name(dot.replica), dot.count));
-        entries.iter().map(named).collect::<Option<Vec<_>>>().map(VersionVector::from)
+        let named = entries.iter().map(|&(number, count)| {
+            let dot = self.dot(number, count)?;
+            Some((Name(dot.replica), dot.count))
+        });
+        named.collect::<Option<Vec<_>>>().map(VersionVector::from)
     }
 
-    fn changed(&mut self, changes: &Entries) -> Option<VersionVector> {
+    /// Applies changes to the last context of this lane, and returns the whole context.
+    fn update_context(&mut self, changes: &Entries) -> Option<VersionVector> {
         let changes = self.dots(changes)?;
         self.context.set_all(changes);
         Some(self.context.clone())
@@ -232,14 +288,23 @@ impl Received {
     fn write(&self, write: NumberedWrite) -> Option<Arc<Write>> {
         let NumberedWrite { dot, clock, extra, floor, own, lamport, at, key, replaces, value } =
             write;
+        let (number, count) = dot;
+
         let past = Seen {
             clock: self.vector(&clock)?,
             extra: self.dots(&extra)?,
             floor: self.vector(&floor)?,
         };
-        let (dot, replaces) = (self.dot(dot)?, self.dots(&replaces)?);
+        let dot = self.dot(number, count)?;
+        let replaces = self.dots(&replaces)?;
         Some(Arc::new(Write { dot, past, own, lamport, at, key, replaces, value }))
     }
+}
+
+/// Gives the values in a message their times to live. None if one of those refers to no value.
+fn with_ttls(mut message: StoreSync, ttls: Vec<ValueTtl>) -> Option<Envelope> {
+    let each_ttl_has_a_value = message.set_ttls(ttls);
+    if each_ttl_has_a_value { Some(message.into()) } else { None }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The frames of a handshake, plain or encrypted.
 //!
 //! A greeting is sent before the version is known, so it has the form of the lowest version that it
-//! offers. The response has the form of the common version.
+//! offers. The response has the form of the common version. In names, *sealed* means encrypted.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -23,17 +23,20 @@ const SEALED_REPLY: u8 = 0xff;
 /// builds that predate version ranges understand only these bytes.
 pub const NO_VERSION: [u8; HEADER + 3] = [0, 0, 0, 3, 1, 0, 0];
 
+/// Appends a greeting in the form of the lowest version that the caller `speaks`.
 fn put_greeting(
     greeting: &Greeting,
     speaks: VersionRange,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    match speaks.lowest() < VERSION_11 {
-        true => put(&version_10::write_hello(greeting.clone()), buffer),
-        false => put(greeting, buffer),
+    if speaks.lowest() < VERSION_11 {
+        put(&version_10::write_hello(greeting.clone()), buffer)
+    } else {
+        put(greeting, buffer)
     }
 }
 
+/// Decodes a greeting in the form of the lowest version that the caller `speaks`.
 fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Greeting, DecodeError> {
     if speaks.lowest() < VERSION_11 {
         whole(bytes).map(version_10::read_hello)
@@ -63,7 +66,8 @@ pub fn encode_greeting(
 /// handshake. So the handshake fails if an attacker alters the range to force a downgrade. The
 /// chosen version is in the answer, which is encrypted.
 pub fn prologue(speaks: VersionRange) -> [u8; 6] {
-    let ([a, b, c, d], [lowest, highest]) = (SEALED_MAGIC, speaks.bytes());
+    let [a, b, c, d] = SEALED_MAGIC;
+    let [lowest, highest] = speaks.bytes();
     [a, b, c, d, lowest, highest]
 }
 
@@ -94,6 +98,7 @@ pub fn encode_sealed_hello(message: &[u8]) -> Result<Vec<u8>, EncodeError> {
     framed(&[], message)
 }
 
+/// A frame that has the bytes `before`, and then the message.
 fn framed(before: &[u8], message: &[u8]) -> Result<Vec<u8>, EncodeError> {
     let mut buffer = Vec::new();
     frame(&mut buffer, |buffer| {
@@ -132,9 +137,10 @@ pub fn encode_response(
 ) -> Result<(), EncodeError> {
     frame(buffer, |buffer| {
         buffer.put_u8(version.number());
-        match version < VERSION_11 {
-            true => put(&version_10::write_answer(response.clone()), buffer),
-            false => put(response, buffer),
+        if version < VERSION_11 {
+            put(&version_10::write_answer(response.clone()), buffer)
+        } else {
+            put(response, buffer)
         }
     })
 }
@@ -172,10 +178,11 @@ pub fn decode_opening(frame: &[u8]) -> Result<Opening<'_>, DecodeError> {
     if !is_sealed && *magic != MAGIC {
         return Err(DecodeError::Magic);
     }
-    let Some(([lowest, highest], said)) = rest.split_first_chunk() else {
+
+    let Some(([lowest, highest], content)) = rest.split_first_chunk() else {
         return Err(DecodeError::Magic);
     };
-    Ok(Opening { speaks: VersionRange::named(*lowest, *highest), is_sealed, said })
+    Ok(Opening { speaks: VersionRange::named(*lowest, *highest), is_sealed, said: content })
 }
 
 /// Decodes the content of an encrypted handshake: the caller's identity, and its hello.
@@ -201,7 +208,7 @@ pub fn take_identity(bytes: &mut BytesMut) -> Option<Identity> {
 
 /// The message in the second frame of an encrypted handshake. None if the frame is a [`Response`].
 pub fn sealed_reply(frame: &[u8]) -> Option<&[u8]> {
-    frame.split_first().filter(|(first, _)| **first == SEALED_REPLY).map(|(_, message)| message)
+    frame.strip_prefix(&[SEALED_REPLY])
 }
 
 /// Decodes the answer to a hello, and the version that the other side chose from the range
@@ -218,11 +225,12 @@ pub fn decode_response(
     if frame == &NO_VERSION[HEADER..] {
         return Err(DecodeError::NoVersion);
     }
+
+    // The first byte is the chosen version. It has to be one that this process has offered.
     let (chosen, answer) = frame.split_first().ok_or(DecodeError::Magic)?;
     let version = speaks.common(VersionRange::new(*chosen, *chosen)).ok_or(DecodeError::Magic)?;
-    let response = match version < VERSION_11 {
-        true => version_10::read_answer(whole(answer)?),
-        false => whole(answer)?,
-    };
+
+    let response =
+        if version < VERSION_11 { version_10::read_answer(whole(answer)?) } else { whole(answer)? };
     Ok((version, response))
 }

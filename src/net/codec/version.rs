@@ -48,7 +48,7 @@ impl VersionRange {
         }
     }
 
-    /// The version whose form a hello has. The called process may speak no later one.
+    /// The lowest version. A hello has its form, because the called process may speak no later one.
     pub(super) const fn lowest(self) -> ProtocolVersion {
         ProtocolVersion(self.lowest)
     }
