@@ -1,7 +1,7 @@
 //! Whether the other side of an open link still has a key of the network.
 //!
-//! A link outlives the key that it was opened with. So each side proves its other keys over the link,
-//! and the link ends only when no key is left that both sides have.
+//! A link outlives the key that it was opened with. So each side proves its other keys over the
+//! link, and the link ends only when no key is left that both sides have.
 
 use super::Security;
 use super::keys::{HINT, MAX_KEYS, NetworkKey};
@@ -22,12 +22,14 @@ impl Admission {
         Self { opened_with, handshake: handshake.to_vec(), is_caller, proof: Vec::new() }
     }
 
-    /// The proof of one key by one side. The two sides differ, so that none can send a proof back.
+    /// The proof of one key by one side. The proofs of the two sides differ, so that neither can
+    /// pass off a received proof as its own.
     fn proof_of(&self, key: &NetworkKey, by_caller: bool) -> [u8; HINT] {
         key.hint(&[b"proof", &self.handshake[..], &[u8::from(by_caller)]].concat())
     }
 
-    /// The proof of this process's keys. None if the handshake has proved its only key.
+    /// The proof of this process's keys, without the key that opened the link. None if there is no
+    /// other key, because the handshake has proved that one.
     pub fn own_proof(&self, security: &Security) -> Option<Vec<[u8; HINT]>> {
         let keys = security.keys();
         let others = keys.iter().filter(|key| **key != self.opened_with);
@@ -35,16 +37,19 @@ impl Admission {
         (!proof.is_empty()).then_some(proof)
     }
 
-    /// Takes a proof from the other side.
+    /// Records a proof from the other side, in place of its last one.
     pub fn proved(&mut self, proof: &[[u8; HINT]]) {
         self.proof = proof.iter().take(MAX_KEYS).copied().collect();
     }
 
     /// Whether the other side has proved a key that this process accepts now.
     pub fn holds(&self, security: &Security) -> bool {
-        security.keys().iter().any(|key| {
-            *key == self.opened_with || self.proof.contains(&self.proof_of(key, !self.is_caller))
-        })
+        security.keys().iter().any(|key| self.is_proved(key))
+    }
+
+    /// Whether the other side has proved this key, in the handshake or in its last proof.
+    fn is_proved(&self, key: &NetworkKey) -> bool {
+        *key == self.opened_with || self.proof.contains(&self.proof_of(key, !self.is_caller))
     }
 }
 

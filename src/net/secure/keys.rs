@@ -54,6 +54,15 @@ impl NetworkKey {
         &self.0
     }
 
+    /// A short text that identifies this key for an operator.
+    fn fingerprint(&self) -> String {
+        let hash = Sha256::new()
+            .chain_update(b"rumormill key fingerprint")
+            .chain_update(self.0)
+            .finalize();
+        Hex(&hash[..FINGERPRINT]).to_string()
+    }
+
     /// A hash that identifies this key, sent before the first handshake message. A process that has
     /// the key recognises the hint. To any other process, each hint looks random.
     pub(super) fn hint(&self, message: &[u8]) -> [u8; HINT] {
@@ -92,17 +101,10 @@ pub enum BadKeys {
 pub struct NetworkKeys(Vec<NetworkKey>);
 
 impl NetworkKeys {
-    /// A short text for each key, in the order of the file. Equal keys have equal fingerprints, and a
-    /// fingerprint does not reveal its key.
+    /// A short text for each key, in the order of the file. Equal keys have equal fingerprints, and
+    /// a fingerprint does not reveal its key.
     pub fn fingerprints(&self) -> Vec<String> {
-        let fingerprint = |key: &NetworkKey| {
-            let hash = Sha256::new()
-                .chain_update(b"rumormill key fingerprint")
-                .chain_update(key.0)
-                .finalize();
-            Hex(&hash[..FINGERPRINT]).to_string()
-        };
-        self.0.iter().map(fingerprint).collect()
+        self.0.iter().map(NetworkKey::fingerprint).collect()
     }
 
     /// Reads keys, one per line. Blank lines are skipped, and `#` starts a comment.
@@ -112,17 +114,19 @@ impl NetworkKeys {
     /// If a line is not a valid key, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, BadKeys> {
         let mut keys = Vec::new();
-        for (line, text) in (1..).zip(text.lines()) {
-            let entry = text.split('#').next().unwrap_or_default().trim();
+        for (number, line) in (1..).zip(text.lines()) {
+            let entry = line.split('#').next().unwrap_or_default().trim();
             if entry.is_empty() {
                 continue;
             }
+
             let key = hex::parse(entry).and_then(|bytes| bytes.try_into().ok());
-            keys.push(NetworkKey(key.ok_or(BadKeys::Line(line))?));
+            keys.push(NetworkKey(key.ok_or(BadKeys::Line(number))?));
             if keys.len() > MAX_KEYS {
                 return Err(BadKeys::TooMany);
             }
         }
+
         if keys.is_empty() { Err(BadKeys::Empty) } else { Ok(Self(keys)) }
     }
 

@@ -29,15 +29,15 @@ pub struct KnownSeeds(Mutex<KnownIdentities>);
 struct KnownIdentities {
     /// The seeds, each with its identity if that is known. Seeds may be added, because they can be
     /// replaced.
-    of: SortedMap<Addr, Option<Identity>>,
+    by_seed: SortedMap<Addr, Option<Identity>>,
     /// The identities that were given or persisted, oldest first. A seed may have several.
     kept: Vec<(Addr, Identity)>,
-    keep: PersistFn,
+    persist: PersistFn,
 }
 
 impl fmt::Debug for KnownSeeds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("KnownSeeds").field(&self.lock().of).finish()
+        f.debug_tuple("KnownSeeds").field(&self.lock().by_seed).finish()
     }
 }
 
@@ -48,9 +48,12 @@ impl KnownSeeds {
         seeds: impl IntoIterator<Item = (Addr, Option<Identity>)>,
         keep: impl FnMut(Addr, &Identity) -> Result<(), NotKept> + Send + 'static,
     ) -> Self {
-        let of: SortedMap<Addr, Option<Identity>> = seeds.into_iter().collect();
-        let kept = of.iter().filter_map(|(seed, identity)| Some((*seed, (*identity)?))).collect();
-        Self(Mutex::new(KnownIdentities { of, kept, keep: Box::new(keep) }))
+        let by_seed: SortedMap<Addr, Option<Identity>> = seeds.into_iter().collect();
+        let kept = by_seed
+            .iter()
+            .filter_map(|(seed, identity)| identity.map(|identity| (*seed, identity)))
+            .collect();
+        Self(Mutex::new(KnownIdentities { by_seed, kept, persist: Box::new(keep) }))
     }
 
     /// Sets the identities that are on disk, oldest first.
@@ -72,7 +75,7 @@ impl KnownSeeds {
 
     /// The identity of the seed at this address, if it is known.
     pub fn known(&self, seed: &Addr) -> Option<Identity> {
-        self.lock().of.get(seed).copied().flatten()
+        self.lock().by_seed.get(seed).copied().flatten()
     }
 
     /// The identities that were given or persisted, oldest first.
@@ -90,21 +93,25 @@ impl KnownSeeds {
     /// because a restart could then accept a different one.
     #[doc(hidden)]
     pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
-        let mut known = self.lock();
-        match known.of.get(&seed).copied().flatten() {
+        let mut identities = self.lock();
+        match identities.by_seed.get(&seed).copied().flatten() {
             Some(known) => known == *identity,
-            None => known.keep(seed, *identity).is_ok(),
+            None => identities.keep(seed, *identity).is_ok(),
         }
     }
 }
 
 impl KnownIdentities {
+    /// Makes this the identity of a seed. It is persisted first, unless it is already the last one
+    /// that was kept for that seed. After an error nothing has changed.
     fn keep(&mut self, seed: Addr, identity: Identity) -> Result<(), NotKept> {
-        if self.kept.iter().rfind(|(of, _)| *of == seed) != Some(&(seed, identity)) {
-            (self.keep)(seed, &identity)?;
+        let last_kept = self.kept.iter().rfind(|(kept_seed, _)| *kept_seed == seed);
+        if last_kept != Some(&(seed, identity)) {
+            (self.persist)(seed, &identity)?;
             self.kept.push((seed, identity));
         }
-        self.of.insert(seed, Some(identity));
+
+        self.by_seed.insert(seed, Some(identity));
         Ok(())
     }
 }

@@ -36,8 +36,8 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 ///
 /// Cheap to clone. Clones share the keys, so that a change applies to all links.
 ///
-/// Needs the feature `encryption`. The secret below is fresh, which suits only a peer without data. A seed has to keep
-/// its secret across restarts, as `Setup` does.
+/// Needs the feature `encryption`. The secret below is fresh, which suits only a peer without data.
+/// A seed has to keep its secret across restarts, as `Setup` does.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -58,18 +58,23 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Security(Arc<Inner>, SeedChecks);
+pub struct Security {
+    shared: Arc<Shared>,
+    seed_checks: SeedChecks,
+}
 
-/// The part that checks the identities of seeds.
+/// The part of a process that checks the identities of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SeedChecks {
+    /// The handshake, which uses the [`KnownSeeds`].
     Handshake,
     /// The machine of a node, which also knows the seed lists.
     Machine,
 }
 
+/// The state that all clones of a [`Security`] share.
 #[derive(Debug)]
-struct Inner {
+struct Shared {
     keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
@@ -80,15 +85,9 @@ impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        Self(
-            Arc::new(Inner {
-                keys: watch::Sender::new(keys),
-                secret,
-                seeds,
-                verifier: Default::default(),
-            }),
-            SeedChecks::Handshake,
-        )
+        let shared =
+            Shared { keys: watch::Sender::new(keys), secret, seeds, verifier: Default::default() };
+        Self { shared: Arc::new(shared), seed_checks: SeedChecks::Handshake }
     }
 
     /// The security of a node without a disk, which has a new identity at each start.
@@ -99,7 +98,7 @@ impl Security {
 
     /// The identity of this process.
     pub fn identity(&self) -> Identity {
-        self.0.secret.identity()
+        self.shared.secret.identity()
     }
 
     /// The fingerprints of the present network keys. Outgoing connections try them in this order.
@@ -107,50 +106,62 @@ impl Security {
         self.keys().fingerprints()
     }
 
-    /// Replaces the network keys. An open link ends a second later, unless its other side has one of
-    /// the new keys.
+    /// Replaces the network keys. An open link ends a second later, unless its other side has one
+    /// of the new keys.
     pub fn replace_keys(&self, keys: NetworkKeys) {
-        self.0.keys.send_if_modified(|own| std::mem::replace(own, keys) != *own);
+        // The open links are notified only if the keys differ.
+        self.shared.keys.send_if_modified(|present| {
+            let has_changed = *present != keys;
+            *present = keys;
+            has_changed
+        });
     }
 
     /// Notifies of each later change of the keys.
     pub(crate) fn key_changes(&self) -> watch::Receiver<NetworkKeys> {
-        self.0.keys.subscribe()
+        self.shared.keys.subscribe()
     }
 
     pub(crate) fn key_count(&self) -> usize {
-        self.0.keys.borrow().count()
+        self.shared.keys.borrow().count()
     }
 
-    /// For a node, whose machine pins and checks the identities of seeds.
+    /// The same security for a node. Its machine pins and checks the identities of seeds, so the
+    /// handshake does not.
     pub(crate) fn for_machine(self) -> Self {
-        Self(self.0, SeedChecks::Machine)
+        Self { shared: self.shared, seed_checks: SeedChecks::Machine }
     }
 
     /// Persists the identities that a machine has pinned.
     pub(crate) fn keep_seeds(&self, pins: &[(Addr, Identity)]) -> Result<(), NotKept> {
-        pins.iter().try_for_each(|(seed, identity)| self.0.seeds.keep(*seed, *identity))
+        for (seed, identity) in pins {
+            self.shared.seeds.keep(*seed, *identity)?;
+        }
+        Ok(())
     }
 
     /// The identities of the seeds that were given or persisted, oldest first.
     pub(crate) fn known_seeds(&self) -> Vec<(Addr, Identity)> {
-        self.0.seeds.all()
+        self.shared.seeds.all()
     }
 
     fn keys(&self) -> NetworkKeys {
-        self.0.keys.borrow().clone()
+        self.shared.keys.borrow().clone()
     }
 
     /// Whether `identity` belongs to the seed at this address. `called` means that the address was
     /// dialled as a seed. Only then is the identity pinned, if none is known yet.
     #[doc(hidden)]
     pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
-        if self.1 == SeedChecks::Machine {
-            true
-        } else if called {
-            self.0.seeds.answered(address, identity)
+        // The machine checks the identity after the handshake.
+        if self.seed_checks == SeedChecks::Machine {
+            return true;
+        }
+
+        if called {
+            self.shared.seeds.answered(address, identity)
         } else {
-            self.0.seeds.known(&address) == Some(*identity)
+            self.shared.seeds.known(&address) == Some(*identity)
         }
     }
 
@@ -159,23 +170,25 @@ impl Security {
     /// callers, because a member could impersonate a seed that was never reached.
     #[doc(hidden)]
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
-        if hello.role == Role::Peer || self.1 == SeedChecks::Machine {
+        if hello.role == Role::Peer || self.seed_checks == SeedChecks::Machine {
             return None;
         }
-        match self.0.seeds.known(&hello.from) {
-            Some(known) => (known != *identity).then_some(Refused::WrongIdentity),
-            None => (hello.purpose == Purpose::Council).then_some(Refused::UnknownIdentity),
+
+        match self.shared.seeds.known(&hello.from) {
+            Some(known) if known != *identity => Some(Refused::WrongIdentity),
+            None if hello.purpose == Purpose::Council => Some(Refused::UnknownIdentity),
+            _ => None,
         }
     }
 }
 
 impl Signer for Security {
     fn identity(&self) -> Identity {
-        self.0.secret.identity()
+        self.shared.secret.identity()
     }
 
     fn sign(&self, statement: &Statement) -> Signature {
-        self.0.secret.sign(statement)
+        self.shared.secret.sign(statement)
     }
 
     fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
@@ -184,6 +197,7 @@ impl Signer for Security {
             // verifying, and the same statement always gets the same signature.
             return self.sign(statement) == *signature;
         }
-        self.0.verifier.has_signed(who, statement, signature)
+
+        self.shared.verifier.has_signed(who, statement, signature)
     }
 }

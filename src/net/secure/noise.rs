@@ -7,7 +7,7 @@
 //!
 //! A record is a two-byte length prefix followed by at most [`MAX_RECORD`] bytes that Noise has
 //! encrypted. Both sides number the records. So a record that is lost, replayed, altered or
-//! reordered ends the link.
+//! reordered ends the link. To *seal* is to encrypt, and to *open* is to decrypt and check.
 
 use std::sync::Arc;
 
@@ -59,6 +59,7 @@ pub enum NoiseError {
     Unable,
 }
 
+/// Prepares a handshake with the private key of this process and one network key.
 fn builder<'a>(
     secret: &'a [u8; 32],
     prologue: &'a [u8],
@@ -96,7 +97,8 @@ const MAX_PROBE_HELLO: usize = crate::net::codec::MAX_OPENING - 256;
 pub struct Dialling {
     state: HandshakeState,
     key: NetworkKey,
-    question: Option<ShortProbe>,
+    /// Set if the first message has carried a short probe.
+    probe: Option<ShortProbe>,
 }
 
 impl Dialling {
@@ -115,23 +117,32 @@ impl Dialling {
         Self::begin_with(security, 0, prologue, question)
     }
 
-    /// Like [`Dialling::begin`], with the network key at this position.
+    /// Like [`Dialling::begin`], with the network key at `key_index`, or the first key if there is
+    /// none at that index.
     pub(crate) fn begin_with(
         security: &Security,
-        key: usize,
+        key_index: usize,
         prologue: &[u8],
-        question: Option<&[u8]>,
+        probe_hello: Option<&[u8]>,
     ) -> Result<(Self, Vec<u8>), NoiseError> {
-        let (secret, keys) = (security.0.secret.dh_key(), security.keys());
-        let key = keys.iter().nth(key).or(keys.iter().next()).ok_or(NoiseError::Unable)?;
+        let secret = security.shared.secret.dh_key();
+        let keys = security.keys();
+        let key = keys.iter().nth(key_index).or(keys.iter().next()).ok_or(NoiseError::Unable)?;
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_initiator().map_err(|_| NoiseError::Unable)?;
-        let question = question.filter(|hello| hello.len() <= MAX_PROBE_HELLO);
-        let question = question.and_then(|hello| ShortProbe::ask(key, prologue, hello));
-        let (question, said) = question.unzip();
-        let message = write_message(&mut state, &said.unwrap_or_default())?;
+
+        // The hello of a probe is the payload of the first message, if it fits. Otherwise that
+        // payload is empty, and the handshake takes all three messages.
+        let request = match probe_hello {
+            Some(hello) if hello.len() <= MAX_PROBE_HELLO => ShortProbe::ask(key, prologue, hello),
+            _ => None,
+        };
+        let (probe, payload) = request.unzip();
+        let message = write_message(&mut state, &payload.unwrap_or_default())?;
+
+        // The hint lets the other side find the key before it does any expensive work.
         let first = [&key.hint(&message)[..], &message].concat();
-        Ok((Self { state, key: key.clone(), question }, first))
+        Ok((Self { state, key: key.clone(), probe }, first))
     }
 
     /// Takes the answer to the short probe out of `sealed`. Returns the plaintext (the identity,
@@ -144,10 +155,10 @@ impl Dialling {
         &self,
         sealed: &mut BytesMut,
     ) -> Result<Option<(BytesMut, Session)>, NoiseError> {
-        let question = self.question.as_ref().ok_or(NoiseError::Undecipherable)?;
+        let probe = self.probe.as_ref().ok_or(NoiseError::Undecipherable)?;
         let Some(record) = take_record(sealed) else { return Ok(None) };
-        let answer = question.open_answer(&record, has_signed).ok_or(NoiseError::Undecipherable)?;
-        Ok(Some((BytesMut::from(&answer[..]), Session::over())))
+        let answer = probe.open_answer(&record, has_signed).ok_or(NoiseError::Undecipherable)?;
+        Ok(Some((BytesMut::from(&answer[..]), Session::closed())))
     }
 
     /// Reads the second message. Returns the third one, which carries `hello`, and the session.
@@ -158,12 +169,15 @@ impl Dialling {
     pub fn finish(mut self, reply: &[u8], hello: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         read_message(&mut self.state, reply)?;
         let message = write_message(&mut self.state, hello)?;
-        Ok((message, Session::of(self.state, self.key)?))
+        Ok((message, Session::for_link(self.state, self.key)?))
     }
 }
 
 /// The side of a handshake that accepts.
-pub struct Accepting(HandshakeState, NetworkKey);
+pub struct Accepting {
+    state: HandshakeState,
+    key: NetworkKey,
+}
 
 /// The result of reading the first message of a handshake.
 #[allow(clippy::large_enum_variant, reason = "it is taken apart as soon as it is returned")]
@@ -187,18 +201,23 @@ impl Accepting {
         prologue: &[u8],
         opening: &[u8],
     ) -> Result<Heard, NoiseError> {
+        // The hint is checked first, so that a caller without a key costs no key agreement.
         let (hint, message) = opening.split_at_checked(HINT).ok_or(NoiseError::Undecipherable)?;
         let keys = security.keys();
         let key = keys.hinted_at(hint, message).ok_or(NoiseError::NoKey)?;
-        let secret = security.0.secret.dh_key();
+
+        let secret = security.shared.secret.dh_key();
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_responder().map_err(|_| NoiseError::Unable)?;
-        let said = read_message(&mut state, message)?;
-        if let Some((question, hello)) = ShortProbe::receive(key, prologue, &said) {
-            return Ok(Heard::Question(hello, Session::for_answer(question, security)));
+        let payload = read_message(&mut state, message)?;
+
+        // A short probe has its hello in this payload, and needs no further handshake.
+        if let Some((probe, hello)) = ShortProbe::receive(key, prologue, &payload) {
+            return Ok(Heard::Question(hello, Session::for_answer(probe, security)));
         }
+
         let reply = write_message(&mut state, &[])?;
-        Ok(Heard::Reply(Self(state, key.clone()), reply))
+        Ok(Heard::Reply(Self { state, key: key.clone() }, reply))
     }
 
     /// Reads the third message. Returns the hello in it, and the session.
@@ -207,8 +226,8 @@ impl Accepting {
     ///
     /// If the other side does not have the network key that its hint named.
     pub fn finish(mut self, message: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
-        let hello = read_message(&mut self.0, message)?;
-        Ok((hello, Session::of(self.0, self.1)?))
+        let hello = read_message(&mut self.state, message)?;
+        Ok((hello, Session::for_link(self.state, self.key)?))
     }
 }
 
@@ -216,7 +235,7 @@ impl Accepting {
 #[derive(Debug)]
 pub struct Session {
     /// The other side's public key, if the handshake authenticated it.
-    other: Option<[u8; 32]>,
+    other_key: Option<[u8; 32]>,
     /// None for a short probe, which ends with its answer.
     pub(crate) admission: Option<Admission>,
     /// Encrypts the messages of this side.
@@ -226,37 +245,47 @@ pub struct Session {
 }
 
 impl Session {
-    fn of(state: HandshakeState, key: NetworkKey) -> Result<Self, NoiseError> {
-        let admission = Some(Admission::new(key, state.get_handshake_hash(), state.is_initiator()));
-        let other = state.get_remote_static().and_then(|key| key.try_into().ok());
-        let other = Some(other.ok_or(NoiseError::Unable)?);
+    /// The session after a whole handshake with this network key.
+    fn for_link(state: HandshakeState, key: NetworkKey) -> Result<Self, NoiseError> {
+        let admission = Admission::new(key, state.get_handshake_hash(), state.is_initiator());
+        let other_key = state.get_remote_static().and_then(|key| key.try_into().ok());
+        let other_key = other_key.ok_or(NoiseError::Unable)?;
+
+        // In the stateless mode, each direction counts its own records. So the sealer and the
+        // opener can share the keys.
         let state = state.into_stateless_transport_mode().map_err(|_| NoiseError::Unable)?;
         let state = Arc::new(state);
-        let sealer = Sealer { with: Sealing::Link(Arc::clone(&state)), sealed: 0 };
-        Ok(Self { other, admission, sealer, opener: Opener { state: Some(state), opened: 0 } })
+        Ok(Self {
+            other_key: Some(other_key),
+            admission: Some(admission),
+            sealer: Sealer { sealing: Sealing::Link(Arc::clone(&state)), sealed: 0 },
+            opener: Opener { state: Some(state), opened: 0 },
+        })
     }
 
     /// A session for the answer to a short probe, and nothing else.
-    fn for_answer(question: ShortProbe, security: &Security) -> Self {
-        let with = Sealing::Answer(question, security.clone());
-        let opener = Opener { state: None, opened: 0 };
-        Self { other: None, admission: None, sealer: Sealer { with, sealed: 0 }, opener }
+    fn for_answer(probe: ShortProbe, security: &Security) -> Self {
+        Self::without_link(Sealing::Answer(probe, security.clone()))
     }
 
     /// The session after the answer to a short probe. It can send and receive nothing more.
-    fn over() -> Self {
-        let opener = Opener { state: None, opened: 0 };
+    fn closed() -> Self {
+        Self::without_link(Sealing::Over)
+    }
+
+    /// A session that receives nothing, and has not authenticated the other side.
+    fn without_link(sealing: Sealing) -> Self {
         Self {
-            other: None,
+            other_key: None,
             admission: None,
-            sealer: Sealer { with: Sealing::Over, sealed: 0 },
-            opener,
+            sealer: Sealer { sealing, sealed: 0 },
+            opener: Opener { state: None, opened: 0 },
         }
     }
 
     /// Whether the process at the other end has the secret of this identity.
     pub fn is_with(&self, identity: &Identity) -> bool {
-        self.other.is_some() && dh_key_of(identity) == self.other
+        self.other_key.is_some() && dh_key_of(identity) == self.other_key
     }
 }
 
@@ -274,7 +303,7 @@ enum Sealing {
 /// Encrypts the records of one direction of a link.
 #[derive(Debug)]
 pub struct Sealer {
-    with: Sealing,
+    sealing: Sealing,
     /// Number of records so far, which is the nonce of the next one.
     sealed: u64,
 }
@@ -286,29 +315,52 @@ impl Sealer {
     ///
     /// If `plain` is too long, or the link has reached its maximum number of records.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), NoiseError> {
-        let state = match &self.with {
-            Sealing::Link(state) => state,
-            Sealing::Answer(question, security) if self.sealed == 0 => {
-                let answer = question.answer(plain, |said| security.0.secret.sign(said));
-                let answer = answer.ok_or(NoiseError::Unable)?;
-                let length = u16::try_from(answer.len()).map_err(|_| NoiseError::Unable)?;
-                out.extend_from_slice(&length.to_be_bytes());
-                out.extend_from_slice(&answer);
-                self.sealed += 1;
-                return Ok(());
+        match &self.sealing {
+            Sealing::Link(state) => put_link_record(state, self.sealed, plain, out)?,
+            // A short probe gets only one answer.
+            Sealing::Answer(probe, security) if self.sealed == 0 => {
+                put_answer_record(probe, security, plain, out)?;
             }
             Sealing::Answer(..) | Sealing::Over => return Err(NoiseError::Unable),
-        };
-        let length = u16::try_from(plain.len() + TAG).map_err(|_| NoiseError::Unable)?;
-        let start = out.len();
-        out.extend_from_slice(&length.to_be_bytes());
-        out.resize(start + HEADER + usize::from(length), 0);
-        let output = out.get_mut(start + HEADER..).unwrap_or_default();
-        let written = state.write_message(self.sealed, plain, output);
-        written.map_err(|_| NoiseError::Unable)?;
+        }
+
         self.sealed += 1;
         Ok(())
     }
+}
+
+/// Appends the record of a link that has this `number`: its length, then `plain` encrypted, with
+/// its tag.
+fn put_link_record(
+    state: &StatelessTransportState,
+    number: u64,
+    plain: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), NoiseError> {
+    let length = u16::try_from(plain.len() + TAG).map_err(|_| NoiseError::Unable)?;
+    out.extend_from_slice(&length.to_be_bytes());
+
+    let start = out.len();
+    out.resize(start + usize::from(length), 0);
+    let output = out.get_mut(start..).unwrap_or_default();
+    state.write_message(number, plain, output).map_err(|_| NoiseError::Unable)?;
+    Ok(())
+}
+
+/// Appends the record that answers a short probe: its length, then `plain` signed and encrypted.
+fn put_answer_record(
+    probe: &ShortProbe,
+    security: &Security,
+    plain: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), NoiseError> {
+    let answer = probe.answer(plain, |statement| security.shared.secret.sign(statement));
+    let answer = answer.ok_or(NoiseError::Unable)?;
+
+    let length = u16::try_from(answer.len()).map_err(|_| NoiseError::Unable)?;
+    out.extend_from_slice(&length.to_be_bytes());
+    out.extend_from_slice(&answer);
+    Ok(())
 }
 
 /// Decrypts the records of one direction of a link.
@@ -334,12 +386,15 @@ impl Opener {
     ) -> Result<bool, NoiseError> {
         let Some(record) = take_record(sealed) else { return Ok(false) };
         let state = self.state.as_ref().ok_or(NoiseError::Undecipherable)?;
-        let carried = record.len().checked_sub(TAG).ok_or(NoiseError::Length(record.len()))?;
+        let content_bytes =
+            record.len().checked_sub(TAG).ok_or(NoiseError::Length(record.len()))?;
+
+        // The number of the record is its nonce, so a record out of sequence cannot be decrypted.
         let start = plain.len();
-        plain.resize(start + carried, 0);
+        plain.resize(start + content_bytes, 0);
         let output = plain.get_mut(start..).unwrap_or_default();
-        let opened = state.read_message(self.opened, &record, output);
-        opened.map_err(|_| NoiseError::Undecipherable)?;
+        state.read_message(self.opened, &record, output).map_err(|_| NoiseError::Undecipherable)?;
+
         self.opened += 1;
         Ok(true)
     }
@@ -351,6 +406,7 @@ fn take_record(sealed: &mut BytesMut) -> Option<BytesMut> {
     if sealed.len() < HEADER + length {
         return None;
     }
+
     let mut record = sealed.split_to(HEADER + length);
     record.advance(HEADER);
     Some(record)
@@ -454,12 +510,12 @@ mod tests {
         let key = NetworkKey::fresh().unwrap();
         let (a, b) = (process(&[&key]), process(&[&key]));
         let (dial, first) = Dialling::begin(&a, PROLOGUE, Some(b"there?")).unwrap();
-        let secret = b.0.secret.dh_key();
+        let secret = b.shared.secret.dh_key();
         let mut state = builder(&secret, PROLOGUE, &key).unwrap().build_responder().unwrap();
         read_message(&mut state, &first[HINT..]).unwrap();
         let second = write_message(&mut state, &[]).unwrap();
         let (third, ours) = dial.finish(&second, b"hello").unwrap();
-        let (hello, theirs) = Accepting(state, key.clone()).finish(&third).unwrap();
+        let (hello, theirs) = Accepting { state, key: key.clone() }.finish(&third).unwrap();
         assert_eq!(hello, b"hello");
         assert!(ours.is_with(&b.identity()) && theirs.is_with(&a.identity()));
     }

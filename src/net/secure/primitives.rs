@@ -89,10 +89,12 @@ mod fast {
         }
     }
 
-    /// Whether graviola's cipher costs more than it saves, although it has twice the speed of snow's.
+    /// Whether graviola's cipher costs more than it saves, although it has twice the speed of
+    /// snow's.
     ///
-    /// Intel's processors with AVX-512 but without VAES lower their clock after any instruction of 512 bits. graviola
-    /// skips its code for AVX-512 there, but a wrongly predicted branch into it is enough to slow the whole process.
+    /// Intel's processors with AVX-512 but without VAES lower their clock after any instruction of
+    /// 512 bits. graviola skips its code for AVX-512 there, but a wrongly predicted branch into it
+    /// is enough to slow the whole process.
     fn slows_the_processor() -> bool {
         #[cfg(target_arch = "x86_64")]
         return is_x86_feature_detected!("avx512f") && !is_x86_feature_detected!("vaes");
@@ -132,26 +134,33 @@ mod fast {
             *self = Self::new(key);
         }
 
-        fn encrypt(&self, number: u64, with: &[u8], plain: &[u8], out: &mut [u8]) -> usize {
+        /// Writes the encrypted text and then its tag to `out`, and returns their length.
+        fn encrypt(&self, number: u64, associated: &[u8], plain: &[u8], out: &mut [u8]) -> usize {
+            // graviola encrypts in place.
             let mut tag = [0; TAG];
             let (text, rest) = out.split_at_mut(plain.len());
             text.copy_from_slice(plain);
-            self.expanded().encrypt(&nonce(number), with, text, &mut tag);
+            self.expanded().encrypt(&nonce(number), associated, text, &mut tag);
+
             rest[..TAG].copy_from_slice(&tag);
             plain.len() + TAG
         }
 
+        /// Checks the tag at the end of `sealed`, writes the plain text to `out`, and returns its
+        /// length.
         fn decrypt(
             &self,
             number: u64,
-            with: &[u8],
+            associated: &[u8],
             sealed: &[u8],
             out: &mut [u8],
         ) -> Result<usize, Error> {
             let (text, tag) = sealed.split_last_chunk::<TAG>().ok_or(Error::Decrypt)?;
+
+            // graviola decrypts in place.
             let out = out.get_mut(..text.len()).ok_or(Error::Decrypt)?;
             out.copy_from_slice(text);
-            let opened = self.expanded().decrypt(&nonce(number), with, out, tag);
+            let opened = self.expanded().decrypt(&nonce(number), associated, out, tag);
             opened.map(|()| text.len()).map_err(|_| Error::Decrypt)
         }
     }
@@ -205,8 +214,8 @@ mod fast {
             &self.secret
         }
 
-        /// Also fails if the other key is a low-order point, which would make the shared secret
-        /// predictable.
+        /// Writes the secret that this key shares with the key `public` to `out`. Also fails if the
+        /// other key is a low-order point, which would make the shared secret predictable.
         fn dh(&self, public: &[u8], out: &mut [u8]) -> Result<(), Error> {
             let other = public.first_chunk().ok_or(Error::Dh)?;
             let shared = self.key().diffie_hellman(&PublicKey::from_array(other));

@@ -20,7 +20,11 @@ use crate::proto::base::signature::{Signature, Statement};
 ///
 /// Needs the feature `encryption`.
 #[derive(Clone)]
-pub struct Secret(SigningKey, FastKey);
+pub struct Secret {
+    key: SigningKey,
+    /// The same key, in the form that signs fastest.
+    fast: FastKey,
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,7 +43,7 @@ impl Secret {
     fn from_seed(seed: &[u8; 32]) -> Self {
         let key = SigningKey::from_bytes(seed);
         let fast = FastKey::new(&key);
-        Self(key, fast)
+        Self { key, fast }
     }
 
     /// A fresh secret from the system's randomness.
@@ -65,23 +69,23 @@ impl Secret {
 
     /// The secret in 64 hexadecimal digits, for a file that nobody else can read.
     pub fn line(&self) -> String {
-        Hex(self.0.as_bytes()).to_string()
+        Hex(self.key.as_bytes()).to_string()
     }
 
     /// The public half.
     pub fn identity(&self) -> Identity {
-        Identity(self.0.verifying_key().to_bytes())
+        Identity(self.key.verifying_key().to_bytes())
     }
 
     /// Signs a statement. Ed25519 uses no randomness, so the same statement gets the same
     /// signature.
     pub(super) fn sign(&self, statement: &Statement) -> Signature {
-        Signature::from_bytes(&self.1.sign(&statement.0))
+        Signature::from_bytes(&self.fast.sign(&statement.0))
     }
 
     /// The private key for Noise.
     pub(super) fn dh_key(&self) -> [u8; 32] {
-        self.0.to_scalar_bytes()
+        self.key.to_scalar_bytes()
     }
 }
 
@@ -111,7 +115,7 @@ mod tests {
         let (one, other) = (Secret::fresh().unwrap(), Secret::fresh().unwrap());
         let (this, that) = (Statement([1; 32]), Statement([2; 32]));
         let signature = one.sign(&this);
-        let portable = FastKey::Portable(one.0.clone().into()).sign(&this.0);
+        let portable = FastKey::Portable(one.key.clone().into()).sign(&this.0);
         assert_eq!(signature.to_bytes(), portable, "the same on every processor");
         assert_eq!(signature, one.sign(&this));
         let mut spoilt = signature.to_bytes();

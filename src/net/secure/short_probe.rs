@@ -63,22 +63,26 @@ impl ShortProbe {
     /// the random number generator fails.
     pub fn ask(key: &NetworkKey, prologue: &[u8], hello: &[u8]) -> Option<(Self, Vec<u8>)> {
         let mut nonce = [0; NONCE];
-        let (random, mark) = nonce.split_last_chunk_mut()?;
+        let (random, suffix) = nonce.split_last_chunk_mut()?;
         SysRng.try_fill_bytes(random).ok()?;
-        *mark = NONCE_SUFFIX;
-        let question = Self::new(key, prologue, &nonce);
-        let sealed = question.seal(Direction::Request, &[], hello)?;
-        Some((question, [&nonce[..], &sealed].concat()))
+        *suffix = NONCE_SUFFIX;
+
+        let probe = Self::new(key, prologue, &nonce);
+        let sealed = probe.seal(Direction::Request, &[], hello)?;
+        Some((probe, [&nonce[..], &sealed].concat()))
     }
 
-    /// The request in the first message of a handshake, and its hello. None if the message has
-    /// none.
-    pub fn receive(key: &NetworkKey, prologue: &[u8], said: &[u8]) -> Option<(Self, Vec<u8>)> {
-        let (nonce, sealed) =
-            said.split_first_chunk().filter(|(nonce, _)| nonce.ends_with(&NONCE_SUFFIX))?;
-        let question = Self::new(key, prologue, nonce);
-        let hello = question.open(Direction::Request, &[], sealed)?;
-        Some((question, hello))
+    /// The request in the payload of the first message of a handshake, and its hello. None if the
+    /// payload has no request.
+    pub fn receive(key: &NetworkKey, prologue: &[u8], payload: &[u8]) -> Option<(Self, Vec<u8>)> {
+        let (nonce, sealed) = payload.split_first_chunk::<NONCE>()?;
+        if !nonce.ends_with(&NONCE_SUFFIX) {
+            return None;
+        }
+
+        let probe = Self::new(key, prologue, nonce);
+        let hello = probe.open(Direction::Request, &[], sealed)?;
+        Some((probe, hello))
     }
 
     /// The statement that is signed for an answer.
@@ -98,7 +102,8 @@ impl ShortProbe {
         sign: impl FnOnce(&Statement) -> Signature,
     ) -> Option<Vec<u8>> {
         let signature = sign(&self.statement(answer)).to_bytes();
-        Some([&signature[..], &self.seal(Direction::Answer, &signature, answer)?].concat())
+        let sealed = self.seal(Direction::Answer, &signature, answer)?;
+        Some([&signature[..], &sealed].concat())
     }
 
     /// Decrypts the answer, which begins with the identity of the process that gave it.
@@ -110,32 +115,38 @@ impl ShortProbe {
     ) -> Option<Vec<u8>> {
         let (signature, rest) = sealed.split_first_chunk::<SIGNATURE>()?;
         let answer = self.open(Direction::Answer, signature, rest)?;
+
         let who = answer.first_chunk().copied().map(Identity)?;
         let signature = Signature::from_bytes(signature);
-        has_signed(&who, &self.statement(&answer), &signature).then_some(answer)
+        let is_signed = has_signed(&who, &self.statement(&answer), &signature);
+        is_signed.then_some(answer)
     }
 
-    fn cipher(&self, way: Direction, apart: &[u8]) -> Option<Box<dyn snow::types::Cipher>> {
+    /// The cipher for one message. Its key is a hash over the secret of this request, the
+    /// direction, and `salt`. The salt is the signature for an answer, and empty for a request.
+    fn cipher(&self, direction: Direction, salt: &[u8]) -> Option<Box<dyn snow::types::Cipher>> {
         let mut cipher = resolver().resolve_cipher(&CipherChoice::AESGCM)?;
+
         let mut hash = Sha256::new();
         hash.update(self.secret);
-        hash.update([way as u8]);
-        hash.update(apart);
+        hash.update([direction as u8]);
+        hash.update(salt);
         cipher.set(&hash.finalize().into());
         Some(cipher)
     }
 
-    /// Each key encrypts one message, so the AES-GCM nonce can always be 0.
-    fn seal(&self, way: Direction, apart: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    /// Encrypts a message. Each key encrypts only one, so the AES-GCM nonce can always be 0.
+    fn seal(&self, direction: Direction, salt: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let mut sealed = vec![0; plain.len() + TAG];
-        let length = self.cipher(way, apart)?.encrypt(0, &[], plain, &mut sealed);
+        let length = self.cipher(direction, salt)?.encrypt(0, &[], plain, &mut sealed);
         sealed.truncate(length);
         Some(sealed)
     }
 
-    fn open(&self, way: Direction, apart: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts a message. None if it was altered, or encrypted with another key.
+    fn open(&self, direction: Direction, salt: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let mut plain = vec![0; sealed.len().checked_sub(TAG)?];
-        self.cipher(way, apart)?.decrypt(0, &[], sealed, &mut plain).ok()?;
+        self.cipher(direction, salt)?.decrypt(0, &[], sealed, &mut plain).ok()?;
         Some(plain)
     }
 }

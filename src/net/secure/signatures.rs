@@ -47,15 +47,12 @@ pub(super) struct Verifier(Mutex<KeyTables>);
 impl Verifier {
     /// The same as [`has_signed`], and faster for a key that signs often.
     pub fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
-        let Some(table) = lock(&self.0).count_check(who) else {
-            return has_signed(who, statement, signature);
-        };
-        check_with(
-            &table,
-            who,
-            statement,
-            &ed25519_dalek::Signature::from_bytes(&signature.to_bytes()),
-        )
+        // The lock is released before the check.
+        let table = lock(&self.0).count_check(who);
+        let Some(table) = table else { return has_signed(who, statement, signature) };
+
+        let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
+        check_with(&table, who, statement, &signature)
     }
 }
 
@@ -75,6 +72,9 @@ fn table_of(who: &Identity) -> Option<Multiples> {
     Some(Multiples::of(-key_of(who)?.to_edwards()))
 }
 
+/// Whether a signature (R, s) is valid, that is, whether `R = s B - k A`. `table` has the multiples
+/// of `-A`, the negated key of `who`. As in `verify_strict`, s has to be reduced, and R must not be
+/// of small order.
 fn check_with(
     table: &Multiples,
     who: &Identity,
@@ -84,9 +84,10 @@ fn check_with(
     let Some(s) = Scalar::from_canonical_bytes(*signature.s_bytes()).into_option() else {
         return false;
     };
+
     let k = challenge(signature.r_bytes(), who, statement);
-    let r = sum_of_products([(&s, &BASE), (&k, table)]);
-    r.compress().as_bytes() == signature.r_bytes() && !r.is_small_order()
+    let expected_r = sum_of_products(&s, &BASE, &k, table);
+    expected_r.compress().as_bytes() == signature.r_bytes() && !expected_r.is_small_order()
 }
 
 /// The challenge scalar k for a signature with the point `r`.
@@ -104,15 +105,24 @@ fn challenge(r: &[u8; 32], who: &Identity, statement: &Statement) -> Scalar {
 struct Multiples([Vec<EdwardsPoint>; 2]);
 
 impl Multiples {
+    /// Builds the table of a point: the subset sums of the low group, and then those of the high
+    /// group.
     fn of(mut point: EdwardsPoint) -> Self {
         Self(std::array::from_fn(|_| {
+            // The sum of the empty subset is the neutral point.
             let mut sums = Vec::with_capacity(256);
             sums.push(EdwardsPoint::default());
+
             for _ in 0..u8::BITS {
-                for without in 0..sums.len() {
-                    sums.push(sums[without] + point);
+                // Each point doubles the subsets: every earlier one, with this point added.
+                for subset in 0..sums.len() {
+                    sums.push(sums[subset] + point);
                 }
-                point = (0..u16::BITS).fold(point, |point, _| point + point);
+
+                // The point of the next word is 2^16 times this one.
+                for _ in 0..u16::BITS {
+                    point = point + point;
+                }
             }
             sums
         }))
@@ -120,33 +130,44 @@ impl Multiples {
 
     /// Looks up the table entry selected by bit `bit` of the eight words in one half of `factor`.
     fn term(&self, factor: &Scalar, half: usize, bit: u32) -> &EdwardsPoint {
-        let words = &factor.as_bytes().as_chunks().0[8 * half..][..8];
+        let (words, _) = factor.as_bytes().as_chunks();
+        let words = &words[8 * half..][..8];
+
+        // The bit of word `i` becomes bit `i` of the index.
         let bits = words.iter().map(|word| usize::from(u16::from_le_bytes(*word) >> bit & 1));
-        &self.0[half][bits.rfold(0, |index, bit| index << 1 | bit)]
+        let index = bits.rfold(0, |index, bit| index << 1 | bit);
+        &self.0[half][index]
     }
 }
 
-/// Computes `s P + k Q` from the tables for P and Q.
-fn sum_of_products([(s, p), (k, q)]: [(&Scalar, &Multiples); 2]) -> EdwardsPoint {
-    // All terms are copied before the first addition, so that the cache misses overlap.
+/// Computes `s P + k Q` from the tables `p` and `q` of the two points.
+fn sum_of_products(s: &Scalar, p: &Multiples, k: &Scalar, q: &Multiples) -> EdwardsPoint {
+    // Each of the 16 bit positions has four terms. All terms are copied before the first addition,
+    // so that the cache misses overlap.
     let mut terms: Vec<EdwardsPoint> = Vec::with_capacity(64);
     for bit in (0..u16::BITS).rev() {
         terms.extend([p.term(s, 0, bit), p.term(s, 1, bit), q.term(k, 0, bit), q.term(k, 1, bit)]);
     }
-    let of_bits = terms.as_chunks().0.iter().map(|[a, b, c, d]| (a + b) + (c + d));
-    of_bits.reduce(|higher, lower| higher + higher + lower).unwrap_or_default()
+
+    // From the highest bit down, double the result and add the terms of the next bit.
+    let (terms_by_bit, _) = terms.as_chunks();
+    let sums = terms_by_bit.iter().map(|[a, b, c, d]| (a + b) + (c + d));
+    sums.reduce(|higher, lower| higher + higher + lower).unwrap_or_default()
 }
 
 /// The keys that were checked in this period, and the tables of the frequent ones.
 #[derive(Default)]
 struct KeyTables {
     keys: HashMap<Identity, KeyUsage>,
+    /// Number of checks in this period.
     checks: u32,
+    /// Number of keys that have a table.
     tables: usize,
 }
 
 #[derive(Default)]
 struct KeyUsage {
+    /// Number of checks of this key in this period.
     checks: u32,
     table: Option<Arc<Multiples>>,
 }
@@ -155,19 +176,31 @@ impl KeyTables {
     /// Counts one check of a key, and returns its table if it has one.
     fn count_check(&mut self, who: &Identity) -> Option<Arc<Multiples>> {
         if self.checks == PERIOD {
-            self.keys.retain(|_, key| {
-                std::mem::take(&mut key.checks) >= FREQUENT && key.table.is_some()
-            });
-            (self.checks, self.tables) = (0, self.keys.len());
+            self.begin_period();
         }
+
         self.checks += 1;
         let key = self.keys.entry(*who).or_default();
         key.checks += 1;
-        if key.checks == FREQUENT && key.table.is_none() && self.tables < MAX_TABLES {
+
+        let needs_table = key.checks == FREQUENT && key.table.is_none();
+        if needs_table && self.tables < MAX_TABLES {
             key.table = Some(Arc::new(table_of(who)?));
             self.tables += 1;
         }
         key.table.clone()
+    }
+
+    /// Resets the counts. Only the keys that have a table and were frequent in the last period
+    /// stay.
+    fn begin_period(&mut self) {
+        self.keys.retain(|_, key| {
+            let was_frequent = key.checks >= FREQUENT;
+            key.checks = 0;
+            was_frequent && key.table.is_some()
+        });
+        self.checks = 0;
+        self.tables = self.keys.len();
     }
 }
 
@@ -182,7 +215,8 @@ mod tests {
         Identity(EdwardsPoint::mul_base(&secret.into()).compress().0)
     }
 
-    /// Signs as a dishonest signer could, with these points of small order added to its key and to R.
+    /// Signs as a dishonest signer could, with these points of small order added to its key and to
+    /// R.
     fn sign(
         (secret, nonce): (Scalar, Scalar),
         (in_key, in_r): (EdwardsPoint, EdwardsPoint),
