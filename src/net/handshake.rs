@@ -1,6 +1,6 @@
 //! The handshake that opens a link. One side sends a hello (`greet`), and the other side answers
-//! (`read_greeting`). Both have deadlines. So an unauthenticated caller can tie up only limited time and
-//! memory.
+//! (`read_greeting`). Both have deadlines. So an unauthenticated caller can tie up only limited
+//! time and memory.
 //!
 //! Dial errors feed failure detection, so they claim only what is certain. If nothing listens on
 //! the port, the remote process is dead. A dropped connection proves nothing, and neither does a
@@ -38,11 +38,13 @@ mod sealed;
 /// Time that a caller has to send its hello.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without an acknowledgement of the called machine after which a dial ends, however patient it is. TCP repeats
-/// lost bytes after pauses that double, so a new dial would get through much sooner. It allows for two lost keep-alives.
+/// Time without an acknowledgement of the called machine after which a dial ends, however long it
+/// would wait for a busy process. TCP repeats lost bytes after pauses that double, so a new dial
+/// would get through much sooner. The time allows for two lost keep-alives.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
-/// Interval at which a patient dial looks its name up again. The process may have a successor at another address.
+/// Interval at which a dial looks its name up again while it waits for a busy process. That process
+/// may have a successor at another address.
 const LOOK_UP_AGAIN: Duration = Duration::from_secs(1);
 
 /// Delay before redialling a process that closed the connection without answering.
@@ -80,6 +82,11 @@ struct Terms<'a> {
 impl<'a> Terms<'a> {
     pub fn ours(security: Option<&'a Security>) -> Self {
         Self { speaks: VersionRange::ours(), security }
+    }
+
+    /// Whether this process has a network key at this position.
+    fn has_key(&self, index: usize) -> bool {
+        self.security.is_some_and(|security| index < security.key_count())
     }
 }
 
@@ -137,19 +144,37 @@ struct Incomplete {
     pub speaks: VersionRange,
 }
 
+impl Incomplete {
+    fn new(stream: Stream, speaks: VersionRange) -> Self {
+        Self { stream, rest: BytesMut::with_capacity(256), speaks }
+    }
+}
+
+/// What the called side needs to answer over an encrypted link.
+struct Encryption {
+    session: Session,
+    /// The identity of this process, which precedes the answer.
+    own_identity: Identity,
+}
+
+/// Reads one frame of a handshake. The bytes that arrive beyond it stay in `buffer`.
 async fn read_opening(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
 ) -> Result<BytesMut, AcceptError> {
     let mut frames = codec::opening_frames();
-    let mut is_frame = false;
+    let mut is_prefix_checked = false;
+
     loop {
         // Check before the codec consumes the length prefix, because only those first bytes
         // identify the protocol.
-        if !is_frame && let Some(stranger) = other_protocol(buffer) {
-            return Err(AcceptError::NoLink(stranger));
+        if !is_prefix_checked {
+            if let Some(description) = other_protocol(buffer) {
+                return Err(AcceptError::NoLink(description));
+            }
+            is_prefix_checked = buffer.len() >= codec::HEADER;
         }
-        is_frame = is_frame || buffer.len() >= codec::HEADER;
+
         if let Some(frame) = codec::next_frame(&mut frames, buffer)? {
             return Ok(frame);
         }
@@ -157,6 +182,7 @@ async fn read_opening(
     }
 }
 
+/// Appends at least one byte to `buffer`. The end of the connection is an error.
 async fn read_more(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
@@ -168,18 +194,23 @@ async fn read_more(
 }
 
 /// Recognises another protocol by its first bytes, and describes it. Otherwise the bytes would be
-/// read as the length of a hello, and the log would report a frame over the limit.
+/// read as the length of a hello, and the log would report a frame over the limit. None if the
+/// bytes may begin a hello, or fewer than four have arrived.
 fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
     const HTTP: [&[u8]; 11] = [
         b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"CONN", b"OPTI", b"TRAC", b"PATC", b"PRI ",
         b"HTTP",
     ];
+    /// The start of a TLS record: the type "handshake", and the major version.
+    const TLS: [u8; 2] = [0x16, 3];
+
     let first = bytes.get(..4)?;
     if HTTP.contains(&first) {
         Some(advice::CALLER_SPEAKS_HTTP)
-    } else if first.starts_with(&[0x16, 3]) {
+    } else if first.starts_with(&TLS) {
         Some("the caller speaks TLS, but this port takes only rumormill links")
     } else if first.starts_with(&[0]) {
+        // A hello is short, so its length prefix starts with 0.
         None
     } else {
         Some("the caller speaks another protocol; it may have dialled the wrong port")
@@ -187,8 +218,8 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 }
 
 /// Whether a connection on a shared port speaks the link protocol. A hello is short, so its length
-/// prefix starts with 0. A silent connection also counts as a link, so that `read_greeting` reports the
-/// error.
+/// prefix starts with 0. A silent connection also counts as a link, so that `read_greeting` reports
+/// the error.
 pub async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
     match timeout(HELLO_TIMEOUT, stream.peek(&mut first)).await {
@@ -227,18 +258,22 @@ pub(crate) async fn read_greeting(
     accept_on(stream, network, Terms::ours(security)).await
 }
 
+/// [`read_greeting`] with given terms, so that a test can choose the versions.
 async fn accept_on(
     stream: Stream,
     network: &Network,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Established, Greeting), AcceptError> {
-    let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
+    let opening = Incomplete::new(stream, speaks);
     timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
         .await
         .map_err(|_| AcceptError::TimedOut)?
 }
 
 impl Incomplete {
+    /// The called side of a handshake. It reads the caller's hello, and checks its versions, its
+    /// encryption and its network. A caller that fails a check is sent a refusal. An accepted
+    /// caller gets no answer yet, because the node has still to decide about its hello.
     async fn read_hello(
         mut self,
         network: &Network,
@@ -246,12 +281,15 @@ impl Incomplete {
     ) -> Result<(Established, Greeting), AcceptError> {
         let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let opening = codec::decode_opening(&frame)?;
+
+        // Without a common version, the refusal is a fixed frame that every release understands.
         let Some(version) = self.speaks.common(opening.speaks) else {
             self.stream.write_all(&codec::NO_VERSION).await?;
-            let (theirs, ours) = (opening.speaks, self.speaks);
             let by = opening.greeting().ok().map(|hello| hello.from);
-            return Err(AcceptError::NoVersion { theirs, ours, by });
+            return Err(AcceptError::NoVersion { theirs: opening.speaks, ours: self.speaks, by });
         };
+
+        // Either both sides encrypt the link, or neither does.
         let hello = match (opening.is_sealed, security) {
             (false, None) => opening.greeting()?,
             #[cfg(feature = "encryption")]
@@ -263,53 +301,65 @@ impl Incomplete {
             (false, Some(_)) => return self.refuse(version, Refused::Plain, None, None).await,
             (true, None) => return self.refuse(version, Refused::Encrypted, None, None).await,
         };
+
         let refused = objection(&hello, network);
-        self.answer(version, hello, refused, None).await
+        self.accept_or_refuse(version, hello, refused, None).await
     }
 
-    /// Accepts the caller, or refuses it if there is a reason. If the link is encrypted, `session`
-    /// also has the identity of this process.
-    async fn answer(
+    /// Ends the handshake of the called side. If `refused` has a reason, the caller is sent that
+    /// refusal. Otherwise this returns the connection with its hello, and sends nothing.
+    async fn accept_or_refuse(
         self,
         version: ProtocolVersion,
         hello: Greeting,
         refused: Option<Refused>,
-        session: Option<(Session, Identity)>,
+        encryption: Option<Encryption>,
     ) -> Result<(Established, Greeting), AcceptError> {
         if let Some(refused) = refused {
-            return self.refuse(version, refused, Some(hello.from), session).await;
+            return self.refuse(version, refused, Some(hello.from), encryption).await;
         }
+
+        // A link gets keep-alives and `TCP_NODELAY`. A probe needs neither: only the answer is
+        // sent, and Nagle's algorithm does not delay it.
         let Self { stream, rest, .. } = self;
-        // A probe needs no `TCP_NODELAY`: only the answer is sent, and Nagle's algorithm does not
-        // delay it.
         if hello.purpose != Purpose::Probe {
             stream.prepare_to_last()?;
         }
-        let (rest, session) = match session {
-            None => (rest, None),
-            Some((session, _)) => (BytesMut::new(), Some(Box::new((session, rest)))),
+
+        // On an encrypted link, the bytes beyond the hello are not decrypted yet. So they stay with
+        // the session.
+        let established = match encryption {
+            None => Established { stream, rest, session: None, version },
+            Some(Encryption { session, .. }) => {
+                let session = Some(Box::new((session, rest)));
+                Established { stream, rest: BytesMut::new(), session, version }
+            }
         };
-        Ok((Established { stream, rest, session, version }, hello))
+        Ok((established, hello))
     }
 
-    /// Sends a refusal to the other side, encrypted if there is a session.
+    /// Sends a refusal to the caller, encrypted if there is a session, and closes the connection.
+    /// The result is always an error. It has the reason, and the `caller`'s address if that is
+    /// known.
     async fn refuse<T>(
         self,
         version: ProtocolVersion,
         refused: Refused,
-        by: Option<Addr>,
-        session: Option<(Session, Identity)>,
+        caller: Option<Addr>,
+        encryption: Option<Encryption>,
     ) -> Result<T, AcceptError> {
         let answer = Answer::Refused(Refusal { reason: refused, others: Vec::new() }).into();
-        let me = session.as_ref().map(|(_, me)| *me);
+        let me = encryption.as_ref().map(|encryption| encryption.own_identity);
         let mut bytes = response_bytes(me.as_ref(), &answer, version).map_err(io::Error::other)?;
-        if let Some((mut session, _)) = session {
+
+        if let Some(Encryption { mut session, .. }) = encryption {
             let mut sealed = Vec::new();
             session.sealer.seal(&bytes, &mut sealed).map_err(io::Error::other)?;
             bytes = sealed;
         }
+
         self.stream.write_all(&bytes).await?;
-        Err(AcceptError::Refused(refused, by))
+        Err(AcceptError::Refused(refused, caller))
     }
 }
 
@@ -320,9 +370,10 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 
 /// Opens a link `within` the given time: connects, sends the hello, and reads the answer. With
 /// `security`, the link is encrypted. If the other side is known by the name of its host, the name
-/// is looked up now. All its addresses are tried, and then the `hints`. On a connection that
-/// was accepted in time, the answer may be late by `patience`. That wait is for a busy process, so it ends early if the
-/// called machine stops acknowledging the connection, or if the name gets a new address.
+/// is looked up now. All its addresses are tried, and then the `hints`. On a connection that was
+/// accepted in time, the answer may be late by `patience`. That wait is for a busy process, so it
+/// ends early if the called machine stops acknowledging the connection, or if the name gets a new
+/// address.
 ///
 /// # Errors
 ///
@@ -336,35 +387,38 @@ pub(crate) async fn greet(
     (within, patience): (Duration, Duration),
     security: Option<&Security>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let (terms, connect_by) = (Terms::ours(security), Instant::now() + within);
+    let terms = Terms::ours(security);
+    let connect_by = Instant::now() + within;
+
     let Some(at) = to.socket() else {
-        return open_by_name(transport, (to, hints), hello, (connect_by, patience), terms).await;
+        return open_by_name(transport, to, hints, hello, connect_by, patience, terms).await;
     };
-    let dial = dial_until_answered(transport, (to, at), hello, connect_by, terms);
+
+    let dial = dial_until_answered(transport, to, at, hello, connect_by, terms);
     timeout_at(connect_by + patience, dial).await.unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
-/// Looks up a name, and opens a link with the first process that answers at one of its addresses.
+/// Looks up the host name `to`, and opens a link with the first process that answers at one of its
+/// addresses.
+///
+/// The `hints` are addresses at which that process was last seen. They are tried too, so that a
+/// missing or late answer of DNS does not cut it off. A connection has to be accepted by
+/// `connect_by`, and its answer may be late by `patience`.
 async fn open_by_name(
     transport: &Transport,
-    (to, hints): (Addr, Vec<SocketAddr>),
+    to: Addr,
+    hints: Vec<SocketAddr>,
     hello: &Greeting,
-    (connect_by, patience): (Instant, Duration),
+    connect_by: Instant,
+    patience: Duration,
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let open = async |addresses: Vec<SocketAddr>| {
-        let first = open_first(transport, to, addresses.clone(), hello, connect_by, terms);
-        // The branches that lose are dropped with their connections.
-        tokio::select! {
-            biased;
-            opened = first => opened,
-            () = sleep_until(connect_by + patience) => Err(OpenError::TimedOut.into()),
-            () = until_moved(transport, to, &addresses, connect_by) => Err(OpenError::TimedOut.into()),
-        }
-    };
+    // While the lookup is late, the hints are dialled. Another process may listen there by now, so
+    // only a welcome from `to` counts.
     let without_dns = async {
         tokio::time::sleep(NEXT_ADDRESS_DELAY).await;
-        open(hints.clone()).await.ok().filter(|(_, welcome)| welcome.from == to)
+        let opened = open_in_time(transport, to, hints.clone(), hello, connect_by, patience, terms);
+        opened.await.ok().filter(|(_, welcome)| welcome.from == to)
     };
     // The branch that loses is dropped with its connections.
     let looked_up = tokio::select! {
@@ -372,26 +426,68 @@ async fn open_by_name(
         looked_up = timeout_at(connect_by, transport.look_up(to)) => looked_up,
         Some(opened) = without_dns => return Ok(opened),
     };
+
     match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
+        // The addresses from DNS come first, and leave room for the hints.
         Ok(mut addresses) => {
             addresses.truncate(MAX_ADDRESSES - hints.len());
             let further: Vec<_> = hints.into_iter().filter(|at| !addresses.contains(at)).collect();
-            open([addresses, further].concat()).await
+            let addresses = [addresses, further].concat();
+            open_in_time(transport, to, addresses, hello, connect_by, patience, terms).await
         }
-        Err(error) => open(hints).await.map_err(|_| error.into()),
+        // Only the hints are left. If they fail too, the result is the error of the lookup.
+        Err(lookup_error) => open_in_time(transport, to, hints, hello, connect_by, patience, terms)
+            .await
+            .map_err(|_| lookup_error.into()),
+    }
+}
+
+/// Opens a link at one of the `addresses` of the host name `to`, and limits the wait for the
+/// answer.
+///
+/// The dial times out at `patience` after `connect_by`. It times out earlier if the name gets a new
+/// address: the kernel of a frozen process still accepts the hello, while the name already leads to
+/// a successor.
+async fn open_in_time(
+    transport: &Transport,
+    to: Addr,
+    addresses: Vec<SocketAddr>,
+    hello: &Greeting,
+    connect_by: Instant,
+    patience: Duration,
+    terms: Terms<'_>,
+) -> Result<(Established, Welcome), OpenFailure> {
+    let first = open_first(transport, to, addresses.clone(), hello, connect_by, terms);
+
+    // The branches that lose are dropped with their connections.
+    tokio::select! {
+        biased;
+        opened = first => opened,
+        () = sleep_until(connect_by + patience) => Err(OpenError::TimedOut.into()),
+        () = until_moved(transport, to, &addresses, connect_by) => Err(OpenError::TimedOut.into()),
     }
 }
 
 /// Ends once a name has an address that was not `dialled`. The first lookup is at the time `from`.
 async fn until_moved(transport: &Transport, name: Addr, dialled: &[SocketAddr], from: Instant) {
     sleep_until(from).await;
-    while transport.look_up(name).await.unwrap_or_default().iter().all(|at| dialled.contains(at)) {
+
+    loop {
+        let addresses = transport.look_up(name).await.unwrap_or_default();
+        let has_moved = addresses.iter().any(|at| !dialled.contains(at));
+        if has_moved {
+            return;
+        }
         tokio::time::sleep(LOOK_UP_AGAIN).await;
     }
 }
 
-/// Dials the addresses concurrently, with staggered starts. The first success wins, but not with another
-/// seed than the one that is dialled. If all fail, returns the error with the highest `evidence_rank`.
+/// Dials the addresses of the host name `to` concurrently, with staggered starts, and returns the
+/// first link that opens.
+///
+/// If `to` is dialled as a seed, a welcome from another process does not win. It is returned only
+/// if no address has a welcome from `to`. If all dials fail, the result is the error with the
+/// highest `evidence_rank`.
 async fn open_first(
     transport: &Transport,
     to: Addr,
@@ -400,34 +496,54 @@ async fn open_first(
     connect_by: Instant,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let within = connect_by.saturating_duration_since(Instant::now());
     let is_for_seed = matches!(hello.purpose, Purpose::Council | Purpose::Membership);
-    let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
-    let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
+
+    // The pause between two starts is short enough to try every address before the deadline.
+    let time_left = connect_by.saturating_duration_since(Instant::now());
+    let address_count = u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
+    let pause = NEXT_ADDRESS_DELAY.min(time_left / address_count);
+
+    let mut untried = addresses.into_iter();
     // Dropping this ends all dials that are still in progress.
     let mut dials = Tasks::new();
-    let (mut known, mut another) = (OpenFailure::Base(OpenError::Local), None);
+    let mut best_failure = OpenFailure::Base(OpenError::Local);
+    let mut link_to_other_process = None;
+
     loop {
-        if let Some(at) = addresses.next() {
-            let (transport, hello, security) =
-                (transport.clone(), hello.clone(), security.cloned());
+        if let Some(at) = untried.next() {
+            let transport = transport.clone();
+            let hello = hello.clone();
+            let security = security.cloned();
             dials.spawn(async move {
                 let terms = Terms { speaks, security: security.as_ref() };
-                dial_until_answered(&transport, (to, at), &hello, connect_by, terms).await
+                dial_until_answered(&transport, to, at, &hello, connect_by, terms).await
             });
         }
-        // Both branches are cancel safe: a finished dial stays in the set until it is joined.
+
+        // The next address is dialled when a dial ends, or after the pause. Both branches are
+        // cancel safe: a finished dial stays in the set until it is joined.
         let ended = tokio::select! {
             biased;
             ended = dials.join_next() => ended,
-            () = tokio::time::sleep(pause), if addresses.len() > 0 => continue,
+            () = tokio::time::sleep(pause), if untried.len() > 0 => continue,
         };
-        match ended {
-            Some(Ok(Ok(opened))) if is_for_seed && opened.1.from != to => another = Some(opened),
-            Some(Ok(Ok(opened))) => return Ok(opened),
-            Some(Ok(Err(error))) if evidence_rank(&error) >= evidence_rank(&known) => known = error,
-            Some(_) => {}
-            None => return another.ok_or(known),
+        let Some(joined) = ended else {
+            // All addresses were tried, and all dials have ended.
+            return link_to_other_process.ok_or(best_failure);
+        };
+        // A task that has panicked or was cancelled has no result.
+        let Ok(dialled) = joined else { continue };
+
+        match dialled {
+            Ok((established, welcome)) if is_for_seed && welcome.from != to => {
+                link_to_other_process = Some((established, welcome));
+            }
+            Ok(opened) => return Ok(opened),
+            Err(failure) => {
+                if evidence_rank(&failure) >= evidence_rank(&best_failure) {
+                    best_failure = failure;
+                }
+            }
         }
     }
 }
@@ -445,33 +561,36 @@ const fn evidence_rank(failure: &OpenFailure) -> u8 {
     }
 }
 
-/// Redials as long as the connection closes without an answer. Both a dying process and an
+/// Dials the process `to` at the socket address `at`, until there is an answer, a final error, or
+/// `connect_by` has passed.
+///
+/// A connection that closes without an answer is dialled again. Both a dying process and an
 /// overloaded one may close it. The next attempt tells them apart, because a dead process no longer
-/// listens. A refused network key is followed by the next one.
+/// listens. If the other side refuses a network key, the next attempt uses the next key of this
+/// process.
 async fn dial_until_answered(
     transport: &Transport,
-    to: (Addr, SocketAddr),
+    to: Addr,
+    at: SocketAddr,
     hello: &Greeting,
     connect_by: Instant,
     terms: Terms<'_>,
 ) -> Result<(Established, Welcome), OpenFailure> {
-    let mut key = 0;
+    let mut key_index = 0;
+
     while Instant::now() < connect_by {
-        match dial(transport, to, hello, connect_by, terms, key).await {
+        match dial(transport, to, at, hello, connect_by, terms, key_index).await {
+            Ok(opened) => return Ok(opened),
             Err(DialError::NoAnswer) => {}
-            Err(DialError::Final(OpenError::Refused(Refusal {
-                reason: Refused::WrongKey,
-                ..
-            }))) if terms.security.is_some_and(|keys| key + 1 < keys.key_count()) => {
-                key += 1;
-            }
+            Err(error) if error.is_wrong_key() && terms.has_key(key_index + 1) => key_index += 1,
             Err(DialError::Final(error)) => return Err(error.into()),
             Err(DialError::Stranger(origin)) => return Err(OpenFailure::Stranger(origin)),
-            Ok(opened) => return Ok(opened),
         }
+
         // Pause briefly, since nothing signals when the other side is ready again.
         tokio::time::sleep(REDIAL_PAUSE).await;
     }
+
     Err(OpenError::TimedOut.into())
 }
 
@@ -484,6 +603,13 @@ enum DialError {
     Final(OpenError),
     /// A peer of another network without seeds has refused it.
     Stranger(Origin),
+}
+
+impl DialError {
+    /// Whether the other side has refused the network key of this attempt.
+    fn is_wrong_key(&self) -> bool {
+        matches!(self, Self::Final(OpenError::Refused(Refusal { reason: Refused::WrongKey, .. })))
+    }
 }
 
 impl From<io::Error> for DialError {
@@ -507,37 +633,47 @@ impl From<AcceptError> for DialError {
     }
 }
 
+/// The other side has sent bytes that are no valid answer.
 const GARBAGE: DialError = DialError::Final(OpenError::Garbage);
 
-/// Dials once. `to` identifies the process, and `at` is the socket address to connect to.
+/// Dials once: connects, sends the hello, and reads the answer. `to` identifies the process, and
+/// `at` is the socket address to connect to. An encrypted link uses the network key at `key_index`.
+///
+/// The connect has to succeed by `connect_by`. The caller limits the wait for the answer.
 #[cfg_attr(
     not(feature = "encryption"),
     expect(unused_variables, reason = "no identity is checked")
 )]
 async fn dial(
     transport: &Transport,
-    target: (Addr, SocketAddr),
+    to: Addr,
+    at: SocketAddr,
     hello: &Greeting,
     connect_by: Instant,
     Terms { speaks, security }: Terms<'_>,
-    key: usize,
+    key_index: usize,
 ) -> Result<(Established, Welcome), DialError> {
-    let (to, at) = target;
-    let probe = hello.purpose == Purpose::Probe;
-    let connected = timeout_at(connect_by, transport.connect(at, probe)).await;
+    let is_probe = hello.purpose == Purpose::Probe;
+    let connected = timeout_at(connect_by, transport.connect(at, is_probe)).await;
     let connected = connected.map_err(|_| DialError::Final(OpenError::TimedOut))?;
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
+
+    // A long wait for the answer is meant for a busy process, whose kernel still acknowledges the
+    // connection. So the kernel here ends the connection if the acknowledgements stop.
     stream.prepare_to_wait(UNACKNOWLEDGED.max(connect_by - Instant::now()));
-    let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
+
+    let opening = Incomplete::new(stream, speaks);
     let (opened, welcome) = match security {
         None => opening.send_hello(hello).await?,
         #[cfg(not(feature = "encryption"))]
         Some(security) => security.unreachable(),
         #[cfg(feature = "encryption")]
-        Some(security) => opening.send_sealed_hello(to, hello, security, key).await?,
+        Some(security) => opening.send_sealed_hello(to, hello, security, key_index).await?,
     };
-    // A probe ends with its answer.
-    if !probe {
+
+    // A probe ends with its answer. Any other connection may last, so it trades the socket options
+    // of the wait for those of a link.
+    if !is_probe {
         opened.stream.read.limit_unacknowledged(None);
         opened.stream.prepare_to_last()?;
     }
@@ -550,8 +686,10 @@ impl Incomplete {
         let mut bytes = Vec::new();
         codec::encode_greeting(hello, self.speaks, &mut bytes)?;
         self.stream.write_all(&bytes).await?;
+
         let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
-        let (version, welcome) = welcomed(&frame, self.speaks)?;
+        let (version, welcome) = decode_welcome(&frame, self.speaks)?;
+
         let Self { stream, rest, .. } = self;
         Ok((Established { stream, rest, session: None, version }, welcome))
     }
@@ -563,7 +701,10 @@ fn refusal_of(reason: Refused) -> OpenError {
 
 /// Decodes the answer to a hello into the chosen version and the welcome. A refusal becomes an
 /// error.
-fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welcome), DialError> {
+fn decode_welcome(
+    frame: &[u8],
+    speaks: VersionRange,
+) -> Result<(ProtocolVersion, Welcome), DialError> {
     match codec::decode_response(frame, speaks) {
         Ok((version, Response::Base(Answer::Welcome(welcome)))) => Ok((version, welcome)),
         Ok((_, Response::Base(Answer::Refused(refusal)))) => {
@@ -577,6 +718,10 @@ fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welc
 
 /// Classifies a connect(2) error by what it proves about the remote process. `has_network` returns
 /// whether this host has a non-loopback address.
+///
+/// Failure detection uses the result. `Unreachable` proves that no process listens. `TimedOut`
+/// means that the process cannot be reached from here. `Local` is a fault of this host, and proves
+/// nothing. `NoAnswer` leads to another attempt.
 fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::Final(OpenError::Unreachable),

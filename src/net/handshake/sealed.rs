@@ -5,8 +5,8 @@ use std::io;
 use bytes::BytesMut;
 
 use super::{
-    AcceptError, DialError, Established, GARBAGE, Incomplete, objection, read_more, read_opening,
-    refusal_of, welcomed,
+    AcceptError, DialError, Encryption, Established, GARBAGE, Incomplete, decode_welcome,
+    objection, read_more, read_opening, refusal_of,
 };
 use crate::net::codec::{self, Opening, ProtocolVersion, VersionRange};
 use crate::net::secure::{Accepting, Dialling, Heard, Security, Session};
@@ -17,7 +17,12 @@ use crate::proto::machine::network::Network;
 use crate::proto::message::{Greeting, Purpose, Refusal, Refused, Role, Welcome};
 
 impl Incomplete {
-    /// Reads the hello of an encrypted link.
+    /// The called side of an encrypted handshake, after its first message has arrived in `opening`.
+    /// Returns the connection with the caller's hello, or refuses the caller.
+    ///
+    /// The Noise handshake has three messages. This side sends the second, and the third carries
+    /// the caller's identity and hello. A *short probe* has its hello in the first message, and
+    /// skips the other two.
     pub(super) async fn read_sealed_hello(
         mut self,
         opening: Opening<'_>,
@@ -28,61 +33,85 @@ impl Incomplete {
         let prologue = codec::prologue(opening.speaks);
         let (accepting, reply) = match Accepting::begin(security, &prologue, opening.said) {
             Ok(Heard::Reply(accepting, reply)) => (accepting, reply),
-            Ok(Heard::Question(hello, session)) => {
-                // The identity of the caller is not proven, and does not matter for a probe.
-                let (_, hello) = codec::decode_inner_greeting(&hello, opening.speaks)?;
+            Ok(Heard::Question(inner, session)) => {
+                // A short probe does not prove the identity of the caller. That does not matter for
+                // a probe, but no other purpose may take this way.
+                let (_, hello) = codec::decode_inner_greeting(&inner, opening.speaks)?;
                 if hello.purpose != Purpose::Probe {
                     return Err(AcceptError::Impostor);
                 }
-                let (refused, me) = (objection(&hello, network), security.identity());
-                return self.answer(version, hello, refused, Some((session, me))).await;
+
+                let refused = objection(&hello, network);
+                let encryption = Encryption { session, own_identity: security.identity() };
+                return self.accept_or_refuse(version, hello, refused, Some(encryption)).await;
             }
             Err(_) => return self.refuse(version, Refused::WrongKey, None, None).await,
         };
+
+        // Send the second message, and read the third. Only a caller that has the network key can
+        // make the third.
         let reply = codec::encode_sealed_reply(&reply).map_err(io::Error::other)?;
         self.stream.write_all(&reply).await?;
         let third = read_opening(&mut self.stream.read, &mut self.rest).await?;
-        let Ok((hello, session)) = accepting.finish(&third) else {
+        let Ok((inner, session)) = accepting.finish(&third) else {
             return self.refuse(version, Refused::WrongKey, None, None).await;
         };
-        let (identity, mut hello) = codec::decode_inner_greeting(&hello, opening.speaks)?;
+
+        // The identity that the caller claims has to belong to the key that it has used in the
+        // handshake.
+        let (identity, mut hello) = codec::decode_inner_greeting(&inner, opening.speaks)?;
         if !session.is_with(&identity) {
             return Err(AcceptError::Impostor);
         }
-        let doubt = || security.objection_to(&hello, &identity);
-        let refused = objection(&hello, network).or_else(doubt);
+
+        // The caller is refused if it is of another network, or claims to be a seed without that
+        // seed's identity.
+        let refused =
+            objection(&hello, network).or_else(|| security.objection_to(&hello, &identity));
         hello.base.identity = Some(identity);
-        self.answer(version, hello, refused, Some((session, security.identity()))).await
+        let encryption = Encryption { session, own_identity: security.identity() };
+        self.accept_or_refuse(version, hello, refused, Some(encryption)).await
     }
 
-    /// Encrypts the link, sends the hello over it, and reads the answer.
+    /// The calling side of an encrypted handshake, with the network key at `key_index`. It sends
+    /// the hello, and reads the answer of the process `to`.
+    ///
+    /// The Noise handshake has three messages. This side sends the first and the third, which
+    /// carries its identity and hello. The answer is in the first encrypted record.
     pub(super) async fn send_sealed_hello(
         mut self,
         to: Addr,
         hello: &Greeting,
         security: &Security,
-        key: usize,
+        key_index: usize,
     ) -> Result<(Established, Welcome), DialError> {
-        let unable = |_| DialError::Final(OpenError::Local);
         let prologue = codec::prologue(self.speaks);
         let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
-        let question = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
-        let (dialling, first) =
-            Dialling::begin_with(security, key, &prologue, question).map_err(unable)?;
+
+        // A probe also puts its hello into the first message, so that one round trip is enough.
+        let short_probe = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
+        let (dialling, first) = Dialling::begin_with(security, key_index, &prologue, short_probe)
+            .map_err(|_| DialError::Final(OpenError::Local))?;
         self.stream.write_all(&codec::encode_sealed_opening(&first, self.speaks)?).await?;
+
+        // An encrypted record at this point answers that short probe.
         if !self.is_plain_frame_next().await? {
             return self.read_probe_answer(to, &dialling, security).await;
         }
+
+        // A plain frame has the second message, or a refusal.
         let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let Some(reply) = codec::sealed_reply(&frame) else {
-            return Err(unsealed(&frame, self.speaks));
+            return Err(error_of_plain_answer(&frame, self.speaks));
         };
+
         let (third, session) = dialling.finish(reply, &inner).map_err(|_| GARBAGE)?;
         self.stream.write_all(&codec::encode_sealed_hello(&third)?).await?;
         self.read_sealed_answer(to, hello.purpose, session, security).await
     }
 
-    /// Reads the answer to a hello over an encrypted link.
+    /// Reads the answer to a hello, after this side has sent the last message of an encrypted
+    /// handshake. The first record has the identity of the called process, and then its answer.
     async fn read_sealed_answer(
         mut self,
         to: Addr,
@@ -90,18 +119,26 @@ impl Incomplete {
         mut session: Session,
         security: &Security,
     ) -> Result<(Established, Welcome), DialError> {
+        // If the other side could not decrypt the last message, it has no session and refuses in
+        // plain.
         if self.is_plain_frame_next().await? {
             let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
-            return Err(unsealed(&frame, self.speaks));
+            return Err(error_of_plain_answer(&frame, self.speaks));
         }
+
+        // `open` returns false until the first record is complete.
         let mut plain = BytesMut::new();
         while !session.opener.open(&mut self.rest, &mut plain).map_err(|_| GARBAGE)? {
             read_more(&mut self.stream.read, &mut self.rest).await?;
         }
+
+        // The identity that the other side claims has to belong to the key that it has used in the
+        // handshake.
         let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
         if !session.is_with(&identity) {
             return Err(GARBAGE);
         }
+
         self.check_identity(to, purpose, identity, plain, session, security)
     }
 
@@ -128,11 +165,15 @@ impl Incomplete {
                 None => read_more(&mut self.stream.read, &mut self.rest).await?,
             }
         };
+
+        // `answered` has checked that this identity has signed the answer.
         let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
         self.check_identity(to, Purpose::Probe, identity, plain, session, security)
     }
 
-    /// Checks the identity that the called process has proven, and reads its answer.
+    /// Ends an encrypted handshake at the calling side. It decodes the answer in `plain`, and adds
+    /// the `identity` that the called process has proven to the welcome. A process that answers as
+    /// a seed is refused unless it has the identity of the seed `to`.
     fn check_identity(
         self,
         to: Addr,
@@ -142,16 +183,21 @@ impl Incomplete {
         session: Session,
         security: &Security,
     ) -> Result<(Established, Welcome), DialError> {
-        // For these purposes, a machine dials only seeds. Any process may answer a probe.
+        // For these purposes, a machine dials only seeds, so a first identity may be pinned. Any
+        // process may answer a probe.
         let calls_a_seed = matches!(purpose, Purpose::Council | Purpose::Membership);
-        let known = security.is_the_seed(to, &identity, calls_a_seed);
+        let has_identity_of_seed = security.is_the_seed(to, &identity, calls_a_seed);
+
         let frame = codec::next_frame(&mut codec::opening_frames(), &mut plain);
         let Ok(Some(frame)) = frame else { return Err(GARBAGE) };
-        let (version, welcome) = welcomed(&frame, self.speaks)?;
+        let (version, welcome) = decode_welcome(&frame, self.speaks)?;
         let welcome = Welcome { identity: Some(identity), ..welcome };
-        if welcome.role == Role::Seed && !known {
+        if welcome.role == Role::Seed && !has_identity_of_seed {
             return Err(DialError::Final(refusal_of(Refused::WrongIdentity)));
         }
+
+        // Beyond the answer, `plain` may have decrypted bytes, and `rest` bytes that are still
+        // encrypted.
         let Self { stream, rest, .. } = self;
         let session = Some(Box::new((session, rest)));
         Ok((Established { stream, rest: plain, session, version }, welcome))
@@ -160,8 +206,8 @@ impl Incomplete {
 
 /// Interprets a plaintext answer where an encrypted one was expected. An on-path attacker could
 /// have forged it. So only refusals that can never be sent encrypted are believed.
-fn unsealed(frame: &[u8], speaks: VersionRange) -> DialError {
-    match welcomed(frame, speaks) {
+fn error_of_plain_answer(frame: &[u8], speaks: VersionRange) -> DialError {
+    match decode_welcome(frame, speaks) {
         Err(DialError::Final(OpenError::Refused(Refusal {
             reason: reason @ (Refused::Version | Refused::Encrypted | Refused::WrongKey),
             ..

@@ -82,7 +82,7 @@ async fn meet_on(
     let hello = &hello.clone().into();
     let dial = timeout(
         TIMEOUT,
-        dial_until_answered(&TCP, (to, at), hello, Instant::now() + TIMEOUT, dialling),
+        dial_until_answered(&TCP, to, at, hello, Instant::now() + TIMEOUT, dialling),
     );
     let (opened, heard) = tokio::join!(dial, answering);
     (
@@ -154,7 +154,8 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     let hello = hello(Role::Peer, caller(), Purpose::Link).into();
     let dials = dial(
         &TCP,
-        (at.into(), at),
+        at.into(),
+        at,
         &hello,
         Instant::now() + TIMEOUT,
         Terms { speaks, security: Some(&ours) },
