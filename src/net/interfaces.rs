@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::os;
 
-/// The addresses at which other machines may reach this one. An IPv6 link-local address is left out,
-/// because every interface has one. Empty if the system does not list its interfaces.
+/// The addresses at which other machines may reach this one. An IPv6 link-local address is left
+/// out, because every interface has one. Empty if the system does not list its interfaces.
 pub fn addresses() -> Vec<IpAddr> {
     let mut all = os::interface_addresses().unwrap_or_default();
     all.retain(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()));
@@ -18,10 +18,13 @@ pub fn has_network() -> bool {
     !addresses().is_empty()
 }
 
-/// The address from which this machine would connect to `to`. None without a route. No packet is sent.
+/// The address from which this machine would connect to `to`. None without a route. No packet is
+/// sent.
 pub fn source_for(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+
+    // Connecting a UDP socket only makes the kernel choose the route and the source address.
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -29,6 +32,7 @@ pub fn source_for(to: SocketAddr) -> Option<IpAddr> {
 
 /// Whether an address is one of this machine.
 pub fn is_own(at: SocketAddr) -> bool {
-    // A second IPv4 address in one subnet is never the source. A sandbox may forbid the list.
+    // Neither of the last two checks is enough alone. A second IPv4 address in one subnet is never
+    // the source, and a sandbox may forbid listing the addresses.
     at.ip().is_loopback() || source_for(at) == Some(at.ip()) || addresses().contains(&at.ip())
 }

@@ -1,7 +1,8 @@
 //! Connections in memory, for the network of an application's tests ([`crate::testing`]).
 //!
-//! They behave as TCP does. A cut loses no bytes and closes nothing: the bytes wait until it heals, and a
-//! dial gets no answer. A dial to a port without a listener is refused. Hosts are known by their IP.
+//! They behave as TCP does. A cut loses no bytes and closes nothing: the bytes wait until it heals,
+//! and a dial gets no answer. A dial to a port without a listener is refused. Hosts are known by
+//! their IP.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -20,53 +21,74 @@ use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::task;
 
-/// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on while
-/// nodes exchange messages.
+/// Time from one host to another, unless a test sets it. It is not zero, so that the clock moves on
+/// while nodes exchange messages.
 const DEFAULT_DELAY: Duration = Duration::from_millis(1);
-/// Greatest usual delay in milliseconds of a route in a strict network. Routes that differ let one message overtake another.
+/// Greatest usual delay in milliseconds of a route, if delays are drawn, as in a strict test
+/// network. Routes that differ let one message overtake another.
 const MAX_DRAWN_DELAY: u64 = 20;
-/// Greatest time in milliseconds that a single write adds to that, so that the same race can end in both ways.
+/// Greatest time in milliseconds that a single write adds to the usual delay, so that the same race
+/// can end in both ways.
 const MAX_JITTER: u64 = 5;
 /// Maximum bytes in one direction of a connection that are sent and not read yet.
 const WINDOW: usize = 256 << 10;
 
-/// All hosts and the ways between them. Cheap to clone.
+/// All hosts and the routes between them. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Switch(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Wakes the bytes that wait at a cut. Unlike a `watch`, it wakes them in the same order in each run.
+    /// Wakes the bytes that wait at a cut. Unlike a `watch`, it wakes them in the same order in
+    /// each run.
     routes_changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     routes: Routes,
-    listeners: SortedMap<SocketAddr, mpsc::UnboundedSender<Accepted>>,
+    listeners: SortedMap<SocketAddr, mpsc::UnboundedSender<Endpoint>>,
     names: SortedMap<String, IpAddr>,
     /// Number of crashes of each host.
     crashes: SortedMap<IpAddr, u64>,
-    /// Set if delays are drawn. It has the usual delay of each route that was used.
-    drawn: Option<(SmallRng, SortedMap<Route, u64>)>,
+    /// Set if delays are drawn.
+    drawn: Option<DrawnDelays>,
 }
 
 impl State {
+    /// The time that the next bytes take on a route.
     fn delay(&mut self, route: Route) -> Duration {
-        match (self.routes.delays.get(&route), &mut self.drawn) {
-            (Some(delay), _) => *delay,
-            (None, None) => DEFAULT_DELAY,
-            (None, Some((rng, usual))) => {
-                let usual =
-                    *usual.entry(route).or_insert_with(|| rng.random_range(1..=MAX_DRAWN_DELAY));
-                Duration::from_millis(usual + rng.random_range(0..=MAX_JITTER))
-            }
+        if let Some(set_by_test) = self.routes.delays.get(&route) {
+            return *set_by_test;
+        }
+
+        match &mut self.drawn {
+            Some(drawn) => drawn.draw(route),
+            None => DEFAULT_DELAY,
         }
     }
 }
 
-/// The faults of the network. Each pair is a sender and a receiver.
+/// The source of random delays.
+#[derive(Debug)]
+struct DrawnDelays {
+    rng: SmallRng,
+    /// The usual delay in milliseconds of each route that was used.
+    usual: SortedMap<Route, u64>,
+}
+
+impl DrawnDelays {
+    /// The usual delay of a route, which is drawn at its first use, plus a new jitter.
+    fn draw(&mut self, route: Route) -> Duration {
+        let Self { rng, usual } = self;
+        let usual = *usual.entry(route).or_insert_with(|| rng.random_range(1..=MAX_DRAWN_DELAY));
+        let jitter = rng.random_range(0..=MAX_JITTER);
+        Duration::from_millis(usual + jitter)
+    }
+}
+
+/// The faults of the network.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub isolated: SortedSet<IpAddr>,
@@ -74,6 +96,7 @@ pub(crate) struct Routes {
     pub delays: SortedMap<Route, Duration>,
 }
 
+/// One direction between two hosts: the sender, and the receiver.
 type Route = (IpAddr, IpAddr);
 
 impl Routes {
@@ -83,13 +106,20 @@ impl Routes {
     }
 }
 
-/// An incoming connection, with the address of its caller.
-pub(crate) type Accepted = (Reader, Writer, SocketAddr);
+/// One end of a connection.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    pub reader: Reader,
+    pub writer: Writer,
+    /// The address of the other end.
+    pub remote: SocketAddr,
+}
 
 impl Switch {
     /// Draws the delay of each route and write from this number, unless a test sets it.
     pub fn draw_delays(&self, number: u64) {
-        self.state().drawn = Some((SmallRng::seed_from_u64(number), SortedMap::new()));
+        let rng = SmallRng::seed_from_u64(number);
+        self.state().drawn = Some(DrawnDelays { rng, usual: SortedMap::new() });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -110,17 +140,19 @@ impl Switch {
     }
 
     /// Takes a port, until the receiver is dropped.
-    pub fn listen(&self, at: SocketAddr) -> io::Result<mpsc::UnboundedReceiver<Accepted>> {
+    pub fn listen(&self, at: SocketAddr) -> io::Result<mpsc::UnboundedReceiver<Endpoint>> {
         let mut state = self.state();
         if state.listeners.get(&at).is_some_and(|listener| !listener.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         let (listener, incoming) = mpsc::unbounded_channel();
         state.listeners.insert(at, listener);
         Ok(incoming)
     }
 
-    /// Loses the bytes that are on their way from a node, and frees its port. Its tasks are dropped only later.
+    /// Loses the bytes that are on their way from a node, and frees its port. Its tasks are dropped
+    /// only later.
     pub fn crash(&self, node: SocketAddr) {
         let mut state = self.state();
         state.listeners.remove(&node);
@@ -132,26 +164,35 @@ impl Switch {
     }
 
     /// Opens a connection, which takes one round trip.
-    pub async fn connect(&self, from: IpAddr, to: SocketAddr) -> io::Result<(Reader, Writer)> {
-        let (there, back) = ((from, to.ip()), (to.ip(), from));
+    pub async fn connect(&self, from: IpAddr, to: SocketAddr) -> io::Result<Endpoint> {
+        let there = (from, to.ip());
+        let back = (to.ip(), from);
         self.travel(there, Instant::now()).await;
+
+        // The request has arrived, and the listener gets its end of the connection.
         let (own_writer, their_reader) = self.pipe(there);
         let (their_writer, own_reader) = self.pipe(back);
-        let accepted = (their_reader, their_writer, SocketAddr::new(from, 0));
+        let caller = SocketAddr::new(from, 0);
+        let their_end = Endpoint { reader: their_reader, writer: their_writer, remote: caller };
         let listener = self.state().listeners.get(&to).cloned();
-        let is_accepted = listener.is_some_and(|listener| listener.send(accepted).is_ok());
+        let is_accepted = listener.is_some_and(|listener| listener.send(their_end).is_ok());
+
+        // A refusal has to travel back too.
         self.travel(back, Instant::now()).await;
         if !is_accepted {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        Ok((own_reader, own_writer))
+        Ok(Endpoint { reader: own_reader, writer: own_writer, remote: to })
     }
 
-    /// Waits until something that was sent at this time has arrived.
+    /// Waits until something that was sent at this time has arrived: for the delay of the route,
+    /// and then for as long as the route is cut.
     async fn travel(&self, route: Route, sent: Instant) {
         let delay = self.state().delay(route);
         sleep_until(sent + delay).await;
+
         loop {
+            // The wait is created before the check, so that no change is missed between the two.
             let changed = self.0.routes_changed.notified();
             if !self.state().routes.is_cut(route) {
                 return;
@@ -164,16 +205,26 @@ impl Switch {
     fn pipe(&self, route: Route) -> (Writer, Reader) {
         let (segments, mut on_the_way) = mpsc::unbounded_channel::<Segment>();
         let (arrivals, arrived) = mpsc::unbounded_channel();
-        let (switch, crashes) = (self.clone(), self.crashes_of(route.0));
+        let (sender, _) = route;
+        let switch = self.clone();
+        let earlier_crashes = self.crashes_of(sender);
+
         task::spawn(async move {
             while let Some(segment) = on_the_way.recv().await {
                 switch.travel(route, segment.sent).await;
-                if switch.crashes_of(route.0) != crashes || arrivals.send(segment).is_err() {
+
+                // A crash of the sender loses the bytes that are on their way.
+                let has_crashed = switch.crashes_of(sender) != earlier_crashes;
+                if has_crashed || arrivals.send(segment).is_err() {
                     return;
                 }
             }
+
+            // The writer was dropped. The reader gets the end of the connection when this task
+            // drops `arrivals`.
             switch.travel(route, Instant::now()).await;
         });
+
         let window = Arc::new(Semaphore::new(WINDOW));
         (Writer { segments, window }, Reader { arrived, unread: None })
     }
@@ -202,11 +253,15 @@ impl Writer {
         if room == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         let mut bytes = Vec::new();
         for piece in pieces {
-            bytes.extend_from_slice(piece.get(..room - bytes.len()).unwrap_or(piece));
+            let room_left = room - bytes.len();
+            bytes.extend_from_slice(piece.get(..room_left).unwrap_or(piece));
         }
         let length = bytes.len();
+
+        // The segment holds its part of the window until the reader drops it.
         let taken = Arc::clone(&self.window).try_acquire_many_owned(length as u32);
         let _room = taken.map_err(|_| io::ErrorKind::WouldBlock)?;
         let segment = Segment { bytes: bytes.into(), sent: Instant::now(), _room };
@@ -237,10 +292,14 @@ impl Reader {
                 return Poll::Ready(());
             }
         }
+
         if let Some(Segment { bytes, .. }) = &mut self.unread {
-            into.put_slice(&bytes.split_to(bytes.len().min(into.remaining())));
+            let length = bytes.len().min(into.remaining());
+            into.put_slice(&bytes.split_to(length));
         }
-        // An empty segment would keep its part of the window.
+
+        // A segment that was read to its end is dropped at once, because it would keep its part of
+        // the window.
         self.unread.take_if(|segment| segment.bytes.is_empty());
         Poll::Ready(())
     }

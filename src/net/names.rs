@@ -26,12 +26,25 @@ const MAX_LOOKUPS: usize = 64;
 /// resolved again.
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
 
-/// Time and result of a lookup.
-type LookupResult = (Instant, Vec<SocketAddr>);
+/// The answer of a lookup.
+#[derive(Clone)]
+struct Answer {
+    received: Instant,
+    /// Empty if the name was not found.
+    addresses: Vec<SocketAddr>,
+}
+
+/// One lookup. Its value is None until the answer arrives.
+type Lookup = watch::Receiver<Option<Answer>>;
+
+/// Whether a dial may use this lookup: it is still in progress, or its answer is recent.
+fn is_usable(lookup: &Lookup) -> bool {
+    lookup.borrow().as_ref().is_none_or(|answer| answer.received.elapsed() < MAX_ANSWER_AGE)
+}
 
 /// Lookups in progress, and those whose answers no dial has taken yet.
 struct Lookups {
-    of: Mutex<SortedMap<Addr, watch::Receiver<Option<LookupResult>>>>,
+    by_name: Mutex<SortedMap<Addr, Lookup>>,
     resolve: fn(&str, u16) -> Vec<SocketAddr>,
 }
 
@@ -53,45 +66,51 @@ pub async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
 
 impl Lookups {
     const fn new(resolve: fn(&str, u16) -> Vec<SocketAddr>) -> Self {
-        Self { of: Mutex::new(SortedMap::new()), resolve }
+        Self { by_name: Mutex::new(SortedMap::new()), resolve }
     }
 
     async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
-        let mut answer = self.begin(to)?;
-        // If this future is cancelled, the result is kept for the next dial.
-        let found = answer.wait_for(Option::is_some).await;
-        let found = found.ok().and_then(|found| found.clone());
-        lock(&self.of).remove(&to);
-        let (_, addresses) = found.ok_or(OpenError::Local)?;
+        // If this future is cancelled during the wait, the answer is kept for the next dial.
+        let mut lookup = self.begin(to)?;
+        let answer = lookup.wait_for(Option::is_some).await;
+        let answer = answer.ok().and_then(|answer| answer.clone());
+
+        // This dial has taken the answer, so the next one looks the name up again.
+        lock(&self.by_name).remove(&to);
+
+        let Answer { addresses, .. } = answer.ok_or(OpenError::Local)?;
         if addresses.is_empty() { Err(OpenError::Unresolved) } else { Ok(addresses) }
     }
 
-    /// Begins to look up a name, or joins a lookup in progress.
-    fn begin(&self, to: Addr) -> Result<watch::Receiver<Option<LookupResult>>, OpenError> {
+    /// Begins to look up the host name `to`, unless an earlier lookup is still in progress or has a
+    /// recent answer. Returns the lookup, on which the caller can wait.
+    fn begin(&self, to: Addr) -> Result<Lookup, OpenError> {
         let name = to.name().ok_or(OpenError::Unresolved)?;
-        let mut lookups = lock(&self.of);
-        let is_of_use = |answer: &watch::Receiver<Option<LookupResult>>| {
-            answer.borrow().as_ref().is_none_or(|(at, _)| at.elapsed() < MAX_ANSWER_AGE)
-        };
-        if let Some(answer) = lookups.get(&to).filter(|answer| is_of_use(answer)) {
-            return Ok(answer.clone());
+        let mut lookups = lock(&self.by_name);
+        if let Some(lookup) = lookups.get(&to)
+            && is_usable(lookup)
+        {
+            return Ok(lookup.clone());
         }
-        let under_way = lookups.values().filter(|answer| answer.borrow().is_none());
-        if under_way.count() >= MAX_LOOKUPS {
+
+        // Each lookup in progress takes a thread. Beyond the limit, a name counts as not found.
+        let in_progress = lookups.values().filter(|lookup| lookup.borrow().is_none()).count();
+        if in_progress >= MAX_LOOKUPS {
             return Err(OpenError::Unresolved);
         }
-        let (answers, answer) = watch::channel(None);
-        let (resolve, port) = (self.resolve, to.port());
-        let look = move || {
-            let found = resolve(&name, port);
-            let _ = answers.send(Some((Instant::now(), found)));
-        };
-        thread::Builder::new()
-            .name("lookup".to_owned())
-            .spawn(look)
-            .map_err(|_| OpenError::Local)?;
-        lookups.insert(to, answer.clone());
-        Ok(answer)
+
+        // The system's resolver blocks, and may take longer than the dial that needs it.
+        let (sender, lookup) = watch::channel(None);
+        let resolve = self.resolve;
+        let port = to.port();
+        let spawned = thread::Builder::new().name("lookup".to_owned()).spawn(move || {
+            let addresses = resolve(&name, port);
+            let _ = sender.send(Some(Answer { received: Instant::now(), addresses }));
+        });
+        spawned.map_err(|_| OpenError::Local)?;
+
+        lookups.insert(to, lookup.clone());
+        Ok(lookup)
     }
 }
 

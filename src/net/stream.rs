@@ -32,8 +32,12 @@ pub struct Stream {
     pub(crate) remote: SocketAddr,
 }
 
+/// The receiving half of a connection.
 #[derive(Debug)]
-pub(crate) struct ReadHalf(Source, Arc<Traffic>);
+pub(crate) struct ReadHalf {
+    source: Source,
+    traffic: Arc<Traffic>,
+}
 
 #[derive(Debug)]
 enum Source {
@@ -41,12 +45,16 @@ enum Source {
     Memory(memory::Reader),
 }
 
-/// The other side reads the end of the connection when this is dropped.
+/// The sending half of a connection. The other side reads the end of the connection when this is
+/// dropped.
 #[derive(Debug)]
-pub(crate) struct WriteHalf(Drain, Arc<Traffic>);
+pub(crate) struct WriteHalf {
+    sink: Sink,
+    traffic: Arc<Traffic>,
+}
 
 #[derive(Debug)]
-enum Drain {
+enum Sink {
     Tcp(OwnedWriteHalf),
     Memory(memory::Writer),
 }
@@ -54,19 +62,17 @@ enum Drain {
 impl Stream {
     pub(crate) fn tcp(stream: TcpStream, remote: SocketAddr, traffic: &Arc<Traffic>) -> Self {
         let (read, write) = stream.into_split();
-        Self::of(Source::Tcp(read), Drain::Tcp(write), remote, traffic)
+        Self::new(Source::Tcp(read), Sink::Tcp(write), remote, traffic)
     }
 
-    pub(crate) fn in_memory(
-        (read, write, remote): memory::Accepted,
-        traffic: &Arc<Traffic>,
-    ) -> Self {
-        Self::of(Source::Memory(read), Drain::Memory(write), remote, traffic)
+    pub(crate) fn in_memory(end: memory::Endpoint, traffic: &Arc<Traffic>) -> Self {
+        Self::new(Source::Memory(end.reader), Sink::Memory(end.writer), end.remote, traffic)
     }
 
-    fn of(source: Source, drain: Drain, remote: SocketAddr, traffic: &Arc<Traffic>) -> Self {
-        let read = ReadHalf(source, Arc::clone(traffic));
-        Self { read, write: WriteHalf(drain, Arc::clone(traffic)), remote }
+    fn new(source: Source, sink: Sink, remote: SocketAddr, traffic: &Arc<Traffic>) -> Self {
+        let read = ReadHalf { source, traffic: Arc::clone(traffic) };
+        let write = WriteHalf { sink, traffic: Arc::clone(traffic) };
+        Self { read, write, remote }
     }
 
     /// The socket, unless the connection is in memory.
@@ -75,8 +81,8 @@ impl Stream {
     }
 
     pub(crate) fn into_socket(self) -> Option<TcpStream> {
-        match (self.read.0, self.write.0) {
-            (Source::Tcp(read), Drain::Tcp(write)) => read.reunite(write).ok(),
+        match (self.read.source, self.write.sink) {
+            (Source::Tcp(read), Sink::Tcp(write)) => read.reunite(write).ok(),
             _ => None,
         }
     }
@@ -86,17 +92,22 @@ impl Stream {
         self.socket().map_or(Ok(()), prepare_to_last)
     }
 
-    /// Lets the kernel check each second that the other machine still has this connection, and end it once that
-    /// machine has acknowledged nothing for `limit`. A busy process passes that check, because its kernel answers.
+    /// Lets the kernel check each second that the other machine still has this connection, and end
+    /// it once that machine has acknowledged nothing for `limit`. A busy process passes that check,
+    /// because its kernel answers.
     pub(crate) fn prepare_to_wait(&self, limit: Duration) {
         const INTERVAL: Duration = Duration::from_secs(1);
         /// The most probes that Linux takes.
         const MAX_PROBES: u32 = 127;
+
         let Some(socket) = self.socket() else { return };
+
+        // One keep-alive probe is sent each second, so `limit` gives their number.
         let count = u32::try_from(limit.as_secs()).unwrap_or(u32::MAX).min(MAX_PROBES);
         let probes =
             TcpKeepalive::new().with_time(INTERVAL).with_interval(INTERVAL).with_retries(count);
         let _ = SockRef::from(socket).set_tcp_keepalive(&probes);
+
         self.read.limit_unacknowledged(Some(limit));
     }
 
@@ -114,16 +125,20 @@ impl Stream {
     }
 }
 
-/// Sets the options of a connection that may last. Small writes are sent at once (`TCP_NODELAY`). An idle connection is
-/// probed, so that firewalls keep it, and it ends if the other side has vanished.
+/// Sets the options of a connection that may last. Small writes are sent at once (`TCP_NODELAY`).
+/// An idle connection is probed, so that firewalls keep it, and it ends if the other side has
+/// vanished.
 pub(crate) fn prepare_to_last(socket: &TcpStream) -> io::Result<()> {
-    /// Silence before the first probe, and the interval of further ones. Some firewalls forget a connection after 30 s.
+    /// Silence before the first probe, and the interval of further ones. Some firewalls forget a
+    /// connection after 30 s.
     const IDLE: Duration = Duration::from_secs(10);
     const INTERVAL: Duration = Duration::from_secs(5);
     const PROBES: u32 = 4;
+
+    // An old system may lack one of the options, so an error is ignored.
     let probes = TcpKeepalive::new().with_time(IDLE).with_interval(INTERVAL).with_retries(PROBES);
-    // An old system may lack one of the options.
     let _ = SockRef::from(socket).set_tcp_keepalive(&probes);
+
     socket.set_nodelay(true)
 }
 
@@ -140,7 +155,7 @@ impl TryFrom<TcpStream> for Stream {
 impl ReadHalf {
     /// The socket, unless the connection is in memory.
     pub fn socket(&self) -> Option<&TcpStream> {
-        match &self.0 {
+        match &self.source {
             Source::Tcp(read) => Some(read.as_ref()),
             Source::Memory(_) => None,
         }
@@ -161,11 +176,13 @@ impl AsyncRead for ReadHalf {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        match &mut self.0 {
+        match &mut self.source {
             Source::Tcp(read) => ready!(Pin::new(read).poll_read(cx, into))?,
             Source::Memory(read) => ready!(read.poll_read(cx, into)),
         }
-        self.1.received.fetch_add((into.filled().len() - before) as u64, Ordering::Relaxed);
+
+        let received = into.filled().len() - before;
+        self.traffic.received.fetch_add(received as u64, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -173,26 +190,28 @@ impl AsyncRead for ReadHalf {
 impl WriteHalf {
     /// Writes the bytes that the connection accepts now, and returns their number.
     pub fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        let written = match (&self.0, pieces) {
-            (Drain::Tcp(write), [only]) => write.try_write(only),
-            (Drain::Tcp(write), _) => write.try_write_vectored(pieces),
-            (Drain::Memory(write), _) => write.try_write(pieces),
+        let written = match (&self.sink, pieces) {
+            (Sink::Tcp(write), [only]) => write.try_write(only),
+            (Sink::Tcp(write), _) => write.try_write_vectored(pieces),
+            (Sink::Memory(write), _) => write.try_write(pieces),
         }?;
-        self.1.sent.fetch_add(written as u64, Ordering::Relaxed);
+
+        self.traffic.sent.fetch_add(written as u64, Ordering::Relaxed);
         Ok(written)
     }
 
     pub async fn writable(&self) -> io::Result<()> {
-        match &self.0 {
-            Drain::Tcp(write) => write.writable().await?,
-            Drain::Memory(write) => write.writable().await,
+        match &self.sink {
+            Sink::Tcp(write) => write.writable().await?,
+            Sink::Memory(write) => write.writable().await,
         }
         Ok(())
     }
 
-    /// Drops this half, and leaves the end of a socket to its other half. That saves a system call.
+    /// Drops this half without shutting the socket down. The socket closes when its other half is
+    /// dropped. That saves a system call.
     pub fn forget(self) {
-        if let Drain::Tcp(write) = self.0 {
+        if let Sink::Tcp(write) = self.sink {
             write.forget();
         }
     }

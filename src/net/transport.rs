@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::memory::{Accepted, Switch};
+use super::memory::{Endpoint, Switch};
 use super::stream::{Stream, Traffic};
 use super::{interfaces, names};
 use crate::os;
@@ -28,7 +28,7 @@ pub(crate) struct Transport {
 #[derive(Debug)]
 pub(crate) enum Listener {
     Tcp(TcpListener),
-    Memory(mpsc::UnboundedReceiver<Accepted>),
+    Memory(mpsc::UnboundedReceiver<Endpoint>),
 }
 
 impl Transport {
@@ -47,11 +47,13 @@ impl Transport {
         }
     }
 
+    /// Opens a connection, without a handshake.
     pub async fn connect(&self, to: SocketAddr, is_probe: bool) -> io::Result<Stream> {
         if let Some((switch, host)) = &self.in_memory {
-            let (read, write) = switch.connect(*host, to).await?;
-            return Ok(Stream::in_memory((read, write, to), &self.traffic));
+            let end = switch.connect(*host, to).await?;
+            return Ok(Stream::in_memory(end, &self.traffic));
         }
+
         let stream = connect(to, is_probe, os::LOCAL_REFUSAL_TIME).await?;
         Ok(Stream::tcp(stream, to, &self.traffic))
     }
@@ -61,6 +63,7 @@ impl Transport {
         if self.in_memory.is_none() {
             return Ok(tokio::net::lookup_host(text).await?.collect());
         }
+
         let address = Addr::listed(text).map_err(io::Error::other)?;
         match address.socket() {
             Some(socket) => Ok(vec![socket]),
@@ -76,8 +79,11 @@ impl Transport {
     }
 }
 
-/// Connects. A probe delays its TCP ACKs, which saves two of eight packets. That matters because a seed
-/// probes every newcomer. A connect to this machine counts as refused after `local_refusal`.
+/// Connects over TCP. A probe delays its TCP ACKs, which saves two of eight packets. That matters
+/// because a seed probes every newcomer.
+///
+/// `local_refusal` is for a system that is slow to refuse a connect to a closed port, as Windows
+/// is. A connect to this machine counts as refused after that time.
 pub(super) async fn connect(
     to: SocketAddr,
     is_probe: bool,
@@ -87,6 +93,7 @@ pub(super) async fn connect(
     if is_probe {
         os::delay_acks(&socket);
     }
+
     let connecting = socket.connect(to);
     match local_refusal {
         Some(limit) if interfaces::is_own(to) => {
