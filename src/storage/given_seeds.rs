@@ -1,19 +1,23 @@
 //! The seeds that an application has given its running node, in a JSON file in the data directory.
 //!
-//! The programs find such a list in CONFIG at their next start. An application may start with its old settings, and the
-//! seeds would take those for a request to undo the change. So the file also has the settings of that time. As for tags, the
-//! later decision wins: the list of the running node, unless the settings have changed since.
+//! The programs find such a list in CONFIG at their next start. An application may start with its
+//! old settings, and the seeds would take those for a request to undo the change. So the file also
+//! has the settings of that time. As for tags, the later decision wins: the list of the running
+//! node, unless the settings have changed since.
 
-use crate::proto::base::mutex::lock;
 use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
 use super::small_file::{Directory, SmallFile};
+use crate::proto::base::mutex::lock;
+use crate::proto::base::sorted::sort;
 
+/// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Lists {
+    /// The seeds in the settings at the time when the other list was given.
     settings: Vec<String>,
     given: Vec<String>,
 }
@@ -21,6 +25,7 @@ struct Lists {
 #[derive(Debug)]
 pub(crate) struct GivenSeedsFile {
     file: Mutex<SmallFile>,
+    /// The seeds in the settings of this run, sorted.
     settings: Vec<String>,
 }
 
@@ -30,14 +35,17 @@ impl GivenSeedsFile {
         dir: &Directory,
         mut settings: Vec<String>,
     ) -> Result<(Self, Vec<String>), StorageError> {
-        crate::proto::base::sorted::sort(&mut settings);
+        sort(&mut settings);
         let file = SmallFile::new(dir, "given-seeds.json");
         let kept = file
             .read(|text| serde_json::from_str::<Lists>(text).map_err(|error| error.to_string()))?;
         let opened = Self { file: Mutex::new(file), settings: settings.clone() };
+
         match kept {
+            // The settings are unchanged, so the given list is the later decision.
             Some(kept) if kept.settings == settings => return Ok((opened, kept.given)),
-            // A later return to the old settings is a decision of its own.
+            // The settings have changed, and win. The file is updated, because a later return to
+            // the old settings is a decision of its own.
             Some(_) => opened.keep(settings.clone())?,
             None => {}
         }

@@ -39,33 +39,38 @@ pub fn has_secret(dir: &Path) -> bool {
 ///
 /// If the file cannot be read or created, is not a secret, or can be read by others.
 pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
-    let directory = |source| StorageError::Directory { dir: dir.to_owned(), source };
-    fs::create_dir_all(dir).map_err(directory)?;
+    fs::create_dir_all(dir)
+        .map_err(|source| StorageError::Directory { dir: dir.to_owned(), source })?;
+
     let file = secret_file(dir);
-    let failed = |source| StorageError::Disk { file: file.clone(), source };
-    if !file.try_exists().map_err(failed)? {
-        make_secret(&dir.join(format!("{SECRET}{UNFINISHED}")), &file).map_err(failed)?;
+    let disk_error = |source| StorageError::Disk { file: file.clone(), source };
+    if !file.try_exists().map_err(disk_error)? {
+        make_secret(&dir.join(format!("{SECRET}{UNFINISHED}")), &file).map_err(disk_error)?;
     }
-    if exposes_made(&fs::metadata(&file).map_err(failed)?) {
+
+    // A secret that other users can read proves no identity.
+    if exposes_made(&fs::metadata(&file).map_err(disk_error)?) {
         return Err(StorageError::Exposed(file));
     }
-    read_secret(dir)?.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
+
+    read_secret(dir)?.ok_or_else(|| disk_error(io::ErrorKind::NotFound.into()))
 }
 
 fn read_secret(dir: impl Into<Directory>) -> Result<Option<Secret>, StorageError> {
     SmallFile::new(dir, SECRET).read(|text| Secret::parse(text).map_err(|error| error.to_string()))
 }
 
-/// As [`open_secret`], also in memory.
+/// As [`open_secret`], but the directory may also be in memory.
 fn open_secret_in(dir: &Directory) -> Result<Secret, String> {
-    let text = |error: StorageError| error.to_string();
     let disk = match dir {
-        Directory::Path(path) => return open_secret(path).map_err(text),
+        Directory::Path(path) => return open_secret(path).map_err(|error| error.to_string()),
         Directory::Memory(disk) => disk,
     };
-    if let Some(secret) = read_secret(dir).map_err(text)? {
+
+    if let Some(secret) = read_secret(dir).map_err(|error| error.to_string())? {
         return Ok(secret);
     }
+
     let secret = Secret::fresh().map_err(|error| error.to_string())?;
     disk.write(SECRET, &secret.line());
     Ok(secret)
@@ -75,10 +80,12 @@ fn open_secret_in(dir: &Directory) -> Result<Secret, String> {
 /// partial file.
 fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
     let secret = Secret::fresh().map_err(io::Error::other)?;
+
     remove_if_there(unfinished)?;
     let mut made = create_private(unfinished)?;
     writeln!(made, "{}", secret.line())?;
     made.sync_all()?;
+
     put_in_place(unfinished, file)?;
     remove_if_there(unfinished)
 }
@@ -93,34 +100,50 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
     open_known_seeds_in(&dir.into(), network)
 }
 
+/// Reads the identities of seeds that this process has learned in earlier runs, and combines them
+/// with those in the settings of `network`. The result stores each identity that is learned later
+/// in the same file.
 fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds, StorageError> {
     let file = SmallFile::new(dir, KNOWN_SEEDS);
-    let mut learned = file.read_lines("a seed's address and its identity", |line| {
-        let (seed, identity) = line.split_once(' ')?;
-        // A new seed may call before this process knows its host name. Its line then has the synthetic address, which
-        // settings must not have.
-        let seed = seed.parse().or_else(|_| Addr::listed(seed)).ok()?;
-        Some((seed, identity.trim().parse::<Identity>().ok()?))
-    })?;
+    let mut learned = file.read_lines("a seed's address and its identity", parse_known_seed)?;
+
     // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
     // list yet.
     let mut seeds: SortedMap<Addr, Option<Identity>> =
         learned.iter().map(|(seed, identity)| (*seed, Some(*identity))).collect();
+
+    // An identity in the settings takes precedence over a learned one.
     for seed in network.seeds() {
         let known = seeds.entry(*seed).or_default();
         *known = network.identity(seed).or(*known);
     }
+
+    // A new identity rewrites the whole file, and counts as learned only once it is on disk.
     let kept = learned.clone();
     let known = KnownSeeds::new(seeds, move |seed, identity| {
         let all = learned.iter().copied().chain([(seed, *identity)]);
         let lines: String = all.map(|(seed, identity)| format!("{seed} {identity}\n")).collect();
-        file.replace(&lines).map(|()| learned.push((seed, *identity)))
+        file.replace(&lines)?;
+        learned.push((seed, *identity));
+        Ok(())
     });
     Ok(known.having_kept(kept))
 }
 
-/// The security of a node that keeps its identity and those of the seeds in `dir`. Without a directory, each start has
-/// a new identity.
+/// Parses a line of the form `ADDRESS IDENTITY`.
+fn parse_known_seed(line: &str) -> Option<(Addr, Identity)> {
+    let (seed, identity) = line.split_once(' ')?;
+
+    // A new seed may call before this process knows its host name. Its line then has the address
+    // that is computed from that name. `Addr::listed` refuses such an address, because settings
+    // must not have it.
+    let seed = seed.parse().or_else(|_| Addr::listed(seed)).ok()?;
+    let identity = identity.trim().parse().ok()?;
+    Some((seed, identity))
+}
+
+/// The security of a node that keeps its identity and those of the seeds in `dir`. Without a
+/// directory, each start has a new identity.
 pub(crate) fn open_security(
     keys: NetworkKeys,
     dir: Option<&Directory>,

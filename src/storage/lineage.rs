@@ -1,4 +1,5 @@
-//! The lineage of a peer without seeds, in a text file in its data directory.
+//! The lineage of a peer without seeds, in a text file in its data directory. That is the foundings
+//! and the members that the peer remembers.
 
 use std::io;
 
@@ -14,8 +15,8 @@ pub(super) const FILE: &str = "lineage";
 pub(crate) struct LineageFile(SmallFile);
 
 impl LineageFile {
-    /// Reads the file in this data directory, if there is one. A damaged file is an error, because the
-    /// peer would otherwise join the first network that it reaches.
+    /// Reads the file in this data directory, if there is one. A damaged file is an error, because
+    /// the peer would otherwise join the first network that it reaches.
     pub fn open(dir: impl Into<Directory>) -> Result<(Self, String), StorageError> {
         let file = SmallFile::new(dir, FILE);
         let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;

@@ -1,7 +1,7 @@
 //! A data directory in memory, for the network of an application's tests ([`crate::testing`]).
 //!
-//! Each change is durable at once. The registry is the real database, without a file. The replica needs no journal,
-//! so it is only the sum of its changes.
+//! Each change is durable at once. The registry is the real database, without a file. The replica
+//! needs no journal, so it is only the sum of its changes.
 
 use std::fmt;
 use std::path::Path;
@@ -63,24 +63,27 @@ impl MemoryDisk {
         self.content().files.insert(name, text.to_owned());
     }
 
+    /// The stored replica, and a writer for its further changes.
     pub fn open_replica(&self) -> (StoreState, MemoryWriter<StoreChange>) {
         let apply = |content: &mut Content, batch| content.replica.apply(batch);
-        (self.content().replica.open(), MemoryWriter { disk: self.clone(), apply })
+        let store = self.content().replica.open();
+        (store, MemoryWriter { disk: self.clone(), apply })
     }
 
+    /// The stored registry, and a writer for its further changes. The first call creates the
+    /// database.
     pub fn open_registry(&self) -> Result<(RegistryState, MemoryWriter<SeedWrite>), StorageError> {
-        let (mut content, file) = (self.content(), Path::new(registry::FORMAT.name));
+        // There is no file, but an error has to name one.
+        let file = Path::new(registry::FORMAT.name);
+
+        let mut content = self.content();
         let database = match &mut content.registry {
             Some(database) => database,
             none => none.insert(new_registry().map_err(|error| classify_error(file, error))?),
         };
-        let apply = |content: &mut Content, batch: Vec<SeedWrite>| {
-            let changes: Vec<&SeedWrite> = batch.iter().collect();
-            let written =
-                content.registry.as_ref().map(|database| registry::write(database, &changes));
-            debug_assert!(matches!(written, Some(Ok(()))), "memory does not fail: {written:?}");
-        };
-        Ok((registry::read_all(database, file)?, MemoryWriter { disk: self.clone(), apply }))
+
+        let state = registry::read_all(database, file)?;
+        Ok((state, MemoryWriter { disk: self.clone(), apply: write_registry }))
     }
 }
 
@@ -90,8 +93,13 @@ fn new_registry() -> Result<Database, redb::Error> {
     Ok(database)
 }
 
-type Key = (Arc<str>, Vec<Version>);
+fn write_registry(content: &mut Content, batch: Vec<SeedWrite>) {
+    let changes: Vec<&SeedWrite> = batch.iter().collect();
+    let written = content.registry.as_ref().map(|database| registry::write(database, &changes));
+    debug_assert!(matches!(written, Some(Ok(()))), "memory does not fail: {written:?}");
+}
 
+/// The sum of all changes that a replica has stored.
 #[derive(Debug, Default)]
 struct StoredReplica {
     name: Replica,
@@ -100,28 +108,40 @@ struct StoredReplica {
     seals: Vec<Arc<Write>>,
     keys: SortedMap<Arc<str>, Vec<Version>>,
     /// The keys of a snapshot that has not taken effect yet ([`StoreChange::piece_mark`]).
-    pieces: Vec<Key>,
+    pieces: Vec<(Arc<str>, Vec<Version>)>,
 }
 
 impl StoredReplica {
+    /// The replica as a restart finds it. An incomplete snapshot is lost.
     fn open(&mut self) -> StoreState {
         self.pieces.clear();
-        let (name, context, seals) = (self.name.clone(), self.context.clone(), self.seals.clone());
-        StoreState::recovered(name, context, self.lamport, seals, self.keys.clone())
+        StoreState::recovered(
+            self.name.clone(),
+            self.context.clone(),
+            self.lamport,
+            self.seals.clone(),
+            self.keys.clone(),
+        )
     }
 
+    /// Adds one batch of a replica's changes to the stored state.
     fn apply(&mut self, batch: Vec<StoreChange>) {
+        // A snapshot arrives in pieces, which take effect together with the batch that has its
+        // version vector.
         if batch.first() == Some(&StoreChange::piece_mark()) {
             return self.add_piece(batch);
         }
-        if batch.iter().any(|change| matches!(change, StoreChange::Seen(..))) {
-            for key in std::mem::take(&mut self.pieces) {
-                self.set(key);
+        let ends_snapshot = batch.iter().any(|change| matches!(change, StoreChange::Seen(..)));
+        if ends_snapshot {
+            for (key, versions) in std::mem::take(&mut self.pieces) {
+                self.set(key, versions);
             }
         }
+
         for change in batch {
             match change {
                 StoreChange::Named(name) => self.name = name,
+                // The new versions of the write's key are a separate change.
                 StoreChange::Write(write) => {
                     self.context.raise(&write.dot.replica, write.dot.count);
                     self.lamport = self.lamport.max(write.lamport);
@@ -129,7 +149,7 @@ impl StoredReplica {
                         self.seals.push(write);
                     }
                 }
-                StoreChange::Versions(key, versions) => self.set((key, versions)),
+                StoreChange::Versions(key, versions) => self.set(key, versions),
                 StoreChange::Seen(context, lamport) => {
                     self.context.merge(&context);
                     self.lamport = self.lamport.max(lamport);
@@ -138,10 +158,13 @@ impl StoredReplica {
         }
     }
 
+    /// Keeps the keys of a piece until their snapshot takes effect.
     fn add_piece(&mut self, batch: Vec<StoreChange>) {
+        // A batch with nothing but the mark of a piece discards the earlier pieces.
         if batch.len() == 1 {
             self.pieces.clear();
         }
+
         for change in batch {
             if let StoreChange::Versions(key, versions) = change {
                 self.pieces.push((key, versions));
@@ -149,7 +172,8 @@ impl StoredReplica {
         }
     }
 
-    fn set(&mut self, (key, versions): Key) {
+    /// Replaces the versions of a key. A key without versions is deleted.
+    fn set(&mut self, key: Arc<str>, versions: Vec<Version>) {
         if versions.is_empty() {
             self.keys.remove(&key);
         } else {

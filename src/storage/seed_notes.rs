@@ -10,8 +10,8 @@ use crate::proto::machine::network::notes::SeedNotes;
 #[derive(Debug)]
 pub(crate) struct SeedNotesFile {
     file: SmallFile,
-    /// The text that was read or stored last. The notes also hold identities, which this file lacks. So a caller
-    /// cannot tell from the notes whether the text has changed.
+    /// The text that was read or stored last. The notes also hold identities, which this file
+    /// lacks. So a caller cannot tell from the notes whether the text has changed.
     text: String,
 }
 
@@ -19,24 +19,31 @@ impl SeedNotesFile {
     /// Reads the file in this data directory, if there is one.
     pub fn open(dir: impl Into<Directory>) -> Result<(Self, Option<SeedNotes>), StorageError> {
         let file = SmallFile::new(dir, "seeds.json");
-        let parse = |text: &str| {
-            let notes = (!text.trim().is_empty()).then(|| serde_json::from_str(text)).transpose();
-            Ok((text.to_owned(), notes.map_err(|error| error.to_string())?))
-        };
-        let (text, notes) = file.read(parse)?.unwrap_or_default();
+        let stored = file.read(|text| Ok((text.to_owned(), parse(text)?)))?;
+        let (text, notes) = stored.unwrap_or_default();
         Ok((Self { file, text }, notes))
     }
 
-    /// Stores these notes, and returns once they are on disk. Those of thousands of seeds are not stored,
-    /// because they could not be read again.
+    /// Stores these notes, and returns once they are on disk. The notes about thousands of seeds
+    /// are not stored, because the file would be too long to be read again.
     pub fn keep(&mut self, notes: &SeedNotes) -> io::Result<()> {
         let text = serde_json::to_string(notes)? + "\n";
-        if (text != self.text || self.file.is_in_doubt()) && text.len() <= MAX_BYTES {
+
+        let may_differ = text != self.text || self.file.is_in_doubt();
+        if may_differ && text.len() <= MAX_BYTES {
             self.file.replace(&text)?;
             self.text = text;
         }
         Ok(())
     }
+}
+
+/// The notes in the text of the file. An empty file counts as a missing one.
+fn parse(text: &str) -> Result<Option<SeedNotes>, String> {
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
+    serde_json::from_str(text).map(Some).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ impl From<&Self> for Directory {
 pub(crate) struct SmallFile {
     dir: Directory,
     name: &'static str,
+    /// See [`SmallFile::is_in_doubt`]. Clones share it.
     is_in_doubt: Arc<AtomicBool>,
 }
 
@@ -56,18 +57,20 @@ impl SmallFile {
         }
     }
 
-    /// Reads up to one byte more than `limit`.
+    /// Reads up to one byte more than `limit`, so that the caller can recognise a file that is too
+    /// long.
     pub fn read_bytes(&self, limit: usize) -> io::Result<Vec<u8>> {
         if let Directory::Memory(disk) = &self.dir {
             return Ok(disk.read(self.name).ok_or(io::ErrorKind::NotFound)?.into_bytes());
         }
+
         let mut bytes = Vec::new();
         File::open(self.path())?.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// Whether a replacement has failed so late that the file may have its content. Until the next one
-    /// succeeds, no write may be skipped because the content seems unchanged.
+    /// Whether a replacement has failed so late that the file may have its content. Until the next
+    /// one succeeds, no write may be skipped because the content seems unchanged.
     pub fn is_in_doubt(&self) -> bool {
         self.is_in_doubt.load(Ordering::Relaxed)
     }
@@ -78,19 +81,21 @@ impl SmallFile {
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, StorageError> {
         let file = self.path();
-        let parsed = match self.read_bytes(MAX_BYTES) {
+        let bytes = match self.read_bytes(MAX_BYTES) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(StorageError::Disk { file, source }),
-            Ok(bytes) if bytes.len() > MAX_BYTES => Err("it is too long".to_owned()),
-            Ok(bytes) => str::from_utf8(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes))
-                .map_err(|_| "it is no text".to_owned())
-                .and_then(parse),
         };
-        parsed.map(Some).map_err(|what| StorageError::Damaged { file, what })
+
+        match text_of(&bytes).and_then(parse) {
+            Ok(parsed) => Ok(Some(parsed)),
+            Err(what) => Err(StorageError::Damaged { file, what }),
+        }
     }
 
-    /// Reads one item from each line. An incomplete last line is left out: earlier releases did not
-    /// write these files atomically.
+    /// Reads one item from each line with `parse`. A missing file has no items. An incomplete last
+    /// line is left out: earlier releases did not write these files atomically. Any other bad line
+    /// is an error, which says what was `expected`.
     pub fn read_lines<T>(
         &self,
         expected: &str,
@@ -99,15 +104,18 @@ impl SmallFile {
         let items = self.read(|text| {
             let mut items = Vec::new();
             for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+                let is_blank = line.trim().is_empty();
+                let is_incomplete = !line.ends_with('\n');
                 match parse(line.trim()) {
                     Some(item) => items.push(item),
-                    None if line.trim().is_empty() || !line.ends_with('\n') => {}
+                    None if is_blank || is_incomplete => {}
                     None => return Err(format!("line {number} is not {expected}")),
                 }
             }
             Ok(items)
-        });
-        Ok(items?.unwrap_or_default())
+        })?;
+
+        Ok(items.unwrap_or_default())
     }
 
     /// Replaces the content. After a crash or a power cut the file has the old or the new content,
@@ -121,6 +129,8 @@ impl SmallFile {
         self.write(text, false)
     }
 
+    /// Replaces the content of the file atomically. If it `syncs`, the new content is on disk when
+    /// this returns.
     fn write(&self, text: &str, syncs: bool) -> io::Result<()> {
         let dir = match &self.dir {
             Directory::Path(dir) => dir,
@@ -129,6 +139,9 @@ impl SmallFile {
                 return Ok(());
             }
         };
+
+        // The text goes to a temporary file first, so that a crash cannot leave a part of it under
+        // the real name.
         let unfinished = dir.join(format!("{}{UNFINISHED}", self.name));
         let mut file = File::create(&unfinished)?;
         file.write_all(text.as_bytes())?;
@@ -136,6 +149,9 @@ impl SmallFile {
             file.sync_all()?;
         }
         drop(file);
+
+        // After an error from here on, the file may have the new content although the caller gets
+        // that error. The flag then stays set, so that the caller's next write is not skipped.
         self.is_in_doubt.store(true, Ordering::Relaxed);
         fs::rename(&unfinished, self.path())?;
         if syncs {
@@ -144,6 +160,16 @@ impl SmallFile {
         self.is_in_doubt.store(false, Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// The text in the bytes of a small file. The error describes the damage.
+fn text_of(bytes: &[u8]) -> Result<&str, String> {
+    if bytes.len() > MAX_BYTES {
+        return Err("it is too long".to_owned());
+    }
+
+    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+    str::from_utf8(bytes).map_err(|_| "it is no text".to_owned())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The tags that an operator has given a running peer, in a JSON file in its data directory.
 //!
-//! The file also has the tags of the settings at that time. At a start, a tag whose setting has changed
-//! since takes the new setting, and every other tag stays as the operator left it. So the later
-//! decision wins, wherever it was made.
+//! The file also has the tags of the settings at that time. At a start, a tag whose setting has
+//! changed since takes the new setting, and every other tag stays as the operator left it. So the
+//! later decision wins, wherever it was made.
 
 use std::io;
 
@@ -16,27 +16,41 @@ use crate::proto::membership::tags::{MAX_TAGS, TagMap, check_name, size_of};
 /// Name of the file.
 const FILE: &str = "tags.json";
 
+/// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KeptTags {
+    /// The tags in the settings of the peer's last start.
     settings: TagMap,
+    /// The tags in force, with the operator's changes.
     tags: TagMap,
 }
 
 impl KeptTags {
-    /// An operator may have edited the file, so its tags are checked as those of a request.
+    /// Parses the file. An operator may have edited it, so its tags are checked as those of a
+    /// request.
     fn parse(text: &str) -> Result<Self, String> {
         let kept: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
-        let mut own = kept.tags.keys().filter(|name| !kept.settings.contains_key(*name));
-        own.try_for_each(|name| check_name(name))?;
+
+        for name in kept.tags.keys() {
+            if !kept.settings.contains_key(name) {
+                check_name(name)?;
+            }
+        }
         check_tags(&kept.tags).map_err(|error| error.to_string())?;
         Ok(kept)
     }
 
+    /// The tags after a start with these settings. Each tag whose setting was added, changed or
+    /// removed follows that setting. The others stay.
     fn with_settings(&self, settings: TagMap) -> Self {
         let mut tags = self.tags.clone();
         for name in settings.keys().chain(self.settings.keys()) {
-            match settings.get(name) {
-                same if same == self.settings.get(name) => None,
+            let setting = settings.get(name);
+            if setting == self.settings.get(name) {
+                continue;
+            }
+
+            match setting {
                 Some(value) => tags.insert(name.clone(), value.clone()),
                 None => tags.remove(name),
             };
@@ -61,7 +75,10 @@ impl TagsFile {
         let kept =
             kept.unwrap_or_else(|| KeptTags { tags: settings.clone(), settings: settings.clone() });
         let opened = Self { file, kept: kept.with_settings(settings) };
-        if opened.kept != kept && size_of(opened.tags()) <= MAX_TAGS {
+
+        // Tags over the limit are not stored. The caller refuses to start with them.
+        let has_changed = opened.kept != kept;
+        if has_changed && size_of(opened.tags()) <= MAX_TAGS {
             // A peer starts on a full disk too. The next start then comes to the same result.
             let _ = opened.write();
         }
@@ -72,17 +89,23 @@ impl TagsFile {
         &self.kept.tags
     }
 
-    /// Stores these tags, and returns once they are on disk.
+    /// Stores these tags, and returns the changed file once they are on disk.
     pub fn replaced(self, tags: TagMap) -> io::Result<Self> {
         let mut new = self.clone();
         new.kept.tags = tags;
-        if new.kept != self.kept || self.file.is_in_doubt() {
-            new.write().inspect_err(|_| {
-                // The next start must not bring back a change that was refused.
-                if self.file.is_in_doubt() {
-                    let _ = self.write();
-                }
-            })?;
+
+        let may_differ = new.kept != self.kept || self.file.is_in_doubt();
+        if !may_differ {
+            return Ok(new);
+        }
+
+        if let Err(error) = new.write() {
+            // The file may have the new tags despite the error. The next start must not bring back
+            // a change that was refused, so the old tags are written again.
+            if self.file.is_in_doubt() {
+                let _ = self.write();
+            }
+            return Err(error);
         }
         Ok(new)
     }

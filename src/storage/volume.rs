@@ -27,14 +27,17 @@ const COMMIT_BYTES: u64 = 512 << 10;
 /// Bytes on disk for each byte of a change: its record in the journal, and half-empty pages.
 const EXPANSION: u64 = 3;
 
+/// The volume with a replica's data directory.
 #[derive(Debug)]
 pub(super) struct Volume {
     dir: PathBuf,
-    /// None while the volume has no room even for its name.
+    /// The file of the reserve. None while the volume has no room even for its name.
     reserve: Option<File>,
+    /// Bytes that the reserve has now.
     reserved: u64,
-    /// Bytes of the volume, and those that were free at the last measurement.
+    /// Bytes of the volume.
     total: u64,
+    /// Bytes that were free at the last measurement.
     free: u64,
 }
 
@@ -47,19 +50,23 @@ impl Volume {
         volume
     }
 
+    /// Opens or creates the reserve unless it is open, and reads its length.
     fn open_reserve(&mut self) {
         if self.reserve.is_none() {
             let mut options = OpenOptions::new();
             let file = options.write(true).create(true).truncate(false).open(self.dir.join(FILE));
             self.reserve = file.ok();
         }
+
         let metadata = self.reserve.as_ref().and_then(|file| file.metadata().ok());
         self.reserved = metadata.map_or(0, |metadata| metadata.len());
     }
 
     /// Measures the free space. A volume that does not report its size counts as endless.
     pub fn measure(&mut self) {
-        (self.total, self.free) = space_of(&self.dir).unwrap_or((u64::MAX, u64::MAX));
+        let (total, free) = space_of(&self.dir).unwrap_or((u64::MAX, u64::MAX));
+        self.total = total;
+        self.free = free;
     }
 
     fn whole_reserve(&self) -> u64 {
@@ -84,7 +91,8 @@ impl Volume {
         self.spare() < self.margin() + NEARLY_FULL
     }
 
-    /// The room for further changes, if those in the journal still need `promised` bytes. The database and the journal take `used` bytes.
+    /// The room for further changes, if those in the journal still need `promised` bytes. The
+    /// database and the journal take `used` bytes.
     pub fn room(&self, promised: u64, used: u64) -> DiskRoom {
         let spare = self.spare().saturating_sub(promised);
         DiskRoom {
@@ -102,8 +110,10 @@ impl Volume {
     /// program may take what is freed.
     pub fn release_for(&mut self, bytes: u64) {
         self.measure();
+
         let lacking = bytes.saturating_add(COMMIT_BYTES).saturating_sub(self.free);
-        self.shrink(self.reserved - lacking.min(self.reserved / 2));
+        let released = lacking.min(self.reserved / 2);
+        self.shrink(self.reserved - released);
     }
 
     /// Frees the whole reserve.
@@ -111,10 +121,15 @@ impl Volume {
         self.shrink(0);
     }
 
-    fn shrink(&mut self, to: u64) {
-        if to < self.reserved && self.reserve.as_ref().is_some_and(|file| file.set_len(to).is_ok())
-        {
-            self.reserved = to;
+    /// Cuts the reserve to this length, if it is longer.
+    fn shrink(&mut self, length: u64) {
+        if length >= self.reserved {
+            return;
+        }
+
+        let Some(file) = &self.reserve else { return };
+        if file.set_len(length).is_ok() {
+            self.reserved = length;
             self.measure();
         }
     }
@@ -122,20 +137,23 @@ impl Volume {
     /// Fills the reserve as far as there is space.
     pub fn refill(&mut self) {
         let wanted = self.whole_reserve().min(self.usable());
-        if self.reserved < wanted {
-            self.open_reserve();
-            if let Some(file) = &self.reserve {
-                // The length of the file shows how far this got.
-                let _ = allocate(file, wanted);
-            }
-            self.open_reserve();
-            self.measure();
+        if self.reserved >= wanted {
+            return;
         }
+
+        self.open_reserve();
+        if let Some(file) = &self.reserve {
+            let _ = allocate(file, wanted);
+        }
+
+        // The allocation may have failed. The length of the file shows how far it got.
+        self.open_reserve();
+        self.measure();
     }
 }
 
 /// Whether an error means that the volume, or this user's share of it, is full.
 pub(super) fn is_full(error: &redb::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error, redb::Error::Io(it) if matches!(it.kind(), StorageFull | QuotaExceeded))
+    matches!(error, redb::Error::Io(cause) if matches!(cause.kind(), StorageFull | QuotaExceeded))
 }
