@@ -77,7 +77,7 @@ pub enum StorageError {
     #[error("{} is in use by another process; stop it, or choose another --data-dir", .0.display())]
     InUse(PathBuf),
     /// The file is damaged, or was not written by this program.
-    #[error("{} is damaged or not ours ({what}); it was left as it is: {}", file.display(), way_on(file))]
+    #[error("{} is damaged or not ours ({what}); it was left as it is: {}", file.display(), advice_for_damage(file))]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -111,7 +111,7 @@ pub enum StorageError {
 }
 
 /// Advice for the operator about a file that cannot be read.
-fn way_on(file: &Path) -> &'static str {
+fn advice_for_damage(file: &Path) -> &'static str {
     if file.ends_with(JOURNAL) {
         "restore it together with its store.redb, or give up the writes in it, which then come back \
          only from other replicas: move it away and create an empty file of that name"
@@ -127,6 +127,7 @@ fn advice_for(file: &Path, error: &std::io::Error) -> String {
     use std::io::ErrorKind::{
         FileTooLarge, NotFound, PermissionDenied, QuotaExceeded, StorageFull,
     };
+
     let advice = match error.kind() {
         NotFound if file.ends_with(JOURNAL) => {
             "put it back, or give up the writes in it, which then come back only from other \
@@ -138,12 +139,15 @@ fn advice_for(file: &Path, error: &std::io::Error) -> String {
         PermissionDenied => "make it readable and writable for this user, and start it again",
         _ => "see to that disk and start it again: nothing that was answered is lost",
     };
+
+    // If another user owns the file, there is more exact advice.
     os::access_advice(file, error).unwrap_or_else(|| advice.to_owned())
 }
 
 /// Classifies a redb error as a locked file, a disk failure or a damaged file.
 fn classify_error(file: &Path, error: redb::Error) -> StorageError {
     use std::io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
+
     let file = file.to_owned();
     match error {
         redb::Error::DatabaseAlreadyOpen => StorageError::InUse(file),
@@ -171,32 +175,37 @@ fn builder() -> Builder {
     builder
 }
 
-/// Opens a database in `dir`, creating the directory and the file if needed.
+/// Opens a database in `dir`, creating the directory and the file if needed. Also returns the path
+/// of the file.
 ///
 /// A new database has a temporary name until it is complete. Otherwise a crash during creation
 /// would leave a partial file that blocks every later start.
 fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
-    let directory = |source| StorageError::Directory { dir: dir.to_owned(), source };
-    fs::create_dir_all(dir).map_err(directory)?;
+    fs::create_dir_all(dir)
+        .map_err(|source| StorageError::Directory { dir: dir.to_owned(), source })?;
+
     let file = dir.join(name);
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
     let builder = builder();
-    let wrong = |error: DatabaseError| classify_error(&file, error.into());
-    let failed = |source| StorageError::Disk { file: file.clone(), source };
+    let database_error = |error: DatabaseError| classify_error(&file, error.into());
+    let disk_error = |source| StorageError::Disk { file: file.clone(), source };
+
     // An empty file is refused and not replaced, because it may be all that is left of a registry
     // or replica.
     if fs::metadata(&file).is_ok_and(|found| found.len() == 0) {
         return Err(StorageError::Damaged { file, what: "it has no bytes".to_owned() });
     }
-    if !file.try_exists().map_err(failed)? {
-        let database = make(&builder, &unfinished).map_err(wrong)?;
-        put_in_place(&unfinished, &file).map_err(failed)?;
+
+    if !file.try_exists().map_err(disk_error)? {
+        let database = create_empty(&builder, &unfinished).map_err(database_error)?;
+        put_in_place(&unfinished, &file).map_err(disk_error)?;
         drop(database);
     }
-    let database = builder.open(&file).map_err(wrong)?;
+    let database = builder.open(&file).map_err(database_error)?;
+
     // This process holds the lock, so no other is creating the database. Any temporary file is a
     // leftover and can be removed.
-    remove_if_there(&unfinished).map_err(failed)?;
+    remove_if_there(&unfinished).map_err(disk_error)?;
     Ok((database, file))
 }
 
@@ -222,11 +231,13 @@ fn catch_panic<T, E>(
 /// An open database that is safe to drop. redb writes when it closes a file, and panics if it finds
 /// inconsistent pages. `Drop` catches that panic, even after an earlier one. The next start reports
 /// the damage.
+///
+/// It is None while the file is closed, or lent to another thread.
 #[derive(Debug)]
 struct OpenDatabase(Option<Database>);
 
 impl OpenDatabase {
-    /// The database.
+    /// The database, or an error while it is closed.
     fn get(&self) -> Result<&Database, redb::Error> {
         self.0.as_ref().ok_or(redb::Error::DatabaseClosed)
     }
@@ -256,7 +267,8 @@ struct FileFormat {
     make_tables: fn(&WriteTransaction) -> Result<(), redb::Error>,
 }
 
-/// One line for each kind of file: the format that this program writes, and the older ones that it reads.
+/// One line for each kind of file: the format that this program writes, and the older ones that it
+/// reads.
 #[cfg(feature = "programs")]
 pub(crate) fn formats() -> [String; 2] {
     [("registry", &registry::FORMAT), ("store", &replica::FORMAT)].map(|(kind, format)| {
@@ -265,24 +277,36 @@ pub(crate) fn formats() -> [String; 2] {
     })
 }
 
+/// An open database, with all that was read from it.
+struct Loaded<T> {
+    database: OpenDatabase,
+    file: PathBuf,
+    content: T,
+}
+
 /// Opens a database of this format and reads all of it. A new one, or one of an older version that
 /// can be read, is brought up to the current version.
-fn open_of<T>(
+fn open_and_read<T>(
     dir: &Path,
     format: &FileFormat,
     read: impl FnOnce(&Database, &Path) -> Result<T, StorageError>,
-) -> Result<(OpenDatabase, PathBuf, T), StorageError> {
+) -> Result<Loaded<T>, StorageError> {
     let work = || {
         let (database, file) = open(dir, format.name)?;
         let database = OpenDatabase(Some(database));
-        let wrong = |error| classify_error(&file, error);
-        let found = database.get().and_then(|found| upgrade(found, format)).map_err(wrong)?;
-        if found != format.version {
-            return Err(StorageError::Version { file, found, reads: format.version });
+        let database_error = |error| classify_error(&file, error);
+
+        let upgraded = database.get().and_then(|database| upgrade(database, format));
+        let version = upgraded.map_err(database_error)?;
+        if version != format.version {
+            return Err(StorageError::Version { file, found: version, reads: format.version });
         }
-        let content = read(database.get().map_err(wrong)?, &file)?;
-        Ok((database, file, content))
+
+        let content = read(database.get().map_err(database_error)?, &file)?;
+        Ok(Loaded { database, file, content })
     };
+
+    // redb panics on some damaged files.
     catch_panic(work, |what| StorageError::Damaged { file: dir.join(format.name), what })
 }
 
@@ -290,15 +314,21 @@ fn open_of<T>(
 /// format version. A database with an unsupported version is left unchanged.
 fn upgrade(database: &Database, format: &FileFormat) -> Result<u64, redb::Error> {
     let transaction = database.begin_write()?;
+
     let version = {
         let mut meta = transaction.open_table(META)?;
-        let known = meta.get(VERSION_KEY)?.map(|version| version.value());
-        let known = known.filter(|version| !format.older.contains(version));
-        if known.is_none() {
-            meta.insert(VERSION_KEY, format.version)?;
+        let stored = meta.get(VERSION_KEY)?.map(|version| version.value());
+        match stored {
+            // This is the current version, or one that this program does not read.
+            Some(stored) if !format.older.contains(&stored) => stored,
+            // The database is new, or of a supported older version.
+            _ => {
+                meta.insert(VERSION_KEY, format.version)?;
+                format.version
+            }
         }
-        known.unwrap_or(format.version)
     };
+
     if version == format.version {
         (format.make_tables)(&transaction)?;
         transaction.commit()?;
@@ -309,14 +339,16 @@ fn upgrade(database: &Database, format: &FileFormat) -> Result<u64, redb::Error>
 }
 
 /// Creates an empty database, in place of any file that a killed process left under this name.
-fn make(builder: &Builder, file: &Path) -> Result<Database, DatabaseError> {
+fn create_empty(builder: &Builder, file: &Path) -> Result<Database, DatabaseError> {
     match builder.create(file) {
+        // Another process is creating the database now.
         Err(DatabaseError::DatabaseAlreadyOpen) => return Err(DatabaseError::DatabaseAlreadyOpen),
         // The file may be new, or incomplete, or complete but without its final name. It may also
         // be a hard link to a database that the operator has moved away. These cases cannot be
         // distinguished, so the file is deleted and recreated.
         made => drop(made),
     }
+
     // If the file could not be created, the second attempt reports the cause.
     remove_if_there(file).map_err(redb::StorageError::from)?;
     builder.create(file)
@@ -324,14 +356,16 @@ fn make(builder: &Builder, file: &Path) -> Result<Database, DatabaseError> {
 
 /// Gives a file its final name, unless a file of that name exists by now.
 fn put_in_place(unfinished: &Path, file: &Path) -> io::Result<()> {
+    // Unlike a rename, a hard link never replaces a file.
     match fs::hard_link(unfinished, file) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
         // Some file systems have no hard links.
         Err(_) => fs::rename(unfinished, file)?,
         Ok(()) => {}
     }
-    let Some(dir) = file.parent() else { return Ok(()) };
+
     // The new name is durable only once its directory is synced.
+    let Some(dir) = file.parent() else { return Ok(()) };
     os::sync_dir(dir)
 }
 
@@ -384,9 +418,11 @@ pub struct Writer<T> {
 }
 
 impl<T: Send + 'static> Writer<T> {
-    /// Starts the thread. It calls `durable` with the number of the last batch on disk.
+    /// Starts a thread with this `name`, which writes the submitted batches through `backend`. It
+    /// calls `durable` with the number of the last batch on disk, and `failed` if the disk fails.
     fn start(
-        (database, file): (OpenDatabase, PathBuf),
+        database: OpenDatabase,
+        file: PathBuf,
         name: &str,
         mut backend: impl Backend<T>,
         mut durable: impl FnMut(u64) + Send + 'static,
@@ -395,18 +431,22 @@ impl<T: Send + 'static> Writer<T> {
         let path = file.clone();
         let write_all = move |batches: mpsc::Receiver<Vec<Batch<T>>>| {
             while let Ok(mut group) = batches.recv() {
+                // All batches that wait share one commit.
                 group.extend(batches.try_iter().flatten());
                 backend.write(database.get()?, &file, &group)?;
+
                 if let Some((last, _)) = group.last() {
                     durable(*last);
                 }
             }
             Ok(WriterEnd::Clean)
         };
+
         Self::spawn(path, name, write_all, failed)
     }
 
-    /// Starts a thread that gives the submitted batches to `write_all`.
+    /// Starts a thread with this `name`, in which `write_all` receives the submitted batches. If
+    /// that ends with an error or a panic, the thread calls `failed` with a text that names `file`.
     fn spawn(
         file: PathBuf,
         name: &str,
@@ -419,6 +459,7 @@ impl<T: Send + 'static> Writer<T> {
         // blocks on the host's inbox. Instead, the machines limit the changes that wait for the
         // disk. A seed limits the number of simultaneous votes, and a replica has `MAX_UNWRITTEN`.
         let (sender, batches) = mpsc::channel::<Vec<Batch<T>>>();
+
         // A disk that has failed once may fail to store the next change too, so the writer stops.
         let write = move || match catch_panic(|| write_all(batches), redb::Error::Corrupted) {
             Ok(end) => end,
@@ -431,6 +472,8 @@ impl<T: Send + 'static> Writer<T> {
             .name(name.to_owned())
             .spawn(write)
             .map_err(StorageError::Thread)?;
+
+        // The writer of a replica replaces this with the room that it measures.
         let room = SharedRoom::new(DiskRoom::UNLIMITED);
         Ok(Self { batches: Some(sender), thread: Some(thread), room, warning: None })
     }
@@ -463,10 +506,15 @@ impl<T> Writer<T> {
         self.end() != WriterEnd::Failed
     }
 
+    /// Lets the thread write all that was submitted, and waits for its end.
     pub(crate) fn end(&mut self) -> WriterEnd {
+        // The thread ends when its channel is closed and empty.
         self.batches = None;
-        let end_of = |thread: JoinHandle<_>| thread.join().unwrap_or(WriterEnd::Failed);
-        self.thread.take().map_or(WriterEnd::Clean, end_of)
+
+        match self.thread.take() {
+            Some(thread) => thread.join().unwrap_or(WriterEnd::Failed),
+            None => WriterEnd::Clean,
+        }
     }
 }
 
@@ -585,7 +633,8 @@ mod tests {
         }
     }
 
-    /// redb panicked when it committed, and again when the file was closed because of that. Fuzzing found it.
+    /// redb panicked when it committed, and again when the file was closed because of that. Fuzzing
+    /// found it.
     #[test]
     fn a_file_that_fails_to_commit_and_to_close_is_reported_as_damaged() {
         let dir = spoiled(&replica::FORMAT, 2, &[(0xc041, 0x09)]);

@@ -1,5 +1,5 @@
-//! A seed's registry on disk: member records, seed lists, claims and bootstrap state (`BootstrapStage`
-//! and founder marks).
+//! A seed's registry on disk: member records, seed lists, claims and bootstrap state
+//! (`BootstrapStage` and founder marks).
 //!
 //! Records have the same order of precedence on disk as in memory. Batches may have several records
 //! of one peer, so the writer compares each record with the stored one.
@@ -8,11 +8,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, Table,
+    TableDefinition, WriteTransaction,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Backend, FileFormat, META, OpenDatabase, StorageError, Writer, open_of, put_in_place};
+use super::{
+    Backend, FileFormat, Loaded, META, OpenDatabase, StorageError, Writer, open_and_read,
+    put_in_place,
+};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::{IDENTITY, Identity};
 use crate::proto::base::signature::{SIGNATURE, Signature};
@@ -28,6 +34,7 @@ use crate::proto::message::last_holders::{LastHolders, LastHolders13};
 
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";
+/// The record of each member, by its address.
 const RECORDS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("records");
 /// Founder marks: a unique number for each seed that founded this registry.
 const FOUNDERS: TableDefinition<'_, u64, ()> = TableDefinition::new("founders");
@@ -103,14 +110,22 @@ struct HoldersRow {
 
 impl HoldersRow {
     fn of(holders: &LastHolders) -> Self {
-        let (earlier, mut holders) = (LastHolders13::of(holders, None), holders.clone());
+        let earlier = LastHolders13::of(holders, None);
+        let mut holders = holders.clone();
         let unconfirmed = holders.take_unconfirmed();
-        let exact = (earlier.clone().read().0 != holders).then_some(holders);
+
+        // The whole record is stored only if the earlier form loses a part of it.
+        let (restored, _) = earlier.clone().read();
+        let exact = (restored != holders).then_some(holders);
         Self { earlier, exact, unconfirmed }
     }
 
     fn read(self) -> LastHolders {
-        self.exact.unwrap_or_else(|| self.earlier.read().0).with_unconfirmed(self.unconfirmed)
+        let holders = self.exact.unwrap_or_else(|| {
+            let (holders, _) = self.earlier.read();
+            holders
+        });
+        holders.with_unconfirmed(self.unconfirmed)
     }
 }
 
@@ -122,7 +137,7 @@ impl OpenStore {
     ///
     /// If the file is in use, damaged, foreign, or of another format. It is then left unchanged.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
-        let (database, file, state) = open_of(dir, &FORMAT, read_all)?;
+        let Loaded { database, file, content: state } = open_and_read(dir, &FORMAT, read_all)?;
         Ok(Self { database, file, state })
     }
 
@@ -177,16 +192,17 @@ impl OpenStore {
         durable: impl FnMut(u64) + Send + 'static,
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<RegistryStore, StorageError> {
-        Writer::start((self.database, self.file), "registry", RegistryWriter, durable, failed)
+        Writer::start(self.database, self.file, "registry", RegistryWriter, durable, failed)
     }
 
-    /// As [`start`](Self::start), for all changes of today's seed.
+    /// As [`start`](Self::start), but for a [`SeedWrite`], which also has the changes that the
+    /// released [`SeedChange`] lacks.
     pub(crate) fn start_writer(
         self,
         durable: impl FnMut(u64) + Send + 'static,
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<Writer<SeedWrite>, StorageError> {
-        Writer::start((self.database, self.file), "registry", RegistryWriter, durable, failed)
+        Writer::start(self.database, self.file, "registry", RegistryWriter, durable, failed)
     }
 }
 
@@ -202,19 +218,19 @@ impl Backend<SeedChange> for RegistryWriter {
         file: &Path,
         group: &[Batch<SeedChange>],
     ) -> Result<(), redb::Error> {
-        let writes = |(batch, changes): &Batch<SeedChange>| {
-            (*batch, changes.iter().cloned().map(SeedWrite::Base).collect())
-        };
-        Backend::<SeedWrite>::write(
-            self,
-            database,
-            file,
-            &group.iter().map(writes).collect::<Vec<_>>(),
-        )
+        let writes: Vec<Batch<SeedWrite>> = group
+            .iter()
+            .map(|(number, changes)| {
+                (*number, changes.iter().cloned().map(SeedWrite::Base).collect())
+            })
+            .collect();
+        Backend::<SeedWrite>::write(self, database, file, &writes)
     }
 }
 
 impl Backend<SeedWrite> for RegistryWriter {
+    /// Makes all changes of these batches durable, in their order. A `SetAside` among them copies
+    /// the registry into a backup file beside `file`.
     fn write(
         &mut self,
         database: &Database,
@@ -224,10 +240,14 @@ impl Backend<SeedWrite> for RegistryWriter {
         if group.iter().all(|(_, changes)| changes.is_empty()) {
             return Ok(());
         }
+
+        // A backup has the changes before its `SetAside`, and none after it. So each `SetAside`
+        // ends a commit.
         let changes: Vec<&SeedWrite> = group.iter().flat_map(|(_, changes)| changes).collect();
-        for part in changes
-            .split_inclusive(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))))
-        {
+        let parts = changes
+            .split_inclusive(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))));
+
+        for part in parts {
             write(database, part)?;
             if let Some(SeedWrite::Base(SeedChange::SetAside(number))) = part.last() {
                 set_aside(database, &file.with_file_name(format!("registry-{number}.redb")))?;
@@ -240,161 +260,261 @@ impl Backend<SeedWrite> for RegistryWriter {
 /// Writes changes in one transaction.
 pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
-    {
-        let mut meta = transaction.open_table(META)?;
-        let mut founders = transaction.open_table(FOUNDERS)?;
-        let mut table = transaction.open_table(RECORDS)?;
-        let mut lists = transaction.open_table(LISTS)?;
-        let mut claims = transaction.open_table(CLAIMS)?;
-        let mut last_holders = transaction.open_table(LAST_HOLDERS)?;
-        for change in changes {
-            let change = match change {
-                SeedWrite::Base(change) => change,
-                SeedWrite::LastHolders(name, Some(holders)) => {
-                    last_holders.insert(&**name, json(&HoldersRow::of(holders)).as_slice())?;
-                    continue;
-                }
-                SeedWrite::LastHolders(name, None) => {
-                    last_holders.remove(&**name)?;
-                    continue;
-                }
-                SeedWrite::HoldersMissed(MissedHolders { token, until }) => {
-                    meta.insert(MISSED_TOKEN_KEY, token)?;
-                    meta.insert(MISSED_UNTIL_KEY, until.micros())?;
-                    continue;
-                }
-            };
-            match change {
-                SeedChange::Standing(standing) => {
-                    meta.insert(STANDING_KEY, encode_standing(*standing))?;
-                }
-                SeedChange::Founders(marks) => {
-                    for mark in marks {
-                        founders.insert(mark, ())?;
-                    }
-                }
-                SeedChange::SetAside(_) => {}
-                SeedChange::Lists(kept) => {
-                    for list in kept {
-                        lists.insert(list.number, json(list).as_slice())?;
-                    }
-                }
-                SeedChange::Vow(vow) => {
-                    lists.insert(VOW, json(vow).as_slice())?;
-                }
-                SeedChange::Config(written) => {
-                    meta.insert(CONFIG_KEY, written)?;
-                }
-                SeedChange::Retire => {
-                    for key in [STANDING_KEY, MISSED_TOKEN_KEY, MISSED_UNTIL_KEY] {
-                        meta.remove(key)?;
-                    }
-                    founders.retain(|_, ()| false)?;
-                    table.retain(|_, _| false)?;
-                    lists.retain(|_, _| false)?;
-                    claims.retain(|_, _| false)?;
-                    last_holders.retain(|_, _| false)?;
-                }
-                SeedChange::Claim(claim) => {
-                    claims.insert(&*claim.name, json(claim).as_slice())?;
-                }
-                SeedChange::ForgetClaim { name, floor } => {
-                    claims.remove(&**name)?;
-                    let row = forgotten_claims(*floor);
-                    claims.insert(&*row.name, json(&row).as_slice())?;
-                }
-                SeedChange::Record(peer, record) => merge(&mut table, peer, record)?,
-                SeedChange::Forget(peer, incarnation) => forget(&mut table, peer, *incarnation)?,
-            }
-        }
+
+    let mut tables = Tables::open(&transaction)?;
+    for change in changes {
+        tables.apply(change)?;
     }
+    drop(tables);
+
     transaction.commit()?;
     Ok(())
 }
 
-/// The records table within a write transaction.
-type RecordTable<'a> = redb::Table<'a, &'static str, &'static [u8]>;
-
-/// Stores a record, unless the stored one takes precedence. Records of one peer may arrive out of
-/// precedence order.
-fn merge(table: &mut RecordTable<'_>, peer: &Addr, record: &Record) -> Result<(), redb::Error> {
-    let key = peer.to_string();
-    let kept = table.get(key.as_str())?.and_then(|kept| decode(kept.value()));
-    if kept.is_none_or(|kept| kept.precedence(record) != std::cmp::Ordering::Greater) {
-        table.insert(key.as_str(), encode(record).as_slice())?;
-    }
-    Ok(())
+/// All tables of the registry, within a write transaction.
+struct Tables<'a> {
+    last_holders: Table<'a, &'static str, &'static [u8]>,
+    claims: Table<'a, &'static str, &'static [u8]>,
+    lists: Table<'a, u64, &'static [u8]>,
+    records: Table<'a, &'static str, &'static [u8]>,
+    founders: Table<'a, u64, ()>,
+    meta: Table<'a, &'static str, u64>,
 }
 
-/// Removes the record of a member that is gone, unless the member has come back since.
-fn forget(
-    table: &mut RecordTable<'_>,
-    peer: &Addr,
-    incarnation: Incarnation,
-) -> Result<(), redb::Error> {
-    let key = peer.to_string();
-    let kept = table.get(key.as_str())?.and_then(|kept| decode(kept.value()));
-    let is_gone = |kept: Record| kept.incarnation == incarnation && kept.status != Status::Alive;
-    if kept.is_some_and(is_gone) {
-        table.remove(key.as_str())?;
+impl<'a> Tables<'a> {
+    fn open(transaction: &'a WriteTransaction) -> Result<Self, redb::Error> {
+        Ok(Self {
+            meta: transaction.open_table(META)?,
+            founders: transaction.open_table(FOUNDERS)?,
+            records: transaction.open_table(RECORDS)?,
+            lists: transaction.open_table(LISTS)?,
+            claims: transaction.open_table(CLAIMS)?,
+            last_holders: transaction.open_table(LAST_HOLDERS)?,
+        })
     }
-    Ok(())
+
+    /// Writes one change of a seed's durable state to its table.
+    fn apply(&mut self, change: &SeedWrite) -> Result<(), redb::Error> {
+        match change {
+            SeedWrite::Base(change) => self.apply_base(change)?,
+            SeedWrite::LastHolders(name, Some(holders)) => {
+                self.last_holders.insert(&**name, json(&HoldersRow::of(holders)).as_slice())?;
+            }
+            SeedWrite::LastHolders(name, None) => {
+                self.last_holders.remove(&**name)?;
+            }
+            SeedWrite::HoldersMissed(MissedHolders { token, until }) => {
+                self.meta.insert(MISSED_TOKEN_KEY, token)?;
+                self.meta.insert(MISSED_UNTIL_KEY, until.micros())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes one change of a seed's bootstrap state, seed lists, votes on claims or member records
+    /// to its table.
+    fn apply_base(&mut self, change: &SeedChange) -> Result<(), redb::Error> {
+        match change {
+            SeedChange::Standing(standing) => {
+                self.meta.insert(STANDING_KEY, encode_standing(*standing))?;
+            }
+            SeedChange::Founders(marks) => {
+                for mark in marks {
+                    self.founders.insert(mark, ())?;
+                }
+            }
+            // `RegistryWriter` makes the backup after the commit.
+            SeedChange::SetAside(_) => {}
+            SeedChange::Lists(lists) => {
+                for list in lists {
+                    self.lists.insert(list.number, json(list).as_slice())?;
+                }
+            }
+            // This is the Paxos acceptor state for the next seed list.
+            SeedChange::Vow(vow) => {
+                self.lists.insert(VOW, json(vow).as_slice())?;
+            }
+            SeedChange::Config(modified) => {
+                self.meta.insert(CONFIG_KEY, modified)?;
+            }
+            SeedChange::Retire => self.retire()?,
+            SeedChange::Claim(claim) => {
+                self.claims.insert(&*claim.name, json(claim).as_slice())?;
+            }
+            // A row without a name keeps the highest fencing token of all deleted claims.
+            SeedChange::ForgetClaim { name, floor } => {
+                self.claims.remove(&**name)?;
+                let row = forgotten_claims(*floor);
+                self.claims.insert(&*row.name, json(&row).as_slice())?;
+            }
+            SeedChange::Record(peer, record) => self.merge_record(peer, record)?,
+            SeedChange::Forget(peer, incarnation) => self.forget_record(peer, *incarnation)?,
+        }
+        Ok(())
+    }
+
+    /// Deletes the state of a process that is no longer a seed. The modification time of CONFIG
+    /// stays, because the next start needs it to detect edits.
+    fn retire(&mut self) -> Result<(), redb::Error> {
+        for key in [STANDING_KEY, MISSED_TOKEN_KEY, MISSED_UNTIL_KEY] {
+            self.meta.remove(key)?;
+        }
+
+        self.founders.retain(|_, ()| false)?;
+        self.records.retain(|_, _| false)?;
+        self.lists.retain(|_, _| false)?;
+        self.claims.retain(|_, _| false)?;
+        self.last_holders.retain(|_, _| false)?;
+        Ok(())
+    }
+
+    /// Stores a record, unless the stored one takes precedence. Records of one peer may arrive out
+    /// of precedence order.
+    fn merge_record(&mut self, peer: &Addr, record: &Record) -> Result<(), redb::Error> {
+        let key = peer.to_string();
+        let stored = self.records.get(key.as_str())?.and_then(|bytes| decode(bytes.value()));
+
+        let is_outdated = stored.is_some_and(|stored| stored.precedence(record).is_gt());
+        if !is_outdated {
+            self.records.insert(key.as_str(), encode(record).as_slice())?;
+        }
+        Ok(())
+    }
+
+    /// Removes the record of a member that is gone, unless the member has come back since.
+    fn forget_record(&mut self, peer: &Addr, incarnation: Incarnation) -> Result<(), redb::Error> {
+        let key = peer.to_string();
+        let stored = self.records.get(key.as_str())?.and_then(|bytes| decode(bytes.value()));
+
+        let is_gone = stored.is_some_and(|stored| {
+            stored.incarnation == incarnation && stored.status != Status::Alive
+        });
+        if is_gone {
+            self.records.remove(key.as_str())?;
+        }
+        Ok(())
+    }
 }
 
 /// Copies the registry into another file, from which a seed can be started. The file gets its final
 /// name only once complete, so an operator cannot pick up a partial copy.
 fn set_aside(database: &Database, file: &Path) -> Result<(), redb::Error> {
-    let unfinished = file.with_extension("new");
     // A process that was killed may have left an unfinished file.
+    let unfinished = file.with_extension("new");
     let _ = fs::remove_file(&unfinished);
+
+    // The temporary name is removed after an error too.
     let copied = copy(database, &unfinished).and_then(|()| Ok(put_in_place(&unfinished, file)?));
     let _ = fs::remove_file(&unfinished);
     copied
 }
 
+/// Copies the tables of the registry into a new database, except that of the last holders.
 fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
-    let (from, copy) = (database.begin_read()?, Database::create(file)?);
+    let from = database.begin_read()?;
+    let copy = Database::create(file)?;
     let to = copy.begin_write()?;
-    {
-        let mut meta = to.open_table(META)?;
-        for entry in from.open_table(META)?.iter()? {
-            let (key, value) = entry?;
-            meta.insert(key.value(), value.value())?;
-        }
-        let mut records = to.open_table(RECORDS)?;
-        for entry in from.open_table(RECORDS)?.iter()? {
-            let (key, value) = entry?;
-            records.insert(key.value(), value.value())?;
-        }
-        let mut founders = to.open_table(FOUNDERS)?;
-        for entry in from.open_table(FOUNDERS)?.iter()? {
-            founders.insert(entry?.0.value(), ())?;
-        }
-        let mut lists = to.open_table(LISTS)?;
-        for entry in from.open_table(LISTS)?.iter()? {
-            let (number, list) = entry?;
-            lists.insert(number.value(), list.value())?;
-        }
-        let mut claims = to.open_table(CLAIMS)?;
-        for entry in from.open_table(CLAIMS)?.iter()? {
-            let (name, claim) = entry?;
-            claims.insert(name.value(), claim.value())?;
-        }
-    }
+
+    copy_table(&from, &to, META)?;
+    copy_table(&from, &to, RECORDS)?;
+    copy_table(&from, &to, FOUNDERS)?;
+    copy_table(&from, &to, LISTS)?;
+    copy_table(&from, &to, CLAIMS)?;
+
     to.commit()?;
     Ok(())
 }
 
-/// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
-fn json(kept: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(kept).unwrap_or_default()
+fn copy_table<K: redb::Key + 'static, V: redb::Value + 'static>(
+    from: &ReadTransaction,
+    to: &WriteTransaction,
+    table: TableDefinition<'_, K, V>,
+) -> Result<(), redb::Error> {
+    let mut copy = to.open_table(table)?;
+    for entry in from.open_table(table)?.iter()? {
+        let (key, value) = entry?;
+        copy.insert(key.value(), value.value())?;
+    }
+    Ok(())
 }
 
+/// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap_or_default()
+}
+
+/// Reads all that a seed has stored. Any error counts as damage of `file`.
+pub(super) fn read_all(database: &Database, file: &Path) -> Result<RegistryState, StorageError> {
+    read_state(database).map_err(|what| StorageError::Damaged { file: file.to_owned(), what })
+}
+
+/// Reads all tables of a seed's registry in one transaction. The error describes the damage.
+fn read_state(database: &Database) -> Result<RegistryState, String> {
+    let transaction = database.begin_read().map_err(describe)?;
+    let records = read_records(&transaction)?;
+
+    let meta = transaction.open_table(META).map_err(describe)?;
+    let standing = match read_number(&meta, STANDING_KEY)? {
+        Some(stored) => {
+            decode_standing(stored).ok_or_else(|| format!("unreadable standing {stored}"))?
+        }
+        // A seed that holds records has voted, even if it has never stored its bootstrap stage.
+        None if !records.is_empty() => BootstrapStage::Voting,
+        None => BootstrapStage::Fresh,
+    };
+
+    let config_modified = read_number(&meta, CONFIG_KEY)?;
+    let lists = read_lists(&transaction, config_modified)?;
+    let founders = read_founders(&transaction)?;
+
+    // The rest is about locks: this seed's votes, the last holders of each lock, and the holders
+    // that it may have missed.
+    let claims = read_by_name(&transaction, CLAIMS)?;
+    let claims = claims.into_iter().map(|(_, claim)| claim).collect();
+    let rows = read_by_name(&transaction, LAST_HOLDERS)?;
+    let last_holders = rows.into_iter().map(|(name, row)| (name, HoldersRow::read(row))).collect();
+    let missed_holders = MissedHolders {
+        token: read_number(&meta, MISSED_TOKEN_KEY)?.unwrap_or(0),
+        until: Time::from_micros(read_number(&meta, MISSED_UNTIL_KEY)?.unwrap_or(0)),
+    };
+
+    Ok(RegistryState { standing, founders, records, lists, claims, last_holders, missed_holders })
+}
+
+/// The text of one of redb's errors, which have several types.
+fn describe(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn read_number(meta: &ReadOnlyTable<&'static str, u64>, key: &str) -> Result<Option<u64>, String> {
+    let stored = meta.get(key).map_err(describe)?;
+    Ok(stored.map(|stored| stored.value()))
+}
+
+/// Reads the records of all members, in the order of their addresses.
+fn read_records(transaction: &ReadTransaction) -> Result<Vec<(Addr, Record)>, String> {
+    let table = transaction.open_table(RECORDS).map_err(describe)?;
+    let mut records = Vec::new();
+    for entry in table.iter().map_err(describe)? {
+        let (key, value) = entry.map_err(describe)?;
+        let unreadable = || format!("unreadable record of {:?}", key.value());
+        let peer: Addr = key.value().parse().map_err(|_| unreadable())?;
+        let record = decode(value.value()).ok_or_else(unreadable)?;
+        records.push((peer, record));
+    }
+
+    // The table is ordered by the text of the addresses.
+    sort_by_key(&mut records, |(addr, _)| *addr);
+    Ok(records)
+}
+
+/// Reads the seed lists, and the Paxos acceptor state for the next one. `config` is the stored
+/// modification time of CONFIG.
 fn read_lists(transaction: &ReadTransaction, config: Option<u64>) -> Result<KeptLists, String> {
-    let table = transaction.open_table(LISTS).map_err(|e| e.to_string())?;
+    let table = transaction.open_table(LISTS).map_err(describe)?;
     let mut kept = KeptLists { config, ..KeptLists::default() };
-    for entry in table.iter().map_err(|e| e.to_string())? {
-        let (number, value) = entry.map_err(|e| e.to_string())?;
+    for entry in table.iter().map_err(describe)? {
+        let (number, value) = entry.map_err(describe)?;
         let unreadable = |_| format!("unreadable seed list {}", number.value());
         if number.value() == VOW {
             kept.vow = serde_json::from_slice(value.value()).map_err(unreadable)?;
@@ -405,67 +525,35 @@ fn read_lists(transaction: &ReadTransaction, config: Option<u64>) -> Result<Kept
     Ok(kept)
 }
 
-/// Reads a table that files of earlier releases lack.
+fn read_founders(transaction: &ReadTransaction) -> Result<Vec<u64>, String> {
+    let table = transaction.open_table(FOUNDERS).map_err(describe)?;
+    let mut founders = Vec::new();
+    for entry in table.iter().map_err(describe)? {
+        let (mark, _) = entry.map_err(describe)?;
+        founders.push(mark.value());
+    }
+    Ok(founders)
+}
+
+/// Reads a table that maps the names of locks to JSON. Files of earlier releases lack such a table,
+/// so a missing one counts as empty.
 fn read_by_name<T: DeserializeOwned>(
     transaction: &ReadTransaction,
     table: TableDefinition<'_, &str, &[u8]>,
 ) -> Result<Vec<(Arc<str>, T)>, String> {
     let table = match transaction.open_table(table) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
-        table => table.map_err(|e| e.to_string())?,
+        table => table.map_err(describe)?,
     };
-    let mut claims = Vec::new();
-    for entry in table.iter().map_err(|e| e.to_string())? {
-        let (name, value) = entry.map_err(|e| e.to_string())?;
-        let claim = serde_json::from_slice(value.value());
-        let claim = claim.map_err(|_| format!("unreadable claim of {:?}", name.value()))?;
-        claims.push((name.value().into(), claim));
-    }
-    Ok(claims)
-}
 
-pub(super) fn read_all(database: &Database, file: &Path) -> Result<RegistryState, StorageError> {
-    let damaged = |what: String| StorageError::Damaged { file: file.to_owned(), what };
-    let transaction = database.begin_read().map_err(|e| damaged(e.to_string()))?;
-    let table = transaction.open_table(RECORDS).map_err(|e| damaged(e.to_string()))?;
-    let mut records = Vec::new();
-    for entry in table.iter().map_err(|e| damaged(e.to_string()))? {
-        let (key, value) = entry.map_err(|e| damaged(e.to_string()))?;
-        let record = key.value().parse().ok().zip(decode(value.value()));
-        let unreadable = || damaged(format!("unreadable record of {:?}", key.value()));
-        records.push(record.ok_or_else(unreadable)?);
+    let mut rows = Vec::new();
+    for entry in table.iter().map_err(describe)? {
+        let (name, value) = entry.map_err(describe)?;
+        let row = serde_json::from_slice(value.value());
+        let row = row.map_err(|_| format!("unreadable claim of {:?}", name.value()))?;
+        rows.push((name.value().into(), row));
     }
-    sort_by_key(&mut records, |(addr, _)| *addr);
-    let meta = transaction.open_table(META).map_err(|e| damaged(e.to_string()))?;
-    let kept = meta.get(STANDING_KEY).map_err(|e| damaged(e.to_string()))?;
-    let standing = match kept.map(|kept| kept.value()) {
-        Some(kept) => {
-            decode_standing(kept).ok_or_else(|| damaged(format!("unreadable standing {kept}")))?
-        }
-        // A seed that holds records has voted, even if it has never stored its bootstrap stage.
-        None if !records.is_empty() => BootstrapStage::Voting,
-        None => BootstrapStage::Fresh,
-    };
-    let config = meta.get(CONFIG_KEY).map_err(|e| damaged(e.to_string()))?;
-    let lists = read_lists(&transaction, config.map(|kept| kept.value())).map_err(damaged)?;
-    let table = transaction.open_table(FOUNDERS).map_err(|e| damaged(e.to_string()))?;
-    let mut founders = Vec::new();
-    for entry in table.iter().map_err(|e| damaged(e.to_string()))? {
-        founders.push(entry.map_err(|e| damaged(e.to_string()))?.0.value());
-    }
-    let claims = read_by_name(&transaction, CLAIMS).map_err(damaged)?;
-    let claims = claims.into_iter().map(|(_, claim)| claim).collect();
-    let rows = read_by_name(&transaction, LAST_HOLDERS).map_err(damaged)?;
-    let last_holders = rows.into_iter().map(|(name, row)| (name, HoldersRow::read(row))).collect();
-    let number = |key| match meta.get(key) {
-        Ok(kept) => Ok(kept.map_or(0, |kept| kept.value())),
-        Err(error) => Err(damaged(error.to_string())),
-    };
-    let missed_holders = MissedHolders {
-        token: number(MISSED_TOKEN_KEY)?,
-        until: Time::from_micros(number(MISSED_UNTIL_KEY)?),
-    };
-    Ok(RegistryState { standing, founders, records, lists, claims, last_holders, missed_holders })
+    Ok(rows)
 }
 
 fn encode_standing(standing: BootstrapStage) -> u64 {
@@ -476,15 +564,14 @@ fn encode_standing(standing: BootstrapStage) -> u64 {
     }
 }
 
-fn decode_standing(kept: u64) -> Option<BootstrapStage> {
+fn decode_standing(stored: u64) -> Option<BootstrapStage> {
     [BootstrapStage::Fresh, BootstrapStage::Founding, BootstrapStage::Voting]
         .into_iter()
-        .find(|standing| encode_standing(*standing) == kept)
+        .find(|standing| encode_standing(*standing) == stored)
 }
 
 /// Set in the status byte if an identity follows the time.
 const HAS_IDENTITY: u8 = 0x80;
-
 /// Set in the status byte if the voters' signatures follow the voters.
 const HAS_SIGNATURES: u8 = 0x40;
 /// Set in the status byte if the number of the seed list follows the time. Otherwise the list
@@ -493,31 +580,39 @@ const HAS_LIST: u8 = 0x20;
 /// Bytes of a voter's number.
 const VOTER: usize = 2;
 
-/// Encodes a record for the disk, little-endian: incarnation, status, time, number of the seed
-/// list, identity, the voters, and, if the record is signed, one signature per voter.
+/// Encodes a member's record for the disk, little-endian: incarnation, status, time, number of the
+/// seed list, identity, the voters, and, if the record is signed, one signature per voter.
 fn encode(record: &Record) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(
-        17 + IDENTITY + VOTER * record.voters.len() + SIGNATURE * record.signatures.len(),
-    );
-    bytes.extend_from_slice(&record.incarnation.to_le_bytes());
+    // A record has a signature of each voter or none at all.
+    let is_signed = !record.signatures.is_empty() && record.signatures.len() == record.voters.len();
+    let has_list = record.list != 1;
+
+    // The high bits of the status byte show which optional fields follow.
     let mut status: u8 = match record.status {
         Status::Alive => 0,
         Status::Left => 1,
         Status::Dead => 2,
     };
-    // A record has a signature of each voter or none at all.
-    let is_signed = !record.signatures.is_empty() && record.signatures.len() == record.voters.len();
     status |= if record.identity.is_some() { HAS_IDENTITY } else { 0 };
     status |= if is_signed { HAS_SIGNATURES } else { 0 };
-    status |= if record.list == 1 { 0 } else { HAS_LIST };
+    status |= if has_list { HAS_LIST } else { 0 };
+
+    // Each record starts with these 17 bytes.
+    let mut bytes = Vec::with_capacity(
+        17 + IDENTITY + VOTER * record.voters.len() + SIGNATURE * record.signatures.len(),
+    );
+    bytes.extend_from_slice(&record.incarnation.to_le_bytes());
     bytes.push(status);
     bytes.extend_from_slice(&record.at.to_le_bytes());
-    if record.list != 1 {
+
+    if has_list {
         bytes.extend_from_slice(&record.list.to_le_bytes());
     }
     if let Some(identity) = &record.identity {
         bytes.extend_from_slice(&identity.0);
     }
+
+    // The number of voters is not stored, because it follows from the length.
     for voter in &record.voters {
         bytes.extend_from_slice(&voter.to_le_bytes());
     }
@@ -529,13 +624,20 @@ fn encode(record: &Record) -> Vec<u8> {
     bytes
 }
 
+/// Decodes a member's record as [`encode`] has written it to the disk. None if the bytes are
+/// malformed.
 fn decode(bytes: &[u8]) -> Option<Record> {
     let (incarnation, rest) = bytes.split_first_chunk::<8>()?;
     let (status, rest) = rest.split_first()?;
     let (at, rest) = rest.split_first_chunk::<8>()?;
-    let (list, rest) = match status & HAS_LIST {
-        0 => (1, rest),
-        _ => rest.split_first_chunk().map(|(list, rest)| (u64::from_le_bytes(*list), rest))?,
+
+    // The high bits of the status byte show which optional fields follow. The default seed list is
+    // the first one.
+    let (list, rest) = if status & HAS_LIST == 0 {
+        (1, rest)
+    } else {
+        let (list, rest) = rest.split_first_chunk()?;
+        (u64::from_le_bytes(*list), rest)
     };
     let (identity, rest) = if status & HAS_IDENTITY == 0 {
         (None, rest)
@@ -543,24 +645,30 @@ fn decode(bytes: &[u8]) -> Option<Record> {
         let (identity, rest) = rest.split_first_chunk()?;
         (Some(Identity(*identity)), rest)
     };
-    let voters = if status & HAS_SIGNATURES == 0 {
+
+    // The rest has the voters, and then one signature for each voter or none. So their number
+    // follows from the length.
+    let voter_bytes = if status & HAS_SIGNATURES == 0 {
         rest.len()
     } else {
         rest.len() / (VOTER + SIGNATURE) * VOTER
     };
-    let (voters, signatures) = rest.split_at_checked(voters)?;
+    let (voters, signatures) = rest.split_at_checked(voter_bytes)?;
     let voters = voters.chunks(VOTER).map(|voter| Some(u16::from_le_bytes(voter.try_into().ok()?)));
     let signatures = signatures
         .chunks(SIGNATURE)
         .map(|signature| Some(Signature::from_bytes(signature.try_into().ok()?)));
+
+    let status = match status & !(HAS_IDENTITY | HAS_SIGNATURES | HAS_LIST) {
+        0 => Status::Alive,
+        1 => Status::Left,
+        2 => Status::Dead,
+        _ => return None,
+    };
+
     let facts = Facts {
         incarnation: u64::from_le_bytes(*incarnation),
-        status: match status & !(HAS_IDENTITY | HAS_SIGNATURES | HAS_LIST) {
-            0 => Status::Alive,
-            1 => Status::Left,
-            2 => Status::Dead,
-            _ => return None,
-        },
+        status,
         at: u64::from_le_bytes(*at),
         list,
         voters: voters.collect::<Option<_>>()?,
