@@ -12,8 +12,8 @@
 //! follows each record once it is synced. So an intact record or mark behind a bad record proves
 //! damage.
 //!
-//! The journal begins with an *epoch*, a random number that the database has too. Each start takes a
-//! new one, so no other database and no backup of this one matches. Format 4 has no epoch.
+//! The journal begins with an *epoch*, a random number that the database has too. Each start takes
+//! a new one, so no other database and no backup of this one matches. Format 4 has no epoch.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -38,8 +38,14 @@ const MARK: u32 = u32::MAX;
 /// checksum at nearly all offsets.
 const MAX_GAP: u64 = 1 << 32;
 
-/// The number of a record, its content, and the bytes behind it. A mark has no content.
-type Taken<'a> = (u64, Option<&'a [u8]>, &'a [u8]);
+/// An intact record or mark at the start of some bytes.
+struct Parsed<'a> {
+    number: u64,
+    /// None for a mark.
+    content: Option<&'a [u8]>,
+    /// The bytes behind it.
+    rest: &'a [u8],
+}
 
 /// An open journal.
 #[derive(Debug)]
@@ -73,16 +79,18 @@ impl Span {
 /// The content of a journal.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    /// The whole file, and the records in it that the database lacks.
+    /// The whole file.
     pub content: Vec<u8>,
+    /// The records in it that the database lacks.
     pub records: Vec<Span>,
     /// Whether the journal has an epoch, but ends neither with its header nor with a mark.
     pub is_cut: bool,
 }
 
 impl Journal {
-    /// Opens the journal of a database with this epoch, creating it if needed. `known` is the number
-    /// of the last record that the database contains.
+    /// Opens the journal of a database with this epoch, creating it if needed. `known` is the
+    /// number of the last record that the database contains. Also returns the later records, which
+    /// have to be replayed.
     ///
     /// # Errors
     ///
@@ -97,94 +105,145 @@ impl Journal {
             // The name of a new file is durable only once its directory is synced.
             sync_dir(dir)?;
         }
+
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
+
+        // The file has to begin with the epoch of the database. Without an epoch, as in format 4,
+        // it must have no header at all.
         let header = header_of(epoch);
         let has_header = content.starts_with(&header);
-        let is_foreign = !has_header || epoch.is_none() && content.starts_with(&MAGIC);
+        let has_unexpected_header = epoch.is_none() && content.starts_with(&MAGIC);
+        let is_foreign = !has_header || has_unexpected_header;
+
+        // A foreign journal that ends with its header has no records, so it counts as empty.
         if is_foreign && content.len() > FILE_HEADER {
             return Err(invalid("it belongs to another database, or to a newer copy of this one"));
         }
         let body = if is_foreign { &[] } else { content.get(header.len()..).unwrap_or_default() };
+
         let mut journal =
             Self { file, path: path.to_owned(), epoch, has_header, length: 0, last: known };
         let mut replay = journal.read(body)?;
-        replay.is_cut = epoch.is_some() && (replay.is_cut || content.len() < FILE_HEADER);
+
+        // Only a journal with an epoch is expected to end with its header or a mark.
+        let ends_within_header = content.len() < FILE_HEADER;
+        replay.is_cut = epoch.is_some() && (replay.is_cut || ends_within_header);
         replay.content = content;
         Ok((journal, replay))
     }
 
-    /// Reads the records, and continues after the last one that the database lacks.
+    /// Finds the records in `body`, the file behind its header, that the database lacks. The next
+    /// append continues after the last of them.
+    ///
+    /// Fails if records are missing between the database and the journal, or if a confirmed record
+    /// is damaged.
     fn read(&mut self, body: &[u8]) -> io::Result<Replay> {
-        let (mut records, mut rest, mut previous) = (Vec::new(), body, None);
-        while let Some((number, Some(record), next)) = self.take(rest) {
+        let mut records = Vec::new();
+        let mut unread = body;
+        let mut previous = None;
+
+        while let Some(Parsed { number, content: Some(record), rest }) = self.parse(unread) {
             // A break in the numbering marks a stale record from before the last rewind.
             if previous.is_some_and(|previous| number.checked_sub(1) != Some(previous)) {
                 break;
             }
-            if number.saturating_sub(1) > self.last {
+            let leaves_gap = number.saturating_sub(1) > self.last;
+            if leaves_gap {
                 return Err(invalid("it begins after the end of the database, an older copy"));
             }
-            (previous, rest) = (Some(number), next);
+            previous = Some(number);
+            unread = rest;
+
+            // `last` starts at the last record that the database has.
             if number > self.last {
-                (self.last, self.length) = (number, (body.len() - rest.len()) as u64);
+                self.last = number;
+                self.length = (body.len() - unread.len()) as u64;
                 records.push(self.last_place(record.len()));
             }
         }
-        let missing = self.last.saturating_add(1);
-        if (0..rest.len()).any(|at| rest.get(at..).is_some_and(|later| self.proves(later, missing)))
-        {
-            let at = header_of(self.epoch).len() + body.len() - rest.len();
+
+        // A crash can tear only the last record, which was not confirmed. If anything was written
+        // after the next record was whole, that record is damaged. Its length cannot be trusted, so
+        // each offset is tried.
+        let next = self.last.saturating_add(1);
+        let is_damaged = (0..unread.len())
+            .any(|at| unread.get(at..).is_some_and(|bytes| self.proves_confirmed(bytes, next)));
+        if is_damaged {
+            let at = header_of(self.epoch).len() + body.len() - unread.len();
             return Err(invalid(&format!(
                 "the record at byte {at} is bad, and intact ones behind it show that it was confirmed"
             )));
         }
-        let is_cut = !body.is_empty() && !matches!(self.take(rest), Some((_, None, _)));
+
+        // A mark follows each record once it is synced. Without it, the file may have lost its end.
+        let ends_with_mark = matches!(self.parse(unread), Some(Parsed { content: None, .. }));
+        let is_cut = !body.is_empty() && !ends_with_mark;
         Ok(Replay { content: Vec::new(), records, is_cut })
     }
 
-    /// Whether these bytes begin with something that was written after record `missing` was whole.
-    fn proves(&self, bytes: &[u8], missing: u64) -> bool {
+    /// Whether these bytes begin with something that was written after record `missing` was whole:
+    /// an intact record with at least that number, or a mark with a higher one.
+    fn proves_confirmed(&self, bytes: &[u8], missing: u64) -> bool {
+        // The number follows the four bytes of the length. Checking it first spares the checksum at
+        // nearly all offsets.
         let number = bytes.get(4..).and_then(<[u8]>::first_chunk).copied().map(u64::from_le_bytes);
-        number.and_then(|number| number.checked_sub(missing)).is_some_and(|gap| gap < MAX_GAP)
-            && self
-                .take(bytes)
-                .is_some_and(|(number, entry, _)| entry.is_some() || number > missing)
+        let gap = number.and_then(|number| number.checked_sub(missing));
+        let is_plausible = gap.is_some_and(|gap| gap < MAX_GAP);
+        if !is_plausible {
+            return false;
+        }
+
+        // A mark with the number `missing` only shows that the record before it was whole.
+        self.parse(bytes).is_some_and(|parsed| parsed.content.is_some() || parsed.number > missing)
     }
 
     /// Parses the first record or mark. None if it is not intact, as after a crash in mid-write.
-    fn take<'a>(&self, bytes: &'a [u8]) -> Option<Taken<'a>> {
+    fn parse<'a>(&self, bytes: &'a [u8]) -> Option<Parsed<'a>> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
-        let (sum, rest) = rest.split_first_chunk::<CHECKSUM>()?;
+        let (checksum, rest) = rest.split_first_chunk::<CHECKSUM>()?;
         let number = u64::from_le_bytes(*number);
-        let (record, rest) = match u32::from_le_bytes(*length) {
+
+        let (content, rest) = match u32::from_le_bytes(*length) {
             MARK => (None, rest),
             length => {
-                let (record, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-                (Some(record), rest)
+                let (content, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+                (Some(content), rest)
             }
         };
-        (*sum == self.checksum(number, record)).then_some((number, record, rest))
+
+        let is_intact = *checksum == self.checksum(number, content);
+        is_intact.then_some(Parsed { number, content, rest })
     }
 
+    /// The bytes of a record with its header. Without a `record`, they are those of a mark.
     fn encode(&self, number: u64, record: Option<&[u8]>) -> io::Result<Vec<u8>> {
-        let length = record.map_or(Ok(MARK), |record| u32::try_from(record.len()));
-        let mut bytes = Vec::with_capacity(HEADER + record.map_or(0, <[u8]>::len));
-        bytes.extend(length.map_err(io::Error::other)?.to_le_bytes());
+        let length = match record {
+            Some(record) => u32::try_from(record.len()).map_err(io::Error::other)?,
+            None => MARK,
+        };
+
+        let content = record.unwrap_or_default();
+        let mut bytes = Vec::with_capacity(HEADER + content.len());
+        bytes.extend(length.to_le_bytes());
         bytes.extend(number.to_le_bytes());
         bytes.extend(self.checksum(number, record));
-        bytes.extend(record.unwrap_or_default());
+        bytes.extend(content);
         Ok(bytes)
     }
 
+    /// The start of a SHA-256 over the epoch, the number and the content. For a mark, `MAGIC` takes
+    /// the place of the content.
     fn checksum(&self, number: u64, record: Option<&[u8]>) -> [u8; CHECKSUM] {
         // Clients do not know the epoch, so no key or value can look like a record.
-        let hash = Sha256::new().chain_update(header_of(self.epoch));
-        let hash = hash.chain_update(number.to_le_bytes()).chain_update(record.unwrap_or(&MAGIC));
-        let mut sum = [0; CHECKSUM];
-        sum.iter_mut().zip(hash.finalize()).for_each(|(byte, of)| *byte = of);
-        sum
+        let hash: [u8; 32] = Sha256::new()
+            .chain_update(header_of(self.epoch))
+            .chain_update(number.to_le_bytes())
+            .chain_update(record.unwrap_or(&MAGIC))
+            .finalize()
+            .into();
+        hash.first_chunk().copied().unwrap_or_default()
     }
 
     /// Number of the last record.
@@ -201,6 +260,7 @@ impl Journal {
         &self.path
     }
 
+    /// The offset of the first record in the file.
     fn start(&self) -> u64 {
         if self.epoch.is_some() { FILE_HEADER as u64 } else { 0 }
     }
@@ -221,18 +281,22 @@ impl Journal {
     /// Appends a record, and waits until it is on disk.
     pub fn append(&mut self, record: &[u8]) -> io::Result<()> {
         self.write_header()?;
+
         let number = self.last + 1;
         let bytes = self.encode(number, Some(record))?;
         write_all_at(&self.file, &bytes, self.start() + self.length)?;
         self.file.sync_data()?;
-        (self.last, self.length) = (number, self.length + bytes.len() as u64);
-        // The mark is not synced, and the next record overwrites it. Without it nothing is lost, but
-        // damage of this record looks like a crash.
-        let _ =
-            write_all_at(&self.file, &self.encode(number + 1, None)?, self.start() + self.length);
+        self.last = number;
+        self.length += bytes.len() as u64;
+
+        // The mark is not synced, and the next record overwrites it. Without it nothing is lost,
+        // but damage of this record looks like a crash.
+        let mark = self.encode(number + 1, None)?;
+        let _ = write_all_at(&self.file, &mark, self.start() + self.length);
         Ok(())
     }
 
+    /// Makes the header with the epoch durable, unless the file has it.
     fn write_header(&mut self) -> io::Result<()> {
         if !self.has_header {
             write_all_at(&self.file, &header_of(self.epoch), 0)?;
@@ -250,8 +314,9 @@ impl Journal {
     /// Removes all records. They must already be in the database.
     pub fn clear(&mut self) -> io::Result<()> {
         self.rewind();
-        let length = if self.has_header { self.start() } else { 0 };
+
         // Setting the same length would still make the system write the file's times.
+        let length = if self.has_header { self.start() } else { 0 };
         if self.file.metadata()?.len() == length { Ok(()) } else { self.file.set_len(length) }
     }
 
@@ -263,12 +328,16 @@ impl Journal {
 
     /// Continues with the epoch that the database has taken after `end_epoch`.
     pub fn begin_epoch(&mut self, epoch: Option<u64>) -> io::Result<()> {
-        (self.epoch, self.has_header) = (epoch, epoch.is_none());
+        self.epoch = epoch;
+        // Without an epoch the header is empty, so the file has it already.
+        self.has_header = epoch.is_none();
+
         self.write_header()?;
         self.clear()
     }
 }
 
+/// The first bytes of a journal with this epoch. A journal without an epoch has no header.
 fn header_of(epoch: Option<u64>) -> Vec<u8> {
     epoch.map(|epoch| [MAGIC, epoch.to_le_bytes()].concat()).unwrap_or_default()
 }
