@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 
 pub(super) use self::database::FORMAT;
-use self::database::{Meta, WITHOUT_EPOCH};
+use self::database::{Meta, ReadError, Recovered};
 use self::pending::Pending;
 use self::writer::ReplicaWriter;
 use super::journal::Journal;
@@ -61,37 +61,59 @@ impl OpenReplica {
     ///
     /// # Errors
     ///
-    /// If a file is in use, damaged, foreign, or of another format, or if the journal of a peer that
-    /// has crashed is missing. The files then keep their content.
+    /// If a file is in use, damaged, foreign, or of another format, or if the journal of a peer
+    /// that has crashed is missing. The files then keep their content.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let damaged = |what| StorageError::Damaged { file: dir.join(FORMAT.name), what };
         catch_panic(|| Self::read(dir), damaged)
     }
 
+    /// Recovers the replica from its database and its journal, and prepares the writer. The
+    /// database has the state of the last checkpoint, and the journal has the changes since then.
     fn read(dir: &Path) -> Result<Self, StorageError> {
-        // Opening a database after a crash may write to it.
+        // Opening a database after a crash may write to it. On a full volume that needs a part of
+        // the reserve.
         if dir.join(FORMAT.name).exists() {
             Volume::of(dir).release_for(0);
         }
         let (database, file) = open(dir, FORMAT.name)?;
         let database = OpenDatabase(Some(database));
-        let wrong = |error| classify_error(&file, error);
-        let meta = database.get().and_then(database::read_meta).map_err(wrong)?;
-        let is_read = |format: &u64| *format == FORMAT.version || FORMAT.older.contains(format);
-        if let Some(found) = meta.format.filter(|format| !is_read(format)) {
+        let database_error = |error| classify_error(&file, error);
+
+        // A new database has no format yet.
+        let meta = database.get().and_then(database::read_meta).map_err(database_error)?;
+        if let Some(found) = meta.format
+            && found != FORMAT.version
+            && !FORMAT.older.contains(&found)
+        {
             return Err(StorageError::Version { file, found, reads: FORMAT.version });
         }
-        let path = dir.join(JOURNAL);
-        let (journal, pending, warning) = read_journal(&path, &meta)
-            .map_err(|error| classify_error(&path, redb::Error::Io(error)))?;
-        let read =
-            database.get().and_then(|opened| database::read_all(opened, &pending, &meta.timeline));
-        let damaged = |what| StorageError::Damaged { file: file.clone(), what };
-        let (store, content) = read.map_err(wrong)?.map_err(damaged)?;
-        let (files, journal) = ((database, file.clone()), (journal, pending));
-        let writer = ReplicaWriter::new(files, journal, (meta.timeline, Volume::of(dir)), content);
-        let mut writer = writer.map_err(|error| wrong(error.into()))?;
-        writer.prepare(meta.format >= Some(WITHOUT_EPOCH)).map_err(wrong)?;
+
+        let journal_file = dir.join(JOURNAL);
+        let OpenJournal { journal, pending, warning } = read_journal(&journal_file, &meta)
+            .map_err(|error| classify_error(&journal_file, redb::Error::Io(error)))?;
+
+        let recovered =
+            database::read_all(database.get().map_err(database_error)?, &pending, &meta.timeline);
+        let Recovered { store, content_bytes } = recovered.map_err(|error| match error {
+            ReadError::Database(error) => database_error(error),
+            ReadError::Damaged(what) => StorageError::Damaged { file: file.clone(), what },
+        })?;
+
+        // The writer moves the changes of the journal into the database, and begins a new epoch.
+        let volume = Volume::of(dir);
+        let writer = ReplicaWriter::new(
+            database,
+            file.clone(),
+            journal,
+            pending,
+            meta.timeline,
+            volume,
+            content_bytes,
+        );
+        let mut writer = writer.map_err(|error| database_error(error.into()))?;
+        writer.prepare(meta.has_journal()).map_err(database_error)?;
+
         Ok(Self { writer, store, warning })
     }
 
@@ -125,43 +147,68 @@ impl OpenReplica {
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<ReplicaStore, StorageError> {
         let Self { mut writer, warning, .. } = self;
-        let (file, room) = (writer.file().to_owned(), SharedRoom::new(writer.room()));
-        let reported = room.clone();
-        let write = move |batches| {
-            let needs_no_journal = writer.run(&batches, |room, batch| {
-                reported.set(room);
-                batch.into_iter().for_each(&mut durable);
+        let file = writer.file().to_owned();
+
+        // The thread measures the room on the disk, and the handle reads it.
+        let room = SharedRoom::new(writer.room());
+        let room_of_thread = room.clone();
+        let write_all = move |batches| {
+            let needs_no_journal = writer.run(&batches, |room_left, durable_batch| {
+                room_of_thread.set(room_left);
+                if let Some(number) = durable_batch {
+                    durable(number);
+                }
             })?;
             Ok(if needs_no_journal { WriterEnd::Clean } else { WriterEnd::WithJournal })
         };
-        let mut handle = Writer::spawn(file, "store", write, failed)?;
-        (handle.room, handle.warning) = (room, warning);
+
+        let mut handle = Writer::spawn(file, "store", write_all, failed)?;
+        handle.room = room;
+        handle.warning = warning;
         Ok(handle)
     }
 }
 
-/// Opens the journal of a database, and reads the changes that the database lacks. Also returns a
-/// warning if confirmed ones may be missing.
-fn read_journal(path: &Path, meta: &Meta) -> io::Result<(Journal, Pending, Option<String>)> {
-    let (exists, has_journal) = (path.try_exists()?, meta.format >= Some(WITHOUT_EPOCH));
+/// A journal that was read at the start.
+struct OpenJournal {
+    journal: Journal,
+    /// The changes in it that the database lacks.
+    pending: Pending,
+    /// Why confirmed changes may be missing.
+    warning: Option<String>,
+}
+
+/// Opens the journal of a database, and reads the changes that the database lacks. Fails if the
+/// journal is damaged, belongs to another database, or is missing after a crash.
+fn read_journal(path: &Path, meta: &Meta) -> io::Result<OpenJournal> {
+    // A clean stop removes the epoch from the database. So a database with an epoch needs its
+    // journal.
+    let exists = path.try_exists()?;
     if !exists && meta.epoch.is_some() {
         let what = "it is missing, and may have confirmed writes: the peer did not stop cleanly";
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
+
+    // A database that is new, or older than journals, cannot have written any record.
     let (mut journal, replay) = Journal::open(path, meta.epoch, meta.known)?;
-    if !has_journal && !replay.records.is_empty() {
+    if !meta.has_journal() && !replay.records.is_empty() {
         let what = "it belongs to another database, or to a newer copy of this one";
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
-    let warning = match (exists, replay.is_cut) {
-        (false, _) if has_journal => Some("is missing; after a clean stop it has no writes"),
-        (_, true) => Some("ends early; after a crash only an unconfirmed write is missing"),
-        _ => None,
+
+    // These two findings may be harmless, so they cause only a warning.
+    let finding = if !exists && meta.has_journal() {
+        Some("is missing; after a clean stop it has no writes")
+    } else if replay.is_cut {
+        Some("ends early; after a crash only an unconfirmed write is missing")
+    } else {
+        None
     };
     let advice = "otherwise its writes come back only from other replicas";
-    let warning = warning.map(|what| format!("{} {what}, {advice}", path.display()));
+    let warning = finding.map(|what| format!("{} {what}, {advice}", path.display()));
+
     let pending = Pending::of(&mut journal, replay)?;
-    Ok((journal, pending, warning))
+    Ok(OpenJournal { journal, pending, warning })
 }
 
 #[cfg(test)]

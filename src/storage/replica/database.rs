@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use redb::{
-    Database, Durability, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
-    ReadableTableMetadata, Table, TableDefinition, TableError, WriteTransaction,
+    AccessGuard, Database, Durability, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    ReadableTable, ReadableTableMetadata, Table, TableDefinition, TableError, WriteTransaction,
 };
 
-use super::pending::{Head, Pending};
-use super::siblings::{self, SIBLINGS};
+use super::pending::{Bookkeeping, Pending};
+use super::siblings::{self, SIBLINGS, TextKey};
 use crate::clock::Clock;
+use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -32,14 +33,15 @@ const LAMPORT_KEY: &str = "lamport";
 const JOURNAL_KEY: &str = "journal";
 /// Key in `META` for the epoch of the journal.
 const EPOCH_KEY: &str = "epoch";
-/// Keys in `META` for the [`Timeline`]: by how much the wall clock is ahead of it, its time at the
-/// last checkpoint, and its time when it began.
+/// Key in `META` for the microseconds by which the wall clock is ahead of the [`Timeline`].
 const OFFSET_KEY: &str = "timeline offset";
+/// Key in `META` for the time of the timeline at the last checkpoint.
 const TIME_KEY: &str = "timeline now";
+/// Key in `META` for the time at which the timeline began.
 const BEGIN_KEY: &str = "timeline begin";
 
-/// Format of the file. Version 2 had no seals, version 3 no journal, version 4 no epoch, and version 5 no
-/// table of siblings.
+/// Format of the file. Version 2 had no seals, version 3 no journal, version 4 no epoch, and
+/// version 5 no table of siblings.
 pub(in crate::storage) const FORMAT: FileFormat = FileFormat {
     name: "store.redb",
     version: 6,
@@ -68,6 +70,35 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
+    /// Starts the clock of this run, and continues the stored timeline.
+    fn read(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
+        let clock = Clock::start();
+        let started = clock.now();
+
+        // The stored offset makes the timeline follow the wall clock. If that clock was set back,
+        // the offset is lowered, so that the timeline continues at its last checkpoint.
+        let last_checkpoint = number(transaction, TIME_KEY)?.unwrap_or(0);
+        let greatest_offset = started.micros().wrapping_sub(last_checkpoint).cast_signed();
+        let stored_offset = number(transaction, OFFSET_KEY)?.unwrap_or(0).cast_signed();
+        let offset = stored_offset.min(greatest_offset);
+
+        let now = clock.now().shifted(offset.saturating_neg());
+        let begin = number(transaction, BEGIN_KEY)?.map_or(now, Time::from_micros);
+        Ok(Self { clock, offset, begin })
+    }
+
+    /// Stores the timeline, so that the next run can continue it.
+    fn write(&self, meta: &mut Table<'_, &'static str, u64>) -> Result<(), redb::Error> {
+        // The clock of the next run starts from the wall clock, which may have been set since this
+        // run began.
+        let offset = self.offset.saturating_add(self.ahead());
+        meta.insert(OFFSET_KEY, offset.cast_unsigned())?;
+
+        meta.insert(TIME_KEY, self.clock.now().shifted(self.shift()).micros())?;
+        meta.insert(BEGIN_KEY, self.begin.micros())?;
+        Ok(())
+    }
+
     /// Microseconds by which a deadline of this process is moved for the disk.
     pub fn shift(&self) -> i64 {
         self.offset.saturating_neg()
@@ -82,9 +113,14 @@ impl Timeline {
     fn load(&self, versions: &mut [Version], now: Time) {
         for Version { value, at, .. } in versions {
             let Some(ttl) = value.ttl() else { continue };
-            let undated = || self.begin.shifted(self.offset).max(*at) + ttl;
-            let deadline =
-                value.deadline().map_or_else(undated, |deadline| deadline.shifted(self.offset));
+            let deadline = match value.deadline() {
+                Some(deadline) => deadline.shifted(self.offset),
+                // An earlier format has stored no deadline. The time to live counts from the start
+                // of the timeline, or from the write if that is later.
+                None => self.begin.shifted(self.offset).max(*at) + ttl,
+            };
+
+            // No value has more time left than its whole time to live.
             value.set_deadline(deadline.min(now + ttl));
         }
     }
@@ -95,10 +131,18 @@ impl Timeline {
 pub(super) struct Meta {
     /// None in a new database.
     pub format: Option<u64>,
+    /// The epoch of the journal. None after a clean stop, and in formats without epochs.
     pub epoch: Option<u64>,
     /// Number of the last journal record applied to the database.
     pub known: u64,
     pub timeline: Timeline,
+}
+
+impl Meta {
+    /// Whether the database is of a format that has a journal. A new database is not.
+    pub fn has_journal(&self) -> bool {
+        self.format >= Some(WITHOUT_EPOCH)
+    }
 }
 
 /// Opens a table. None if the file is new, or of a format without that table.
@@ -112,100 +156,198 @@ fn table<K: Key, V: redb::Value>(
     }
 }
 
+/// Reads a number from `META`.
 fn number(transaction: &ReadTransaction, key: &str) -> Result<Option<u64>, redb::Error> {
     let Some(meta) = table(transaction, META)? else { return Ok(None) };
-    Ok(meta.get(key)?.map(|kept| kept.value()))
+    Ok(meta.get(key)?.map(|stored| stored.value()))
 }
 
 pub(super) fn read_meta(database: &Database) -> Result<Meta, redb::Error> {
     let transaction = database.begin_read()?;
-    let number = |key| number(&transaction, key);
-    let (format, clock) = (number(VERSION_KEY)?, Clock::start());
-    let since_last = clock.now().micros().wrapping_sub(number(TIME_KEY)?.unwrap_or(0));
-    let offset = number(OFFSET_KEY)?.unwrap_or(0).cast_signed().min(since_last.cast_signed());
-    let now = clock.now().shifted(offset.saturating_neg());
-    let begin = number(BEGIN_KEY)?.map_or(now, Time::from_micros);
-    Ok(Meta {
-        format,
-        epoch: if format > Some(WITHOUT_EPOCH) { number(EPOCH_KEY)? } else { None },
-        known: number(JOURNAL_KEY)?.unwrap_or(0),
-        timeline: Timeline { clock, offset, begin },
-    })
+    let format = number(&transaction, VERSION_KEY)?;
+    let timeline = Timeline::read(&transaction)?;
+
+    let has_epoch = format > Some(WITHOUT_EPOCH);
+    let epoch = if has_epoch { number(&transaction, EPOCH_KEY)? } else { None };
+    let known = number(&transaction, JOURNAL_KEY)?.unwrap_or(0);
+    Ok(Meta { format, epoch, known, timeline })
 }
 
-/// Reads the replica with the changes of its journal, and the size in bytes of its stored versions.
-/// The inner error describes any unreadable entry.
+/// A replica as it was read from its files.
+pub(super) struct Recovered {
+    pub store: StoreState,
+    /// Bytes of the keys and versions in the database.
+    pub content_bytes: u64,
+}
+
+/// Why a replica cannot be read.
+pub(super) enum ReadError {
+    Database(redb::Error),
+    /// An entry is unreadable, or the entries do not fit together. The text describes the damage.
+    Damaged(String),
+}
+
+impl From<redb::Error> for ReadError {
+    fn from(error: redb::Error) -> Self {
+        Self::Database(error)
+    }
+}
+
+impl From<redb::StorageError> for ReadError {
+    fn from(error: redb::StorageError) -> Self {
+        Self::Database(error.into())
+    }
+}
+
+/// Rebuilds a replica in memory at the start. The database has the state of the last checkpoint,
+/// and `pending` has the later changes from the journal.
 pub(super) fn read_all(
     database: &Database,
-    Pending { head, keys, .. }: &Pending,
+    pending: &Pending,
     timeline: &Timeline,
-) -> Result<Result<(StoreState, u64), String>, redb::Error> {
-    let transaction = database.begin_read()?;
-    let mut name = head.name.clone();
-    if let (None, Some(names)) = (&name, table(&transaction, NAME)?) {
-        name = names.get(NAME_KEY)?.map(|name| name.value().into());
+) -> Result<Recovered, ReadError> {
+    let transaction = database.begin_read().map_err(redb::Error::from)?;
+    let later = &pending.bookkeeping;
+
+    let name = match &later.name {
+        Some(name) => name.clone(),
+        None => read_name(&transaction)?.unwrap_or_default(),
+    };
+    let lamport = number(&transaction, LAMPORT_KEY)?.unwrap_or(0).max(later.lamport);
+    let mut context = read_context(&transaction)?;
+    context.merge(&later.context);
+    let mut seals = read_seals(&transaction)?;
+    seals.extend(later.seals.iter().cloned());
+
+    // The text of a long sibling is in a table of its own, also for a version from the journal.
+    // Such a text is missing only if the end of the journal is lost, which had a delete of its key.
+    // So that is no error here.
+    let versions = table(&transaction, VERSIONS)?;
+    let texts = table(&transaction, SIBLINGS)?;
+    let mut later_keys = Vec::new();
+    for (key, versions) in pending.keys.written() {
+        let mut versions = versions.clone();
+        load_texts(texts.as_ref(), key, &mut versions)?;
+        later_keys.push((key.clone(), versions));
     }
-    let lamport = number(&transaction, LAMPORT_KEY)?.unwrap_or(0).max(head.lamport);
+
+    // The stored keys go straight into the store, because a list of all of them would double its
+    // memory. So an error only ends this iterator, and is returned afterwards.
+    let mut content_bytes = 0;
+    let mut failure = None;
+    let rows = versions.as_ref().map(ReadableTable::iter).transpose()?.into_iter().flatten();
+    let stored_keys = rows.map_while(|row| match read_key(row, texts.as_ref()) {
+        Ok(StoredKey { key, versions, bytes }) => {
+            content_bytes += bytes;
+            Some((key, versions))
+        }
+        Err(error) => {
+            failure = Some(error);
+            None
+        }
+    });
+
+    // A key that the journal has written or deleted replaces the stored one. All deadlines are
+    // converted to the clock of this process.
+    let now = timeline.clock.now();
+    let unchanged_keys = stored_keys.filter(|(key, _)| !pending.keys.has(key));
+    let keys = unchanged_keys.chain(later_keys).map(|(key, mut versions)| {
+        timeline.load(&mut versions, now);
+        (key, versions)
+    });
+    let seal_count = seals.len();
+    let store = StoreState::recovered(name, context, lamport, seals, keys);
+
+    // The store leaves out a seal that does not fit the earlier ones.
+    if store.seals().len() != seal_count {
+        return Err(ReadError::Damaged("seals that do not follow on each other".to_owned()));
+    }
+    match failure {
+        Some(error) => Err(error),
+        None => Ok(Recovered { store, content_bytes }),
+    }
+}
+
+fn read_name(transaction: &ReadTransaction) -> Result<Option<Replica>, redb::Error> {
+    let Some(names) = table(transaction, NAME)? else { return Ok(None) };
+    Ok(names.get(NAME_KEY)?.map(|name| name.value().into()))
+}
+
+fn read_context(transaction: &ReadTransaction) -> Result<VersionVector, redb::Error> {
     let mut context = VersionVector::new();
-    if let Some(table) = table(&transaction, CONTEXT)? {
+    if let Some(table) = table(transaction, CONTEXT)? {
         for entry in table.iter()? {
             let (replica, count) = entry?;
             context.raise(&replica.value().into(), count.value());
         }
     }
-    context.merge(&head.context);
-    let mut seals: Vec<Arc<Write>> = Vec::new();
-    if let Some(table) = table(&transaction, SEALS)? {
-        for entry in table.iter()? {
-            let (key, kept) = entry?;
-            let Ok(seal) = serde_json::from_slice(kept.value()) else {
-                return Ok(Err(format!("unreadable seal of {:?}", key.value().1)));
-            };
-            seals.push(Arc::new(seal));
-        }
+    Ok(context)
+}
+
+/// Reads the seals in the order of their arrival.
+fn read_seals(transaction: &ReadTransaction) -> Result<Vec<Arc<Write>>, ReadError> {
+    let Some(table) = table(transaction, SEALS)? else { return Ok(Vec::new()) };
+
+    let mut seals = Vec::new();
+    for entry in table.iter()? {
+        let (key, json) = entry?;
+        let Ok(seal) = serde_json::from_slice(json.value()) else {
+            let (_, replica) = key.value();
+            return Err(ReadError::Damaged(format!("unreadable seal of {replica:?}")));
+        };
+        seals.push(Arc::new(seal));
     }
-    seals.extend(head.seals.iter().cloned());
-    // The keys go straight into the store, because a list of all of them would double its memory.
-    let versions = table(&transaction, VERSIONS)?;
-    let texts = table(&transaction, SIBLINGS)?;
-    let (mut content, mut failure) = (0_u64, Ok(Ok(())));
-    // The versions that are stored, and those of the journal, may have their texts apart.
-    let load_texts = |key: &str, versions: &mut Vec<Version>| match &texts {
+    Ok(seals)
+}
+
+/// The table with the texts of long siblings.
+type Texts = ReadOnlyTable<TextKey, &'static [u8]>;
+
+/// One row of `VERSIONS`: a key, and its versions as JSON.
+type Row<'a> = (AccessGuard<'a, &'static str>, AccessGuard<'a, &'static [u8]>);
+
+/// A key as it was read from the database.
+struct StoredKey {
+    key: Arc<str>,
+    versions: Vec<Version>,
+    /// Bytes that it takes in the database, with the texts of its siblings.
+    bytes: u64,
+}
+
+/// Decodes the versions of one key, and gives its long siblings their texts, which are stored
+/// apart.
+fn read_key(
+    row: Result<Row<'_>, redb::StorageError>,
+    texts: Option<&Texts>,
+) -> Result<StoredKey, ReadError> {
+    let (key, json) = row?;
+    let key = key.value();
+    let json = json.value();
+    let Ok(mut versions) = serde_json::from_slice::<Vec<Version>>(json) else {
+        return Err(ReadError::Damaged(format!("unreadable versions of {key:?}")));
+    };
+
+    let text_bytes_in_json = text_bytes(&versions);
+    let has_all_texts = load_texts(texts, key, &mut versions)?;
+    if !has_all_texts {
+        return Err(ReadError::Damaged(format!("a sibling of {key:?} has no text")));
+    }
+
+    let text_bytes_apart = text_bytes(&versions) - text_bytes_in_json;
+    let bytes = (key.len() + json.len() + text_bytes_apart) as u64;
+    Ok(StoredKey { key: key.into(), versions, bytes })
+}
+
+/// As [`siblings::load_texts`]. In a format without the table, all versions have their texts.
+fn load_texts(
+    texts: Option<&Texts>,
+    key: &str,
+    versions: &mut Vec<Version>,
+) -> Result<bool, redb::StorageError> {
+    match texts {
         Some(texts) => siblings::load_texts(texts, key, versions),
         None => Ok(true),
-    };
-    let mut later = Vec::new();
-    for (key, versions) in keys.written() {
-        let mut versions = versions.clone();
-        // A text is missing only if the end of the journal is lost, which had a delete of its key.
-        load_texts(key, &mut versions)?;
-        later.push((key.clone(), versions));
     }
-    let stored = versions.as_ref().map(ReadableTable::iter).transpose()?.into_iter().flatten();
-    let stored = stored.map_while(|entry| {
-        let (key, kept) = entry.map_err(|error| failure = Err(error)).ok()?;
-        let unreadable = |_| failure = Ok(Err(format!("unreadable versions of {:?}", key.value())));
-        let mut of =
-            serde_json::from_slice::<Vec<Version>>(kept.value()).map_err(unreadable).ok()?;
-        let inline = text_bytes(&of);
-        if !load_texts(key.value(), &mut of).map_err(|error| failure = Err(error)).ok()? {
-            failure = Ok(Err(format!("a sibling of {:?} has no text", key.value())));
-            return None;
-        }
-        content += (key.value().len() + kept.value().len() + text_bytes(&of) - inline) as u64;
-        Some((Arc::<str>::from(key.value()), of))
-    });
-    let now = timeline.clock.now();
-    let all = stored.filter(|(key, _)| !keys.has(key)).chain(later).map(|(key, mut versions)| {
-        timeline.load(&mut versions, now);
-        (key, versions)
-    });
-    let kept = seals.len();
-    let store = StoreState::recovered(name.unwrap_or_default(), context, lamport, seals, all);
-    if store.seals().len() != kept {
-        return Ok(Err("seals that do not follow on each other".to_owned()));
-    }
-    Ok(failure?.map(|()| (store, content)))
 }
 
 fn text_bytes(versions: &[Version]) -> usize {
@@ -214,88 +356,121 @@ fn text_bytes(versions: &[Version]) -> usize {
 
 /// How a commit ends.
 pub(super) enum Ending<'a> {
-    /// A crash undoes it.
+    /// A crash undoes the commit.
     Volatile,
-    /// It is durable, but the journal is still needed.
+    /// The commit is durable, but the journal is still needed.
     Durable,
-    /// It is durable and ends a checkpoint at the journal record `last`.
-    Checkpoint { head: &'a Head, last: u64, timeline: &'a Timeline },
+    /// The commit is durable and ends a checkpoint at the journal record `last`.
+    Checkpoint { bookkeeping: &'a Bookkeeping, last: u64, timeline: &'a Timeline },
 }
 
-/// Replaces the versions of a key. Returns the bytes by which the table has grown.
+/// Replaces the versions of a key, or removes the key if it has none. Returns the bytes by which
+/// the table has grown.
 fn write_versions(
     table: &mut Table<'_, &'static str, &'static [u8]>,
     key: &str,
     versions: &[Version],
 ) -> Result<i64, redb::Error> {
-    let size = |bytes: &[u8]| (key.len() + bytes.len()) as i64;
+    let size = |json: &[u8]| (key.len() + json.len()) as i64;
     if versions.is_empty() {
-        return Ok(table.remove(key)?.map_or(0, |before| -size(before.value())));
+        let removed = table.remove(key)?.map_or(0, |before| size(before.value()));
+        return Ok(-removed);
     }
+
     // Versions hold strings, numbers and bytes only, so writing them as JSON cannot fail.
-    let bytes = serde_json::to_vec(versions).map_err(std::io::Error::other)?;
-    let before = table.insert(key, bytes.as_slice())?.map_or(0, |before| size(before.value()));
-    Ok(size(&bytes) - before)
+    let json = serde_json::to_vec(versions).map_err(std::io::Error::other)?;
+    let replaced = table.insert(key, json.as_slice())?.map_or(0, |before| size(before.value()));
+    Ok(size(&json) - replaced)
 }
 
-/// Writes the versions of some keys in one commit. Returns the bytes by which the stored versions have grown.
+/// Writes the versions of some keys in one commit. Returns the bytes by which the stored versions
+/// have grown.
 pub(super) fn commit(
     database: &Database,
     keys: &[(Arc<str>, Vec<Version>)],
     ending: &Ending<'_>,
 ) -> Result<i64, redb::Error> {
     let mut transaction = database.begin_write()?;
-    let format = transaction.open_table(META)?.get(VERSION_KEY)?.map(|format| format.value());
-    let mut table = transaction.open_table(VERSIONS)?;
-    let mut texts =
-        (format == Some(FORMAT.version)).then(|| transaction.open_table(SIBLINGS)).transpose()?;
-    let mut growth = 0;
-    for (key, versions) in keys {
-        if let Some(texts) = &mut texts
-            && (versions.len() > 1 || !texts.is_empty()?)
-        {
-            let (shortened, of_texts) = siblings::store_texts(texts, key, versions)?;
-            growth += of_texts + write_versions(&mut table, key, &shortened)?;
-        } else {
-            growth += write_versions(&mut table, key, versions)?;
-        }
-    }
-    drop((table, texts));
+    let growth = write_keys(&transaction, keys)?;
+
     match ending {
         Ending::Volatile => transaction.set_durability(Durability::None)?,
         Ending::Durable => {}
-        Ending::Checkpoint { head, last, timeline } => {
-            write_head(&transaction, head)?;
+        // The database now has all changes up to the record `last`, so the next start replays only
+        // later records.
+        Ending::Checkpoint { bookkeeping, last, timeline } => {
+            write_bookkeeping(&transaction, bookkeeping)?;
+
             let mut meta = transaction.open_table(META)?;
-            let lamport = meta.get(LAMPORT_KEY)?.map_or(0, |kept| kept.value());
-            meta.insert(LAMPORT_KEY, lamport.max(head.lamport))?;
+            let lamport = meta.get(LAMPORT_KEY)?.map_or(0, |stored| stored.value());
+            meta.insert(LAMPORT_KEY, lamport.max(bookkeeping.lamport))?;
             meta.insert(JOURNAL_KEY, last)?;
-            let offset = timeline.offset.saturating_add(timeline.ahead());
-            meta.insert(OFFSET_KEY, offset.cast_unsigned())?;
-            meta.insert(TIME_KEY, timeline.clock.now().shifted(timeline.shift()).micros())?;
-            meta.insert(BEGIN_KEY, timeline.begin.micros())?;
+            timeline.write(&mut meta)?;
         }
     }
+
     transaction.commit()?;
     Ok(growth)
 }
 
-fn write_head(transaction: &WriteTransaction, head: &Head) -> Result<(), redb::Error> {
-    if let Some(name) = &head.name {
+/// Replaces the versions of these keys. The texts of long siblings go to a table of their own, so
+/// that each is written only once. Returns the bytes by which both tables have grown.
+fn write_keys(
+    transaction: &WriteTransaction,
+    keys: &[(Arc<str>, Vec<Version>)],
+) -> Result<i64, redb::Error> {
+    let format = transaction.open_table(META)?.get(VERSION_KEY)?.map(|format| format.value());
+    let mut table = transaction.open_table(VERSIONS)?;
+
+    // Only the current format has the table of texts.
+    let has_texts = format == Some(FORMAT.version);
+    let mut texts = if has_texts { Some(transaction.open_table(SIBLINGS)?) } else { None };
+
+    let mut growth = 0;
+    for (key, versions) in keys {
+        // A key without siblings may still have texts of earlier ones, unless that table is empty.
+        if let Some(texts) = &mut texts
+            && (versions.len() > 1 || !texts.is_empty()?)
+        {
+            let shortened = siblings::store_texts(texts, key, versions)?;
+            growth += shortened.growth + write_versions(&mut table, key, &shortened.versions)?;
+        } else {
+            growth += write_versions(&mut table, key, versions)?;
+        }
+    }
+    Ok(growth)
+}
+
+/// Stores the replica's name, the raised entries of its version vector, and its new seals, at the
+/// end of a checkpoint.
+fn write_bookkeeping(
+    transaction: &WriteTransaction,
+    changes: &Bookkeeping,
+) -> Result<(), redb::Error> {
+    if let Some(name) = &changes.name {
         transaction.open_table(NAME)?.insert(NAME_KEY, &**name)?;
     }
+
     let mut context = transaction.open_table(CONTEXT)?;
-    for (replica, count) in head.context.iter() {
+    for (replica, count) in changes.context.iter() {
         context.insert(&**replica, count)?;
     }
+
     let mut seals = transaction.open_table(SEALS)?;
-    for seal in &head.seals {
-        let bytes = serde_json::to_vec(seal).map_err(std::io::Error::other)?;
-        let last = seals.last()?.map_or(0, |(key, _)| key.value().0);
-        seals.insert((last.saturating_add(1), &*seal.dot.replica), bytes.as_slice())?;
+    for seal in &changes.seals {
+        // Seals are numbered as they arrive, so that each is read after those that it depends on.
+        let json = serde_json::to_vec(seal).map_err(std::io::Error::other)?;
+        let last_number = seals.last()?.map_or(0, |(key, _)| {
+            let (number, _) = key.value();
+            number
+        });
+        seals.insert((last_number.saturating_add(1), &*seal.dot.replica), json.as_slice())?;
+
+        // A seal names the last writes of stopped replicas, and stands for their entries in the
+        // version vector. An entry stays if its replica has written again.
         for ended in &seal.replaces {
-            let kept = context.get(&*ended.replica)?.map(|kept| kept.value());
-            if kept.is_some_and(|count| count <= ended.count) {
+            let count = context.get(&*ended.replica)?.map(|stored| stored.value());
+            if count.is_some_and(|count| count <= ended.count) {
                 context.remove(&*ended.replica)?;
             }
         }
@@ -303,37 +478,48 @@ fn write_head(transaction: &WriteTransaction, head: &Head) -> Result<(), redb::E
     Ok(())
 }
 
-/// Gives all siblings their texts back, and removes the table of those.
+/// Moves the texts of long siblings back into their versions, and removes the table of texts. A
+/// clean stop does that, because it leaves a format that earlier releases read.
 fn join_texts(transaction: &WriteTransaction) -> Result<(), redb::Error> {
-    let (mut table, texts) = (transaction.open_table(VERSIONS)?, transaction.open_table(SIBLINGS)?);
+    let mut table = transaction.open_table(VERSIONS)?;
+    let texts = transaction.open_table(SIBLINGS)?;
+
     let mut last_key = String::new();
     for entry in texts.iter()? {
-        let (place, _) = entry?;
-        let (key, ..) = place.value();
+        // The texts of one key are adjacent, and the first of them causes all to be moved.
+        let (text_key, _) = entry?;
+        let (key, ..) = text_key.value();
         if key == last_key {
             continue;
         }
         key.clone_into(&mut last_key);
-        let stored = table.get(key)?.map(|stored| serde_json::from_slice(stored.value()));
-        let mut versions: Vec<Version> =
-            stored.transpose().map_err(std::io::Error::other)?.unwrap_or_default();
+
+        let mut versions: Vec<Version> = match table.get(key)? {
+            Some(json) => serde_json::from_slice(json.value()).map_err(std::io::Error::other)?,
+            None => Vec::new(),
+        };
         siblings::load_texts(&texts, key, &mut versions)?;
         write_versions(&mut table, key, &versions)?;
     }
+
     transaction.delete_table(texts)?;
     Ok(())
 }
 
-/// Stores the epoch of the journal, and the format that follows from it.
+/// Stores the epoch of the journal, and the format that follows from it. A clean stop passes None,
+/// which leaves the format `WITHOUT_EPOCH`.
 pub(super) fn commit_epoch(database: &Database, epoch: Option<u64>) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     (FORMAT.make_tables)(&transaction)?;
     if epoch.is_none() {
         join_texts(&transaction)?;
     }
+
+    let format = if epoch.is_some() { FORMAT.version } else { WITHOUT_EPOCH };
     let mut meta = transaction.open_table(META)?;
-    meta.insert(VERSION_KEY, if epoch.is_some() { FORMAT.version } else { WITHOUT_EPOCH })?;
+    meta.insert(VERSION_KEY, format)?;
     meta.insert(EPOCH_KEY, epoch.unwrap_or(0))?;
     drop(meta);
+
     Ok(transaction.commit()?)
 }

@@ -1,4 +1,7 @@
 //! The entries of the journal, and their sum: the changes that the database still lacks.
+//!
+//! A snapshot from another replica is written in *pieces*. They take effect together when the
+//! snapshot is *adopted*, so a crash never leaves a part of it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,6 +25,7 @@ const VERSION_BYTES: usize = 300;
 /// A change as stored in the journal. The position of a variant is its number there.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
+    /// The name of this replica for all further writes.
     Named(Replica),
     /// A write was applied.
     Write {
@@ -35,10 +39,13 @@ pub(super) enum Entry {
         versions: Vec<Version>,
         ttls: Vec<Option<Duration>>,
     },
+    /// The replica has seen all writes of this version vector, at this Lamport time.
     Seen(VersionVector, u64),
     Key(KeyEntry),
-    /// Keys of a snapshot, which take effect with `Adopt`. An empty piece discards the earlier ones.
+    /// Keys of a snapshot, which take effect with `Adopt`. An empty piece discards the earlier
+    /// ones.
     Piece(Vec<KeyEntry>),
+    /// The snapshot is complete.
     Adopt,
 }
 
@@ -47,25 +54,35 @@ pub(super) enum Entry {
 pub(super) struct KeyEntry {
     key: Arc<str>,
     versions: Vec<Version>,
-    /// The time to live and the deadline of each, which the binary form of a value omits.
-    lifetimes: Vec<(Option<Duration>, Option<Time>)>,
+    /// One for each version.
+    lifetimes: Vec<Lifetime>,
+}
+
+/// The time to live and the deadline of a value, which its binary form omits.
+#[derive(Debug, Serialize, Deserialize)]
+struct Lifetime {
+    ttl: Option<Duration>,
+    deadline: Option<Time>,
 }
 
 impl KeyEntry {
+    /// Deadlines are moved by `shift` microseconds, from the clock of this process to that of the
+    /// disk.
     fn new(key: Arc<str>, versions: Vec<Version>, shift: i64) -> Self {
-        let lifetime = |Version { value, .. }: &Version| {
-            (value.ttl(), value.deadline().map(|deadline| deadline.shifted(shift)))
-        };
-        Self { key, lifetimes: versions.iter().map(lifetime).collect(), versions }
+        let lifetimes = versions.iter().map(|Version { value, .. }| Lifetime {
+            ttl: value.ttl(),
+            deadline: value.deadline().map(|deadline| deadline.shifted(shift)),
+        });
+        Self { key, lifetimes: lifetimes.collect(), versions }
     }
 
+    /// The key and its versions, whose values have their lifetimes again.
     fn restored(mut self) -> (Arc<str>, Vec<Version>) {
-        for (Version { value, .. }, (ttl, deadline)) in self.versions.iter_mut().zip(self.lifetimes)
-        {
-            if let Some(ttl) = ttl {
+        for (Version { value, .. }, lifetime) in self.versions.iter_mut().zip(self.lifetimes) {
+            if let Some(ttl) = lifetime.ttl {
                 *value = value.clone().with_ttl(ttl);
             }
-            if let Some(deadline) = deadline {
+            if let Some(deadline) = lifetime.deadline {
                 value.set_deadline(deadline);
             }
         }
@@ -74,47 +91,59 @@ impl KeyEntry {
 }
 
 impl Entry {
-    /// The entries of one batch. Deadlines are moved by `shift` microseconds.
+    /// Converts one batch of a replica's changes to entries of the journal. Deadlines are moved by
+    /// `shift` microseconds, to the clock of the disk.
     pub fn of(changes: Vec<StoreChange>, shift: i64) -> Vec<Self> {
+        // A piece of a snapshot is one entry, because its keys take effect only later.
         if changes.first() == Some(&StoreChange::piece_mark()) {
-            let key = |change| match change {
+            let keys = changes.into_iter().filter_map(|change| match change {
                 StoreChange::Versions(key, versions) => Some(KeyEntry::new(key, versions, shift)),
                 _ => None,
-            };
-            return vec![Self::Piece(changes.into_iter().filter_map(key).collect())];
+            });
+            return vec![Self::Piece(keys.collect())];
         }
+
+        // The batch with the snapshot's version vector ends it. The pieces take effect before the
+        // changes of that batch.
         let ends_snapshot = changes.iter().any(|change| matches!(change, StoreChange::Seen(..)));
-        let entries = changes.into_iter().map(|change| match change {
+        let mut entries = Vec::with_capacity(usize::from(ends_snapshot) + changes.len());
+        if ends_snapshot {
+            entries.push(Self::Adopt);
+        }
+
+        entries.extend(changes.into_iter().map(|change| match change {
             StoreChange::Named(name) => Self::Named(name),
             StoreChange::Write(write) if write.is_seal() => Self::Seal(write),
+            // The new versions of the write's key are a separate change.
             StoreChange::Write(write) => {
                 Self::Write { dot: write.dot.clone(), lamport: write.lamport }
             }
             StoreChange::Versions(key, versions) => Self::Key(KeyEntry::new(key, versions, shift)),
             StoreChange::Seen(seen, lamport) => Self::Seen(seen, lamport),
-        });
-        ends_snapshot.then_some(Self::Adopt).into_iter().chain(entries).collect()
+        }));
+        entries
     }
 
     /// Leaves out the texts that are stored already.
     pub fn shorten(&mut self, stored: &mut StoredTexts) {
         match self {
             Self::Key(KeyEntry { key, versions, .. }) => stored.shorten(key, versions),
-            // The snapshot may replace any key, and a later change of that key makes its piece needless.
+            // The snapshot may replace any key, and a later change of that key makes its piece
+            // needless.
             Self::Adopt => *stored = StoredTexts::default(),
             _ => {}
         }
     }
 
-    /// Number of keys that it changes at once.
+    /// Number of keys that this entry changes at once. The keys of a piece change only later.
     pub fn keys(&self) -> usize {
         usize::from(matches!(self, Self::Key(_)))
     }
 }
 
-/// The changes other than those of keys.
+/// The changes other than those of keys: the replica's name, and which writes it has seen.
 #[derive(Debug, Default)]
-pub(super) struct Head {
+pub(super) struct Bookkeeping {
     pub name: Option<Replica>,
     pub context: VersionVector,
     pub lamport: u64,
@@ -162,10 +191,15 @@ impl Keys {
         self.written.iter()
     }
 
-    fn set(&mut self, entry: (Arc<str>, Vec<Version>)) {
-        let (key, mut versions) = entry;
-        siblings::take_texts(&mut versions, self.written.get(&key).map_or(&[], Vec::as_slice));
-        let before = if versions.is_empty() {
+    /// Records the latest versions of a key. A key without versions is deleted.
+    fn set(&mut self, entry: KeyEntry) {
+        let (key, mut versions) = entry.restored();
+
+        // The journal has the text of a long sibling only in the first change with that version.
+        let earlier = self.written.get(&key).map_or(&[][..], Vec::as_slice);
+        siblings::take_texts(&mut versions, earlier);
+
+        let replaced = if versions.is_empty() {
             self.deleted.insert(key.clone());
             self.written.remove(&key)
         } else {
@@ -173,7 +207,7 @@ impl Keys {
             self.bytes += bytes_of(&key, &versions);
             self.written.insert(key.clone(), versions)
         };
-        self.bytes -= before.map_or(0, |before| bytes_of(&key, &before));
+        self.bytes -= replaced.map_or(0, |replaced| bytes_of(&key, &replaced));
     }
 
     /// Removes a deleted key.
@@ -183,26 +217,35 @@ impl Keys {
 
     /// Removes a key. The deleted ones come first, because they make room.
     pub fn pop(&mut self) -> Option<(Arc<str>, Vec<Version>)> {
-        self.pop_deleted().or_else(|| {
-            let (key, versions) = self.written.pop_first()?;
-            self.bytes -= bytes_of(&key, &versions);
-            Some((key, versions))
-        })
+        if let Some(deleted) = self.pop_deleted() {
+            return Some(deleted);
+        }
+
+        let (key, versions) = self.written.pop_first()?;
+        self.bytes -= bytes_of(&key, &versions);
+        Some((key, versions))
     }
 
     /// Removes up to `count` keys, and no further one once they have `bytes`.
     pub fn take(&mut self, count: usize, bytes: u64) -> Vec<(Arc<str>, Vec<Version>)> {
-        let before = self.bytes;
-        let next = || if before - self.bytes < bytes { self.pop() } else { None };
-        std::iter::from_fn(next).take(count).collect()
+        let bytes_before = self.bytes;
+        let mut taken = Vec::new();
+        while taken.len() < count && bytes_before - self.bytes < bytes {
+            let Some(key) = self.pop() else { break };
+            taken.push(key);
+        }
+        taken
     }
 }
 
-/// A piece of a snapshot. It stays in the journal, because all pieces together are as large as the store.
+/// A piece of a snapshot. It stays in the journal, because all pieces together are as large as the
+/// store.
 #[derive(Debug)]
 struct Piece {
-    /// Its record, and its index among the entries of that.
-    place: (Span, usize),
+    /// The place of its record in the journal.
+    record: Span,
+    /// Its index among the entries of that record.
+    index: usize,
     /// Approximate bytes in the database.
     bytes: u64,
     /// Number of its snapshot among those of this checkpoint.
@@ -212,16 +255,19 @@ struct Piece {
 /// Changes that are in the journal but not yet in the database.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    pub head: Head,
+    pub bookkeeping: Bookkeeping,
     pub keys: Keys,
-    /// The pieces that are not in `keys` yet, oldest first. Those of the snapshots before number `adopted`
-    /// have taken effect.
+    /// The pieces that are not in `keys` yet, oldest first.
     pieces: VecDeque<Piece>,
+    /// Number of snapshots that have taken effect. The pieces with this number belong to the
+    /// incomplete one.
     adopted: u64,
-    /// The keys that have changed while such pieces were left, each with the value of `adopted` then.
+    /// The keys that have changed while adopted pieces were left, each with the value of `adopted`
+    /// then. The pieces of earlier snapshots must not overwrite them.
     newer: SortedMap<Arc<str>, u64>,
 }
 
+/// Decodes the entries of one record of the journal.
 fn decode(record: &[u8]) -> io::Result<Vec<Entry>> {
     let read = bincode::serde::decode_from_slice(record, bincode::config::standard());
     read.map(|(entries, _)| entries).map_err(|error| {
@@ -240,6 +286,7 @@ impl Pending {
         for place in &replay.records {
             pending.add(decode(place.within(&replay.content))?, *place);
         }
+
         drop(replay);
         while pending.load_piece(journal)? {}
         Ok(pending)
@@ -255,6 +302,7 @@ impl Pending {
         self.pieces.back().is_some_and(|piece| piece.snapshot == self.adopted)
     }
 
+    /// Whether there are pieces that have taken effect, and are not in `keys` yet.
     fn has_adopted_pieces(&self) -> bool {
         self.pieces.front().is_some_and(|piece| piece.snapshot < self.adopted)
     }
@@ -274,70 +322,82 @@ impl Pending {
         self.pieces.retain(|piece| piece.snapshot < self.adopted);
     }
 
-    /// Adds the entries of the record at this place.
-    pub fn add(&mut self, entries: Vec<Entry>, place: Span) {
+    /// Adds the entries of one journal record to the changes that the database lacks. `record` is
+    /// its place in the journal.
+    pub fn add(&mut self, entries: Vec<Entry>, record: Span) {
         for (index, entry) in entries.into_iter().enumerate() {
-            let head = &mut self.head;
+            let bookkeeping = &mut self.bookkeeping;
             match entry {
-                Entry::Named(name) => head.name = Some(name),
+                Entry::Named(name) => bookkeeping.name = Some(name),
                 Entry::Write { dot, lamport } => {
-                    head.context.add(&dot);
-                    head.lamport = head.lamport.max(lamport);
+                    bookkeeping.context.add(&dot);
+                    bookkeeping.lamport = bookkeeping.lamport.max(lamport);
                 }
                 Entry::Seal(seal) => {
-                    head.context.add(&seal.dot);
-                    head.lamport = head.lamport.max(seal.lamport);
-                    head.seals.push(seal);
+                    bookkeeping.context.add(&seal.dot);
+                    bookkeeping.lamport = bookkeeping.lamport.max(seal.lamport);
+                    bookkeeping.seals.push(seal);
                 }
                 Entry::Seen(seen, lamport) => {
-                    head.context.merge(&seen);
-                    head.lamport = head.lamport.max(lamport);
+                    bookkeeping.context.merge(&seen);
+                    bookkeeping.lamport = bookkeeping.lamport.max(lamport);
                 }
+
+                // Format 4 has written keys without deadlines.
                 Entry::Undated { key, versions, ttls } => {
-                    let lifetimes = ttls.into_iter().map(|ttl| (ttl, None)).collect();
-                    self.set(KeyEntry { key, versions, lifetimes });
+                    let lifetimes = ttls.into_iter().map(|ttl| Lifetime { ttl, deadline: None });
+                    self.set(KeyEntry { key, versions, lifetimes: lifetimes.collect() });
                 }
                 Entry::Key(key) => self.set(key),
+
+                // An empty piece discards the incomplete snapshot.
                 Entry::Piece(keys) if keys.is_empty() => self.abandon_snapshot(),
+                // Only the place of a piece is kept, because all pieces of a snapshot together are
+                // as large as the store. `load_piece` reads it again.
                 Entry::Piece(keys) => {
-                    let kept = keys.iter().filter(|entry| !entry.versions.is_empty());
-                    let bytes = kept.map(|entry| bytes_of(&entry.key, &entry.versions)).sum();
-                    self.pieces.push_back(Piece {
-                        place: (place, index),
-                        bytes,
-                        snapshot: self.adopted,
-                    });
+                    let written = keys.iter().filter(|entry| !entry.versions.is_empty());
+                    let bytes = written.map(|entry| bytes_of(&entry.key, &entry.versions)).sum();
+                    self.pieces.push_back(Piece { record, index, bytes, snapshot: self.adopted });
                 }
+                // The snapshot is complete, so its pieces take effect.
                 Entry::Adopt => self.adopted += 1,
             }
         }
     }
 
+    /// Records the change of a key, and protects it from the adopted pieces that are loaded later.
     fn set(&mut self, entry: KeyEntry) {
         if self.has_adopted_pieces() {
             self.newer.insert(entry.key.clone(), self.adopted);
         }
-        self.keys.set(entry.restored());
+        self.keys.set(entry);
     }
 
-    /// Moves the next piece that has taken effect into `keys`. Returns false if there is none.
+    /// Reads the next piece of an adopted snapshot from the journal, and moves its keys into
+    /// `keys`. Returns false if there is no such piece.
     ///
     /// # Errors
     ///
     /// If its record cannot be read.
     pub fn load_piece(&mut self, journal: &mut Journal) -> io::Result<bool> {
-        let Some(piece) = self.has_adopted_pieces().then(|| self.pieces.pop_front()).flatten()
-        else {
+        if !self.has_adopted_pieces() {
             return Ok(false);
-        };
-        let (place, index) = piece.place;
-        let Some(Entry::Piece(keys)) = decode(&journal.read_at(place)?)?.into_iter().nth(index)
-        else {
+        }
+        let Some(piece) = self.pieces.pop_front() else { return Ok(false) };
+
+        let entries = decode(&journal.read_at(piece.record)?)?;
+        let Some(Entry::Piece(keys)) = entries.into_iter().nth(piece.index) else {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a record has changed"));
         };
-        let is_current =
-            |entry: &KeyEntry| self.newer.get(&entry.key).is_none_or(|at| *at <= piece.snapshot);
-        keys.into_iter().filter(is_current).for_each(|key| self.keys.set(key.restored()));
+
+        // A change that was made after this snapshot took effect is newer than the piece.
+        for entry in keys {
+            let has_changed_since =
+                self.newer.get(&entry.key).is_some_and(|adopted| *adopted > piece.snapshot);
+            if !has_changed_since {
+                self.keys.set(entry);
+            }
+        }
         Ok(true)
     }
 }

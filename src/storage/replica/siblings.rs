@@ -1,8 +1,9 @@
 //! Stores the text of a long sibling once, however often its key changes.
 //!
-//! A change of a key has all its versions. With 100 siblings, the 101st would write them all again. So their texts are
-//! *apart*: in the database they have a table of their own, and in the journal a version has its text only the first
-//! time. Elsewhere such a version has an empty text, which no value can have.
+//! A change of a key has all its versions. With 100 siblings, the 101st would write them all again.
+//! So their texts are *apart*: in the database they have a table of their own, and in the journal a
+//! version has its text only the first time. Elsewhere such a version has an empty text, which no
+//! value can have.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,12 +16,15 @@ use crate::proto::kv::write::Version;
 
 /// Maps a key and the dot of one of its versions to the text of that version.
 pub(super) const SIBLINGS: TableDefinition<'_, TextKey, &[u8]> = TableDefinition::new("siblings");
-/// Length in bytes from which the text of a sibling is apart. A shorter one costs no more than its metadata.
+/// Length in bytes from which the text of a sibling is apart. A shorter one costs no more than its
+/// metadata.
 const LONG: usize = 512;
 
-type TextKey = (&'static str, &'static str, u64);
+/// The key of a text in `SIBLINGS`: the key in the store, then the replica and the count of the
+/// version's dot.
+pub(super) type TextKey = (&'static str, &'static str, u64);
 
-fn place<'a>(key: &'a str, dot: &'a Dot) -> (&'a str, &'a str, u64) {
+fn text_key<'a>(key: &'a str, dot: &'a Dot) -> (&'a str, &'a str, u64) {
     (key, &dot.replica, dot.count)
 }
 
@@ -31,7 +35,8 @@ pub(super) fn lacks_text(version: &Version) -> bool {
 
 /// Whether the text of a version is apart, if its key has `count` versions.
 fn is_apart(version: &Version, count: usize) -> bool {
-    lacks_text(version) || count > 1 && version.value.text().len() >= LONG
+    let is_long_sibling = count > 1 && version.value.text().len() >= LONG;
+    lacks_text(version) || is_long_sibling
 }
 
 /// The versions whose texts the journal or the database has apart already, by key.
@@ -39,9 +44,12 @@ fn is_apart(version: &Version, count: usize) -> bool {
 pub(super) struct StoredTexts(HashMap<Arc<str>, Vec<Dot>>);
 
 impl StoredTexts {
-    /// Removes the texts that are stored already from the next change of a key.
+    /// Removes the texts that are stored already from the next change of a key. Also notes which
+    /// texts are apart after that change.
     pub fn shorten(&mut self, key: &Arc<str>, versions: &mut [Version]) {
-        let (stored, count) = (self.0.remove(key).unwrap_or_default(), versions.len());
+        let stored = self.0.remove(key).unwrap_or_default();
+        let count = versions.len();
+
         let mut apart = Vec::new();
         for version in versions.iter_mut().filter(|version| is_apart(version, count)) {
             if stored.contains(&version.dot) {
@@ -49,13 +57,14 @@ impl StoredTexts {
             }
             apart.push(version.dot.clone());
         }
+
         if !apart.is_empty() {
             self.0.insert(key.clone(), apart);
         }
     }
 }
 
-/// Gives versions without a text that of the same version in `earlier`, if it is there.
+/// Gives each version without a text the text of the same version in `earlier`, if it is there.
 pub(super) fn take_texts(versions: &mut [Version], earlier: &[Version]) {
     for version in versions.iter_mut().filter(|version| lacks_text(version)) {
         if let Some(same) = earlier.iter().find(|other| other.dot == version.dot) {
@@ -64,48 +73,57 @@ pub(super) fn take_texts(versions: &mut [Version], earlier: &[Version]) {
     }
 }
 
-/// Gives versions without a text the one in the table. Returns false if the table lacks one, and removes that version.
+/// Gives each version without a text its text from the table. If the table lacks a text, that
+/// version is removed, and the result is false.
 pub(super) fn load_texts(
     table: &impl ReadableTable<TextKey, &'static [u8]>,
     key: &str,
     versions: &mut Vec<Version>,
 ) -> Result<bool, redb::StorageError> {
     for version in versions.iter_mut().filter(|version| lacks_text(version)) {
-        if let Some(text) = table.get(place(key, &version.dot))? {
+        if let Some(text) = table.get(text_key(key, &version.dot))? {
             version.value.set_text(Bytes::copy_from_slice(text.value()));
         }
     }
+
     let count = versions.len();
     versions.retain(|version| !lacks_text(version));
     Ok(versions.len() == count)
 }
 
-/// Makes the table have the texts of just these versions of a key. Returns the versions without those texts, and the
-/// bytes by which the table has grown.
+/// The result of [`store_texts`].
+pub(super) struct Shortened {
+    /// The versions of the key, without the texts that the table has.
+    pub versions: Vec<Version>,
+    /// Bytes by which the table has grown. Negative if it has shrunk.
+    pub growth: i64,
+}
+
+/// Updates the table of texts for the new `versions` of a key, during a checkpoint. A long sibling
+/// has its text *apart* in that table, so that the text is written only once, however often its key
+/// changes.
 pub(super) fn store_texts(
     table: &mut Table<'_, TextKey, &'static [u8]>,
     key: &str,
     versions: &[Version],
-) -> Result<(Vec<Version>, i64), redb::StorageError> {
-    let (mut stored, mut growth) = (Vec::new(), 0);
-    for entry in table.range((key, "", 0)..)? {
-        let (place, _) = entry?;
-        let (of_key, replica, count) = place.value();
-        if of_key != key {
-            break;
-        }
-        stored.push(Dot { replica: replica.into(), count });
-    }
+) -> Result<Shortened, redb::StorageError> {
+    let mut unused = stored_dots(table, key)?;
+    let mut growth = 0;
+
     let mut shortened = Vec::with_capacity(versions.len());
     for version in versions {
         let mut short = version.clone();
         if is_apart(version, versions.len()) {
-            match stored.iter().position(|dot| *dot == version.dot) {
-                Some(index) => _ = stored.swap_remove(index),
-                // The key was deleted later, and the journal with that delete is lost.
+            match unused.iter().position(|dot| *dot == version.dot) {
+                // The table has this text already, and keeps it.
+                Some(index) => {
+                    unused.swap_remove(index);
+                }
+                // The text is nowhere, so the version is left out. Its key was deleted later, and
+                // the journal with that delete is lost.
                 None if lacks_text(version) => continue,
                 None => {
-                    table.insert(place(key, &version.dot), &version.value.text()[..])?;
+                    table.insert(text_key(key, &version.dot), &version.value.text()[..])?;
                     growth += version.value.text().len() as i64;
                 }
             }
@@ -113,8 +131,29 @@ pub(super) fn store_texts(
         }
         shortened.push(short);
     }
-    for dot in stored {
-        growth -= table.remove(place(key, &dot))?.map_or(0, |text| text.value().len() as i64);
+
+    // No version needs the remaining texts any more.
+    for dot in unused {
+        let removed = table.remove(text_key(key, &dot))?;
+        growth -= removed.map_or(0, |text| text.value().len() as i64);
     }
-    Ok((shortened, growth))
+
+    Ok(Shortened { versions: shortened, growth })
+}
+
+/// The dots of the versions of a key whose texts the table has.
+fn stored_dots(
+    table: &Table<'_, TextKey, &'static [u8]>,
+    key: &str,
+) -> Result<Vec<Dot>, redb::StorageError> {
+    let mut dots = Vec::new();
+    for entry in table.range((key, "", 0)..)? {
+        let (text_key, _) = entry?;
+        let (stored_key, replica, count) = text_key.value();
+        if stored_key != key {
+            break;
+        }
+        dots.push(Dot { replica: replica.into(), count });
+    }
+    Ok(dots)
 }

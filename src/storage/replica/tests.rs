@@ -112,7 +112,8 @@ fn the_space_of_deleted_keys_is_freed_at_once_or_at_the_next_start() {
             pending.add(pending::Entry::of(changes, 0), Default::default());
             let timeline = &database::read_meta(database).unwrap().timeline;
             let keys = pending.keys.take(usize::MAX, u64::MAX);
-            let ending = database::Ending::Checkpoint { head: &pending.head, last: 0, timeline };
+            let bookkeeping = &pending.bookkeeping;
+            let ending = database::Ending::Checkpoint { bookkeeping, last: 0, timeline };
             database::commit(database, &keys, &ending).unwrap();
         };
         drop(open);
@@ -308,7 +309,8 @@ fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop(
     let mut running = Running::start(dir.path());
     let whole = |store: &StoreState| store.snapshot(&VersionVector::new());
     for number in 0..60 {
-        // Some values are too short to be stored apart, and the long ones fill the journal several times.
+        // Some values are too short to be stored apart, and the long ones fill the journal several
+        // times.
         let value =
             Value::new(&json!([number, "x".repeat([100_000, 600, 9][number % 3])])).unwrap();
         // Most writes add a sibling. Some replace all, and some the oldest one.

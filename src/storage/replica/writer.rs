@@ -1,8 +1,9 @@
 //! The thread that writes a replica: changes go to the journal at once, and to the database later.
 //!
-//! Clients wait only for the journal. So a checkpoint is written in slices with the next changes in
-//! between, and the file is compacted by a further thread. Only the last slice is durable, so the
-//! database on disk is always the state of one checkpoint.
+//! Clients wait only for the journal. A *checkpoint* moves the changes from there to the database.
+//! It is written in *slices* with the next changes in between, and the file is compacted by a
+//! further thread. Only the last slice is durable, so the database on disk is always the state of
+//! one checkpoint.
 //!
 //! A full volume does not stop the writer. The journal keeps what the database has no room for, and
 //! the machine refuses further values until deletes or the operator have made room.
@@ -27,15 +28,17 @@ use crate::storage::journal::Journal;
 use crate::storage::volume::{Volume, is_full};
 use crate::storage::{OpenDatabase, builder, catch_panic};
 
-/// Bytes of changes from which a record of the journal takes no further ones. It is in memory twice while it is written,
-/// and no budget covers that.
+/// Bytes of changes from which a record of the journal takes no further ones. A record is in memory
+/// twice while it is written, and no budget covers that.
 const RECORD_BYTES: usize = 16 << 20;
 /// Journal size in bytes at which a checkpoint begins.
 const MAX_JOURNAL: u64 = 1 << 20;
-/// The same on a volume with `ROOMY` free bytes. The more keys a checkpoint has, the more of them share a page.
+/// That size on a roomy volume. The more keys a checkpoint has, the more of them share a page.
 const MAX_JOURNAL_WHEN_ROOMY: u64 = 4 << 20;
+/// Free bytes from which a volume counts as roomy.
 const ROOMY: u64 = 256 << 20;
-/// The same on a nearly full volume, where the journal may have to fit into the reserve.
+/// Journal size in bytes at which a checkpoint begins on a nearly full volume, where the journal
+/// may have to fit into the reserve.
 const MAX_JOURNAL_WHEN_FULL: u64 = 64 << 10;
 /// Maximum number of keys in one slice of a checkpoint. The next write waits for the slice.
 const SLICE_KEYS: usize = 256;
@@ -48,10 +51,10 @@ const MAX_DELETES_WHEN_FULL: usize = 64;
 const SYNC_EVERY: u64 = 8;
 /// Idle time after which a checkpoint begins. The free space is measured at this interval too.
 const IDLE: Duration = Duration::from_secs(1);
-/// The same while clients may be waiting for room, or a compaction runs.
+/// The idle time while clients may be waiting for room, or a compaction runs.
 const URGENT: Duration = Duration::from_millis(20);
-/// Interval at which a checkpoint that had no room is tried without a sign of more room. A quota does
-/// not show in the free space.
+/// Interval at which a checkpoint that had no room is tried without a sign of more room. A quota
+/// does not show in the free space.
 const RETRY: Duration = Duration::from_secs(30);
 /// Smallest change of the wall clock, in microseconds, that is stored at once.
 const CLOCK_STEP: u64 = 1_000_000;
@@ -66,7 +69,14 @@ const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
 
 /// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
 fn is_sparse(content: u64, length: u64) -> bool {
-    length.saturating_sub(content) >= MIN_FREED && content.saturating_mul(SPARSE) <= length
+    let frees_enough = length.saturating_sub(content) >= MIN_FREED;
+    let is_mostly_free = content.saturating_mul(SPARSE) <= length;
+    frees_enough && is_mostly_free
+}
+
+/// Whether an operation has failed because the volume is full.
+fn had_no_room(result: &Result<(), redb::Error>) -> bool {
+    result.as_ref().is_err_and(is_full)
 }
 
 /// Adds the waiting batches that share a record with `group`.
@@ -74,17 +84,19 @@ fn with_waiting(
     mut group: Vec<Batch<StoreChange>>,
     waiting: &Receiver<Vec<Batch<StoreChange>>>,
 ) -> Vec<Batch<StoreChange>> {
-    let size_of = |batches: &[Batch<StoreChange>]| {
-        batches.iter().flat_map(|(_, changes)| changes).map(StoreChange::size).sum::<usize>()
-    };
-    let mut bytes = size_of(&group);
+    let mut bytes = bytes_of(&group);
     while bytes < RECORD_BYTES
         && let Ok(next) = waiting.try_recv()
     {
-        bytes += size_of(&next);
+        bytes += bytes_of(&next);
         group.extend(next);
     }
     group
+}
+
+/// Upper bound on the bytes of the changes in these batches.
+fn bytes_of(batches: &[Batch<StoreChange>]) -> usize {
+    batches.iter().flat_map(|(_, changes)| changes).map(StoreChange::size).sum()
 }
 
 /// When to compact the file.
@@ -95,37 +107,60 @@ enum Compact {
     IfSparse(u64),
 }
 
-/// Compaction uses normal commits, so a crash loses nothing.
+/// Shrinks the file of a database. Compaction uses normal commits, so a crash loses nothing.
 fn compact(database: &mut Database, file: &Path, when: Compact) -> Result<(), redb::Error> {
-    if let Compact::IfSparse(most) = when {
+    if let Compact::IfSparse(max_content) = when {
         let length = fs::metadata(file)?.len();
+
+        // Only a write transaction has the statistics of the pages.
         let transaction = database.begin_write()?;
         let stats = transaction.stats()?;
         transaction.abort()?;
+
         let content = stats.allocated_pages().saturating_mul(stats.page_size() as u64);
-        if content > most || !is_sparse(content, length) {
+        if content > max_content || !is_sparse(content, length) {
             return Ok(());
         }
     }
+
     database.compact()?;
     Ok(())
+}
+
+/// The end of a compaction's thread, which gives the database back.
+#[derive(Debug)]
+struct Compacted {
+    database: OpenDatabase,
+    result: Result<(), redb::Error>,
 }
 
 /// The circumstances of the last checkpoint that had no room.
 #[derive(Debug)]
 struct Stuck {
     since: Instant,
+    /// The usable bytes of the volume at that time.
     usable: u64,
-    deleted: usize,
+    /// Number of deleted keys that were pending at that time.
+    pending_deletes: usize,
 }
 
+/// Writes the changes of a replica to its journal and its database.
+///
+/// After [`prepare`](Self::prepare), a thread calls [`run`](Self::run). Each turn of its loop does
+/// one step of a checkpoint or a compaction if one is due, and then appends the waiting batches to
+/// the journal.
+///
+/// If a checkpoint has no room, the writer is *stuck*. It falls back to the last checkpoint and the
+/// journal, and reports that no room is left. It tries again after deletes, or when the volume has
+/// more room.
 #[derive(Debug)]
 pub(super) struct ReplicaWriter {
     /// Empty while `compaction` has it.
     database: OpenDatabase,
-    compaction: Option<JoinHandle<(OpenDatabase, Result<(), redb::Error>)>>,
+    compaction: Option<JoinHandle<Compacted>>,
     file: PathBuf,
-    /// The file of the database, for syncing it. Windows syncs only a file that is open for writing.
+    /// The file of the database, for syncing it. Windows syncs only a file that is open for
+    /// writing.
     handle: File,
     journal: Journal,
     pending: Pending,
@@ -136,39 +171,51 @@ pub(super) struct ReplicaWriter {
     stuck: Option<Stuck>,
     /// Whether the journal has an epoch of this run.
     has_own_epoch: bool,
-    /// Whether it is prepared, and has not run.
+    /// Whether the writer is prepared, and has not run.
     is_unused: bool,
-    /// Entries that precede the next record.
+    /// Entries that precede the next record. They discard an incomplete snapshot of the last run.
     preface: Vec<Entry>,
     stored_texts: StoredTexts,
-    /// Number of keys deleted since the last compaction was considered.
-    deleted: u64,
-    /// Approximate bytes of the versions in the database, and their peak since the last compaction was considered.
+    /// Number of keys deleted from the database since the last compaction was considered.
+    committed_deletes: u64,
+    /// Approximate bytes of the versions in the database.
     content: u64,
+    /// The peak of `content` since the last compaction was considered.
     peak_content: u64,
     next_compaction: Option<Compact>,
     /// The usable bytes of the volume when the last compaction had no room.
     failed_compaction: Option<u64>,
-    /// The change of the wall clock that the database has.
-    ahead: i64,
+    /// The change of the wall clock that the database has, in microseconds.
+    stored_clock_change: i64,
 }
 
 impl ReplicaWriter {
+    /// A writer for the files that a start has read. `pending` has the changes of the journal that
+    /// the database lacks, and `content` is the bytes of the versions in the database.
     pub fn new(
-        (database, file): (OpenDatabase, PathBuf),
-        (journal, mut pending): (Journal, Pending),
-        (timeline, volume): (Timeline, Volume),
+        database: OpenDatabase,
+        file: PathBuf,
+        journal: Journal,
+        mut pending: Pending,
+        timeline: Timeline,
+        volume: Volume,
         content: u64,
     ) -> io::Result<Self> {
-        // The last run may have ended in the middle of a snapshot.
+        // The last run may have ended in the middle of a snapshot. Its pieces are discarded here,
+        // and in the journal by an empty piece at the start of the next record.
         let preface =
-            pending.is_in_snapshot().then(|| Entry::Piece(Vec::new())).into_iter().collect();
+            if pending.is_in_snapshot() { vec![Entry::Piece(Vec::new())] } else { Vec::new() };
         pending.abandon_snapshot();
-        let next_compaction = match volume.is_nearly_full() {
-            true => Some(Compact::Always),
-            false => is_sparse(content, fs::metadata(&file)?.len())
-                .then_some(Compact::IfSparse(u64::MAX)),
+
+        // Only a start compacts a sparse file of any size.
+        let next_compaction = if volume.is_nearly_full() {
+            Some(Compact::Always)
+        } else if is_sparse(content, fs::metadata(&file)?.len()) {
+            Some(Compact::IfSparse(u64::MAX))
+        } else {
+            None
         };
+
         Ok(Self {
             database,
             compaction: None,
@@ -184,12 +231,12 @@ impl ReplicaWriter {
             is_unused: false,
             preface,
             stored_texts: StoredTexts::default(),
-            deleted: 0,
+            committed_deletes: 0,
             content,
             peak_content: content,
             next_compaction,
             failed_compaction: None,
-            ahead: 0,
+            stored_clock_change: 0,
         })
     }
 
@@ -197,6 +244,7 @@ impl ReplicaWriter {
         &self.file
     }
 
+    /// The room for further changes. A stuck writer has none.
     pub fn room(&self) -> DiskRoom {
         let promised = if self.stuck.is_some() { u64::MAX } else { self.pending.bytes() };
         self.volume.room(promised, self.file_length() + self.journal.length())
@@ -212,47 +260,59 @@ impl ReplicaWriter {
         self.peak_content = self.peak_content.max(self.content);
     }
 
-    /// Applies the journal of the last run and begins a new epoch. On a full volume both may have to
-    /// wait, unless the database has a format without a journal.
+    /// Applies the journal of the last run and begins a new epoch. On a full volume both may have
+    /// to wait. But a database of a format without a journal cannot continue from one, so there a
+    /// full volume is an error.
     pub fn prepare(&mut self, has_journal: bool) -> Result<(), redb::Error> {
         match self.checkpoint() {
             Err(error) if has_journal => {
-                self.survive(Err(error))?;
+                self.recover_if_full(Err(error))?;
+
                 // The pages of the attempt may be all the space that there is for the journal.
                 self.start_compaction()?;
                 self.finish_compaction()?;
             }
             result => result?,
         }
-        self.rest();
+
+        self.refill_reserve();
         self.is_unused = true;
         Ok(())
     }
 
-    /// Writes batches until their sender is dropped. `report` gets the room that is left, and the
-    /// number of a batch that has become durable. Returns what [`Self::close`] does.
+    /// The loop of the writer's thread. It writes batches until their sender is dropped, and then
+    /// closes the files. `report` gets the room that is left, and the number of a batch that has
+    /// become durable. Returns whether the database has all changes in the end, and so needs no
+    /// journal.
     pub fn run(
         &mut self,
         batches: &Receiver<Vec<Batch<StoreChange>>>,
         mut report: impl FnMut(DiskRoom, Option<u64>),
     ) -> Result<bool, redb::Error> {
         self.is_unused = false;
-        let (mut keys, mut is_idle) = (0, false);
+        let mut new_keys = 0;
+        let mut is_idle = false;
+
         loop {
-            self.maintain(keys, is_idle)?;
-            self.rest();
+            // The work that no client waits for is done in steps, between the writes.
+            self.maintain(new_keys, is_idle)?;
+            self.refill_reserve();
             report(self.room(), None);
+
+            // There is no pause between two slices of a checkpoint, so that time does not count as
+            // idle.
             let pause = self.pause();
             let next = batches.recv_timeout(pause);
-            (keys, is_idle) = (0, next.is_err() && !pause.is_zero());
+            is_idle = next.is_err() && !pause.is_zero();
+
             match next {
                 Ok(first) => {
                     let group = with_waiting(first, batches);
                     let last = group.last().map(|(number, _)| *number);
-                    keys = self.write(group)?;
+                    new_keys = self.write(group)?;
                     report(self.room(), last);
                 }
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => new_keys = 0,
                 Err(RecvTimeoutError::Disconnected) => return self.close(),
             }
         }
@@ -260,30 +320,35 @@ impl ReplicaWriter {
 
     /// How long to wait for the next batch.
     fn pause(&self) -> Duration {
-        if self.slices.is_some() && (self.pending.has_keys() || !self.pending.has_pieces()) {
-            Duration::ZERO
-        } else if self.compaction.is_some() || self.volume.is_nearly_full() && self.has_deletes() {
-            URGENT
-        } else {
-            IDLE
+        // A checkpoint continues at once, unless only the pieces of an incomplete snapshot are
+        // left.
+        let awaits_snapshot = !self.pending.has_keys() && self.pending.has_pieces();
+        if self.slices.is_some() && !awaits_snapshot {
+            return Duration::ZERO;
         }
+
+        let can_make_room = self.volume.is_nearly_full() && self.has_deletes();
+        if self.compaction.is_some() || can_make_room { URGENT } else { IDLE }
     }
 
-    /// Whether there are deletes that have not made room yet.
+    /// Whether there are deletes that have not made room yet: pending ones that no checkpoint has
+    /// tried, or committed ones that no compaction has followed.
     fn has_deletes(&self) -> bool {
-        let tried = self.stuck.as_ref().map_or(0, |stuck| stuck.deleted);
-        self.pending.keys.deleted() > tried || self.deleted > 0
+        let tried = self.stuck.as_ref().map_or(0, |stuck| stuck.pending_deletes);
+        self.pending.keys.deleted() > tried || self.committed_deletes > 0
     }
 
-    /// Measures the volume, and takes the reserve back unless work is under way.
-    fn rest(&mut self) {
+    /// Measures the volume, and fills the reserve again unless a checkpoint or a compaction is
+    /// under way.
+    fn refill_reserve(&mut self) {
         self.volume.measure();
         if self.slices.is_none() && self.compaction.is_none() {
             self.volume.refill();
         }
     }
 
-    /// Frees the part of the reserve that the database needs, or all of it if a part was too little.
+    /// Frees the part of the reserve that the database needs, or all of it if a part was too
+    /// little.
     fn make_room(&mut self) {
         match self.stuck {
             Some(_) => self.volume.release(),
@@ -291,191 +356,319 @@ impl ReplicaWriter {
         }
     }
 
-    /// Makes batches durable. Returns the number of keys that they change.
+    /// Makes batches durable, as one record of the journal. If the journal has no room, they go
+    /// straight to the database. Returns the number of keys that they change.
     fn write(&mut self, group: Vec<Batch<StoreChange>>) -> Result<usize, redb::Error> {
-        let mut entries = std::mem::take(&mut self.preface);
-        let shift = self.timeline.shift();
-        entries.extend(group.into_iter().flat_map(|(_, changes)| Entry::of(changes, shift)));
+        let entries = self.entries_of(group);
         if entries.is_empty() {
             return Ok(0);
         }
-        // Before its own epoch, the database may have a format without a table of siblings.
+
+        let record = bincode::serde::encode_to_vec(&entries, bincode::config::standard());
+        let record = record.map_err(io::Error::other)?;
+        let appended = self.append(&record);
+
+        // The database is needed below, so a compaction has to give it back.
+        let is_journal_full = had_no_room(&appended);
+        if is_journal_full {
+            self.finish_compaction()?;
+        }
+
+        // The changes now wait for a checkpoint.
+        let keys = entries.iter().map(Entry::keys).sum();
+        let has_piece =
+            entries.iter().any(|entry| matches!(entry, Entry::Piece(keys) if !keys.is_empty()));
+        self.pending.add(entries, self.journal.last_place(record.len()));
+
+        // The database may still have free pages, so a whole checkpoint can replace the record.
+        // That is impossible for a new piece or an incomplete snapshot, which only the journal can
+        // hold.
+        let needs_journal = has_piece || self.pending.is_in_snapshot();
+        if is_journal_full && !needs_journal {
+            while self.pending.load_piece(&mut self.journal)? {}
+            self.write_slice(usize::MAX, u64::MAX)?;
+        } else {
+            appended?;
+        }
+
+        self.volume.measure();
+        Ok(keys)
+    }
+
+    /// The entries of the next record, which has these batches.
+    fn entries_of(&mut self, group: Vec<Batch<StoreChange>>) -> Vec<Entry> {
+        let mut entries = std::mem::take(&mut self.preface);
+        let shift = self.timeline.shift();
+        entries.extend(group.into_iter().flat_map(|(_, changes)| Entry::of(changes, shift)));
+
+        // The texts of siblings that are stored already are left out. But before its own epoch, the
+        // database may have a format without a table of siblings.
         if self.has_own_epoch {
             for entry in &mut entries {
                 entry.shorten(&mut self.stored_texts);
             }
         }
-        let record = bincode::serde::encode_to_vec(&entries, bincode::config::standard());
-        let record = record.map_err(io::Error::other)?;
-        let mut appended = self.journal.append(&record).map_err(redb::Error::Io);
-        for is_last_try in [false, true] {
-            match appended.as_ref().is_err_and(is_full) {
-                false => break,
-                true if is_last_try => self.volume.release(),
-                true => self.volume.release_for(record.len() as u64),
-            }
-            appended = self.journal.append(&record).map_err(redb::Error::Io);
-        }
-        let is_stranded = appended.as_ref().is_err_and(is_full);
-        if is_stranded {
-            self.finish_compaction()?;
-        }
-        let keys = entries.iter().map(Entry::keys).sum();
-        let has_piece =
-            entries.iter().any(|entry| matches!(entry, Entry::Piece(keys) if !keys.is_empty()));
-        self.pending.add(entries, self.journal.last_place(record.len()));
-        if is_stranded && !has_piece && !self.pending.is_in_snapshot() {
-            // The database may still have free pages.
-            while self.pending.load_piece(&mut self.journal)? {}
-            self.slice(usize::MAX, u64::MAX)?;
-        } else {
-            appended?;
-        }
-        self.volume.measure();
-        Ok(keys)
+        entries
     }
 
-    /// Does one step of the work that no client waits for. `keys` have just been changed.
-    fn maintain(&mut self, keys: usize, is_idle: bool) -> Result<(), redb::Error> {
+    /// Appends a record to the journal. On a full volume it frees a part of the reserve and tries
+    /// again, and at last frees all of it.
+    fn append(&mut self, record: &[u8]) -> Result<(), redb::Error> {
+        let mut appended = self.journal.append(record).map_err(redb::Error::Io);
+        if had_no_room(&appended) {
+            self.volume.release_for(record.len() as u64);
+            appended = self.journal.append(record).map_err(redb::Error::Io);
+        }
+        if had_no_room(&appended) {
+            self.volume.release();
+            appended = self.journal.append(record).map_err(redb::Error::Io);
+        }
+        appended
+    }
+
+    /// Does one step of the work that no client waits for: a slice of a checkpoint, or the start or
+    /// end of a compaction. `new_keys` is the number of keys that the last write has changed.
+    /// `is_idle` means that no batch arrived during the last pause.
+    fn maintain(&mut self, new_keys: usize, is_idle: bool) -> Result<(), redb::Error> {
+        // The thread of a compaction has the database until it ends.
         if self.compaction.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return Ok(());
         }
         self.finish_compaction()?;
+
+        // Continue or begin a checkpoint. All else waits for its end.
         if self.slices.is_some() || self.is_checkpoint_due(is_idle) {
-            let stepped = self.step(keys);
-            self.survive(stepped)?;
+            let stepped = self.checkpoint_step(new_keys);
+            self.recover_if_full(stepped)?;
         }
         if self.slices.is_some() {
             return Ok(());
         }
+
+        // Under load the journal's file keeps its length, which makes syncing faster.
         if is_idle && self.journal.length() == 0 {
             self.journal.clear()?;
         }
-        let has_more = self.failed_compaction.is_some_and(|then| self.volume.usable() > then);
-        if is_idle && self.volume.is_nearly_full() && (self.deleted > 0 || has_more) {
+
+        // On a nearly full volume, compact after deletes, or if there is more room than the last
+        // failed compaction had.
+        let has_more_room = self.failed_compaction.is_some_and(|then| self.volume.usable() > then);
+        let may_free_space = self.committed_deletes > 0 || has_more_room;
+        if is_idle && self.volume.is_nearly_full() && may_free_space {
             self.next_compaction = Some(Compact::Always);
         }
         self.start_compaction()
     }
 
+    /// Whether to begin moving the changes of the journal into the database.
     fn is_checkpoint_due(&self, is_idle: bool) -> bool {
-        if let Some(Stuck { since, usable, deleted }) = &self.stuck {
-            let has_room = self.volume.usable() > usable.saturating_add(MAX_JOURNAL);
-            let has_deletes = self.pending.keys.deleted() > *deleted;
-            let is_long = self.pending.keys.deleted() > deleted + SLICE_KEYS;
-            return is_long || is_idle && (has_room || has_deletes || since.elapsed() >= RETRY);
+        if let Some(stuck) = &self.stuck {
+            return self.is_retry_due(stuck, is_idle);
         }
-        let most = match self.volume.usable() {
-            _ if self.volume.is_nearly_full() => MAX_JOURNAL_WHEN_FULL,
-            ROOMY.. => MAX_JOURNAL_WHEN_ROOMY,
-            _ => MAX_JOURNAL,
+
+        let max_journal = if self.volume.is_nearly_full() {
+            MAX_JOURNAL_WHEN_FULL
+        } else if self.volume.usable() >= ROOMY {
+            MAX_JOURNAL_WHEN_ROOMY
+        } else {
+            MAX_JOURNAL
         };
-        let is_clock_set = || self.timeline.ahead().abs_diff(self.ahead) >= CLOCK_STEP;
-        self.journal.length() >= most || is_idle && (self.journal.length() > 0 || is_clock_set())
+        if self.journal.length() >= max_journal {
+            return true;
+        }
+
+        // An idle writer stores any change, also one of the wall clock.
+        is_idle && (self.journal.length() > 0 || self.was_clock_set())
+    }
+
+    /// Whether to try again after a checkpoint had no room. Many new deletes are a reason at once.
+    /// Fewer deletes, more room and the passing of time count only while the writer is idle.
+    fn is_retry_due(&self, stuck: &Stuck, is_idle: bool) -> bool {
+        let deletes = self.pending.keys.deleted();
+        if deletes > stuck.pending_deletes + SLICE_KEYS {
+            return true;
+        }
+
+        let has_more_room = self.volume.usable() > stuck.usable.saturating_add(MAX_JOURNAL);
+        let has_new_deletes = deletes > stuck.pending_deletes;
+        is_idle && (has_more_room || has_new_deletes || stuck.since.elapsed() >= RETRY)
+    }
+
+    /// Whether the wall clock was set since the last checkpoint.
+    fn was_clock_set(&self) -> bool {
+        self.timeline.ahead().abs_diff(self.stored_clock_change) >= CLOCK_STEP
     }
 
     /// Writes all pending changes to the database.
     fn checkpoint(&mut self) -> Result<(), redb::Error> {
-        self.step(0)?;
+        self.checkpoint_step(0)?;
         while self.slices.is_some() {
-            self.step(0)?;
+            self.checkpoint_step(0)?;
         }
         Ok(())
     }
 
-    /// Begins or continues a checkpoint. It writes more than the `keys` that have just been added, so
-    /// that it ends under any load.
-    fn step(&mut self, keys: usize) -> Result<(), redb::Error> {
+    /// Begins or continues a checkpoint. It writes more keys than the `new_keys` that have just
+    /// been added, so that the checkpoint ends under any load.
+    fn checkpoint_step(&mut self, new_keys: usize) -> Result<(), redb::Error> {
         self.make_room();
         let slices = *self.slices.get_or_insert(0);
-        // Only a durable commit frees pages. If the journal is lost after one of these, keys are
-        // missing that were deleted anyway.
+
+        // On a nearly full volume, all deletes come before the first slice, because they make room
+        // for it.
         if slices == 0 && self.volume.is_nearly_full() && self.pending.keys.deleted() > 0 {
-            for _ in 0..=2 * keys / MAX_DELETES_WHEN_FULL {
-                let deleted = std::iter::from_fn(|| self.pending.keys.pop_deleted());
-                let deleted: Vec<_> = deleted.take(MAX_DELETES_WHEN_FULL).collect();
-                if !deleted.is_empty() {
-                    let growth =
-                        database::commit(self.database.get()?, &deleted, &Ending::Durable)?;
-                    self.content_changed(growth);
-                    self.deleted += deleted.len() as u64;
-                }
+            let commits = 1 + 2 * new_keys / MAX_DELETES_WHEN_FULL;
+            for _ in 0..commits {
+                self.commit_deletes()?;
             }
             if self.pending.keys.deleted() > 0 {
                 return Ok(());
             }
         }
-        self.slice(SLICE_KEYS + 2 * keys, SLICE_BYTES.saturating_mul(1 + keys as u64))
+
+        let max_keys = SLICE_KEYS + 2 * new_keys;
+        let max_bytes = SLICE_BYTES.saturating_mul(1 + new_keys as u64);
+        self.write_slice(max_keys, max_bytes)
     }
 
-    /// Writes up to `count` keys and `bytes`, and ends the checkpoint if no more are pending.
-    fn slice(&mut self, count: usize, bytes: u64) -> Result<(), redb::Error> {
-        if self.pending.keys.len() < count && self.pending.keys.bytes() < bytes {
+    /// Removes some deleted keys from the database, ahead of the rest of their checkpoint.
+    fn commit_deletes(&mut self) -> Result<(), redb::Error> {
+        let deleted = std::iter::from_fn(|| self.pending.keys.pop_deleted());
+        let deleted: Vec<_> = deleted.take(MAX_DELETES_WHEN_FULL).collect();
+        if deleted.is_empty() {
+            return Ok(());
+        }
+
+        // Only a durable commit frees pages. If the journal is lost after this one, keys are
+        // missing that were deleted anyway.
+        let growth = database::commit(self.database.get()?, &deleted, &Ending::Durable)?;
+        self.content_changed(growth);
+        self.committed_deletes += deleted.len() as u64;
+        Ok(())
+    }
+
+    /// Moves one slice of the pending keys into the database, and ends the checkpoint if no more
+    /// are pending. Only that last slice is durable, so the database on disk is always the state of
+    /// one checkpoint.
+    fn write_slice(&mut self, max_keys: usize, max_bytes: u64) -> Result<(), redb::Error> {
+        // The pieces of a snapshot are read from the journal one at a time, when a slice has room.
+        let has_room = self.pending.keys.len() < max_keys && self.pending.keys.bytes() < max_bytes;
+        if has_room {
             self.pending.load_piece(&mut self.journal)?;
         }
-        let keys = self.pending.keys.take(count, bytes);
-        self.deleted += keys.iter().filter(|(_, versions)| versions.is_empty()).count() as u64;
+
+        let keys = self.pending.keys.take(max_keys, max_bytes);
+        let deletes = keys.iter().filter(|(_, versions)| versions.is_empty()).count();
+        self.committed_deletes += deletes as u64;
         let database = self.database.get()?;
-        // The pieces of a snapshot are only in the journal, so it cannot be rewound before their end.
-        if !self.pending.keys.is_empty() || self.pending.has_pieces() {
+
+        // The pieces of a snapshot are only in the journal, so the checkpoint cannot end and rewind
+        // it while any is left.
+        let is_last = self.pending.keys.is_empty() && !self.pending.has_pieces();
+        if !is_last {
             if !keys.is_empty() {
                 let growth = database::commit(database, &keys, &Ending::Volatile)?;
                 self.content_changed(growth);
-                let slices = self.slices.get_or_insert(0);
-                *slices += 1;
-                if slices.is_multiple_of(SYNC_EVERY) {
-                    self.handle.sync_data()?;
-                }
+                self.count_slice()?;
             }
             return Ok(());
         }
-        let (head, last, timeline) = (&self.pending.head, self.journal.last(), &self.timeline);
-        self.ahead = timeline.ahead();
-        let growth =
-            database::commit(database, &keys, &Ending::Checkpoint { head, last, timeline })?;
+
+        let ending = Ending::Checkpoint {
+            bookkeeping: &self.pending.bookkeeping,
+            last: self.journal.last(),
+            timeline: &self.timeline,
+        };
+        self.stored_clock_change = self.timeline.ahead();
+        let growth = database::commit(database, &keys, &ending)?;
         self.content_changed(growth);
-        (self.pending, self.slices, self.stuck) = (Pending::default(), None, None);
+        self.end_checkpoint()
+    }
+
+    /// Counts a volatile slice. The file is synced now and then, so that the last slice has little
+    /// to wait for.
+    fn count_slice(&mut self) -> io::Result<()> {
+        let slices = self.slices.get_or_insert(0);
+        *slices += 1;
+        if slices.is_multiple_of(SYNC_EVERY) {
+            self.handle.sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Starts afresh after the last commit of a checkpoint. The database now has all changes, so
+    /// the journal may be overwritten.
+    fn end_checkpoint(&mut self) -> Result<(), redb::Error> {
+        self.pending = Pending::default();
+        self.slices = None;
+        self.stuck = None;
         self.journal.rewind();
-        // Measuring the free pages takes time proportional to the content, so an eighth of it has to be gone.
-        if self.content < self.peak_content - self.peak_content / 8 {
+
+        // Plan a compaction. Measuring the free pages takes time proportional to the content, so an
+        // eighth of it has to be gone.
+        let has_shrunk = self.content < self.peak_content - self.peak_content / 8;
+        if has_shrunk {
             if self.volume.is_nearly_full() {
                 self.next_compaction = Some(Compact::Always);
             } else if is_sparse(self.content, self.file_length()) {
                 self.next_compaction.get_or_insert(Compact::IfSparse(MAX_MOVED_WHILE_RUNNING));
             }
         }
+
+        // The first checkpoint of a run gives both files a new random epoch, so that the journal
+        // fits no other database and no backup of this one.
         if !self.has_own_epoch {
-            self.change_epoch(Some(SysRng.try_next_u64().map_err(io::Error::other)?))?;
+            let epoch = SysRng.try_next_u64().map_err(io::Error::other)?;
+            self.change_epoch(Some(epoch))?;
             self.has_own_epoch = true;
         }
         Ok(())
     }
 
-    /// Gives the database and its journal another epoch. The database has all records.
+    /// Gives the database and its journal another epoch. The database must have all records.
     fn change_epoch(&mut self, epoch: Option<u64>) -> Result<(), redb::Error> {
+        // The journal is emptied first, because records of another epoch would be refused after a
+        // crash.
         self.journal.end_epoch()?;
         database::commit_epoch(self.database.get()?, epoch)?;
         Ok(self.journal.begin_epoch(epoch)?)
     }
 
-    /// Continues from the last checkpoint and the journal if the volume was full. redb refuses all
-    /// work after an error, until the file is opened again.
-    fn survive(&mut self, result: Result<(), redb::Error>) -> Result<(), redb::Error> {
-        if !result.as_ref().is_err_and(is_full) {
+    /// Continues from the last checkpoint and the journal, if `result` shows that the volume was
+    /// full. The writer is then stuck until a checkpoint succeeds. Any other result is returned as
+    /// it is.
+    fn recover_if_full(&mut self, result: Result<(), redb::Error>) -> Result<(), redb::Error> {
+        if !had_no_room(&result) {
             return result;
         }
+
+        // redb refuses all work after an error, until the file is opened again. Opening may write
+        // to the file, so it needs room.
         self.database = OpenDatabase(None);
         self.volume.release_for(0);
         self.database = OpenDatabase(Some(builder().open(&self.file)?));
+
+        // The slices of an unfinished checkpoint are lost, so the pending changes are read from the
+        // journal again.
         let meta = database::read_meta(self.database.get()?)?;
         let (mut journal, replay) = Journal::open(self.journal.path(), meta.epoch, meta.known)?;
-        (self.pending, self.journal) = (Pending::of(&mut journal, replay)?, journal);
+        self.pending = Pending::of(&mut journal, replay)?;
+        self.journal = journal;
+
+        // The entry that discards an incomplete snapshot of the last run is not in the journal yet.
         if !self.preface.is_empty() {
             self.pending.abandon_snapshot();
         }
+
+        // The next attempt waits for a change of these circumstances. A compaction may make room
+        // before it.
         self.volume.measure();
-        let (usable, deleted) = (self.volume.usable(), self.pending.keys.deleted());
-        (self.slices, self.stuck) = (None, Some(Stuck { since: Instant::now(), usable, deleted }));
+        self.slices = None;
+        self.stuck = Some(Stuck {
+            since: Instant::now(),
+            usable: self.volume.usable(),
+            pending_deletes: self.pending.keys.deleted(),
+        });
         self.next_compaction = Some(Compact::Always);
         Ok(())
     }
@@ -483,64 +676,89 @@ impl ReplicaWriter {
     /// Lends the database to a thread that compacts it, if that is due.
     fn start_compaction(&mut self) -> Result<(), redb::Error> {
         let Some(when) = self.next_compaction.take() else { return Ok(()) };
-        (self.deleted, self.peak_content, self.failed_compaction) = (0, self.content, None);
+
+        // The reasons for the next compaction count from now on.
+        self.committed_deletes = 0;
+        self.peak_content = self.content;
+        self.failed_compaction = None;
         self.make_room();
-        let (mut database, file) = (OpenDatabase(self.database.0.take()), self.file.clone());
-        let work = move || {
-            let work = || compact(database.get_mut()?, &file, when);
-            let result = catch_panic(work, redb::Error::Corrupted);
-            (database, result)
-        };
-        self.compaction = Some(std::thread::Builder::new().name("compact".to_owned()).spawn(work)?);
+
+        let mut database = OpenDatabase(self.database.0.take());
+        let file = self.file.clone();
+        let thread = std::thread::Builder::new().name("compact".to_owned()).spawn(move || {
+            let result =
+                catch_panic(|| compact(database.get_mut()?, &file, when), redb::Error::Corrupted);
+            Compacted { database, result }
+        })?;
+        self.compaction = Some(thread);
         Ok(())
     }
 
-    /// Waits for the end of a compaction.
+    /// Waits for the end of a compaction, if there is one, and takes the database back.
     fn finish_compaction(&mut self) -> Result<(), redb::Error> {
         let Some(thread) = self.compaction.take() else { return Ok(()) };
-        let (database, result) = thread.join().map_err(|_| redb::Error::DatabaseClosed)?;
+        let Compacted { database, result } =
+            thread.join().map_err(|_| redb::Error::DatabaseClosed)?;
         self.database = database;
-        // Other errors are ignored. If the disk is at fault, the next commit fails too and reports it.
-        if result.as_ref().is_err_and(is_full) {
-            let has_reserve = self.volume.has_reserve();
-            self.survive(result)?;
-            if !has_reserve {
-                self.next_compaction = None;
-            }
-            self.failed_compaction = Some(self.volume.usable());
+
+        // Other errors are ignored. If the disk is at fault, the next commit fails too and reports
+        // it.
+        if !had_no_room(&result) {
+            return Ok(());
         }
+
+        // The recovery plans another compaction, which frees the whole reserve. If no reserve was
+        // left, that one would have no more room.
+        let has_reserve = self.volume.has_reserve();
+        self.recover_if_full(result)?;
+        if !has_reserve {
+            self.next_compaction = None;
+        }
+        self.failed_compaction = Some(self.volume.usable());
         Ok(())
     }
 
-    /// Leaves a database that needs no journal, if there is room for that. Returns whether there was.
+    /// Closes the files at a clean stop. It leaves a database that needs no journal, if the volume
+    /// has room for that. Returns whether it had. A full volume is no error, because the journal
+    /// then keeps the changes.
     fn close(&mut self) -> Result<bool, redb::Error> {
         self.finish_compaction()?;
         self.pending.abandon_snapshot();
+
+        // Write all changes, and remove the epoch, which binds the database to its journal. The
+        // flag keeps the checkpoint from beginning a new epoch first.
         self.has_own_epoch = true;
-        let detached = self.checkpoint().and_then(|()| self.change_epoch(None));
-        let is_detached = detached.is_ok();
-        let closed = detached.and_then(|()| {
-            self.start_compaction()?;
-            self.finish_compaction()
-        });
+        let mut result = self.checkpoint().and_then(|()| self.change_epoch(None));
+        let needs_no_journal = result.is_ok();
+
+        if needs_no_journal {
+            result = self.start_compaction().and_then(|()| self.finish_compaction());
+        }
+
+        // Also after an error, the database is closed and the reserve is filled for the next start.
         self.database = OpenDatabase(None);
         self.slices = None;
-        self.rest();
-        match closed {
+        self.refill_reserve();
+
+        match result {
             Err(error) if !is_full(&error) => Err(error),
-            _ => Ok(is_detached),
+            _ => Ok(needs_no_journal),
         }
     }
 }
 
 impl Drop for ReplicaWriter {
-    /// Closes a replica that was only read, and waits for a compaction, which has the lock of the file.
+    /// Closes a replica that was only read, and waits for a compaction, which has the lock of the
+    /// file.
     fn drop(&mut self) {
         if self.is_unused {
             self.next_compaction = None;
             // After an error the next start recovers as after a crash.
             let _ = catch_panic(|| self.close(), redb::Error::Corrupted);
         }
-        drop(self.compaction.take().map(JoinHandle::join));
+
+        if let Some(thread) = self.compaction.take() {
+            drop(thread.join());
+        }
     }
 }
