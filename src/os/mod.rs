@@ -1,8 +1,11 @@
 //! Everything that differs between operating systems.
 //!
-//! The lists below are the whole interface. `unix` and `windows` each define every name in them, and
-//! no other module has a condition on the system. `unix` describes each item, and `windows` only
-//! what differs.
+//! The lists below are the whole interface. `unix` and `windows` each define every name in them,
+//! and no other module has a condition on the system. `unix` describes each item, and `windows`
+//! only what differs.
+//!
+//! A *guard* is a second process of this program. It runs an operator's command as its only child,
+//! so it knows all processes that the command starts (`cli/supervisor.rs`).
 
 // Without the programs, a part of the interface has no user.
 #![cfg_attr(not(feature = "programs"), allow(dead_code, unused_imports))]

@@ -33,13 +33,16 @@ impl Process {
 
     /// Whether other users can access a file that this process created.
     fn exposes_made(&self, group: u32, mode: u32) -> bool {
-        mode & OTHERS != 0 || (mode & GROUP != 0 && !self.groups.contains(&group))
+        let is_open_to_all = mode & OTHERS != 0;
+        let is_open_to_foreign_group = mode & GROUP != 0 && !self.groups.contains(&group);
+        is_open_to_all || is_open_to_foreign_group
     }
 
     /// Whether other users can access a file that the operator supplied.
     fn exposes_given(&self, owner: u32, group: u32, mode: u32) -> bool {
-        let is_open = mode & (if owner == self.user { GROUP } else { GROUP_CHANGES }) != 0;
-        is_open || self.exposes_made(group, mode)
+        // The group may read the file only if another user owns it, and may never change it.
+        let forbidden = if owner == self.user { GROUP } else { GROUP_CHANGES };
+        mode & forbidden != 0 || self.exposes_made(group, mode)
     }
 }
 
@@ -67,29 +70,36 @@ pub fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(path)
 }
 
-/// If this process runs as root, gives `path` to the owner of `dir`. A service that runs as that user
-/// could not use it otherwise.
+/// If this process runs as root, gives `path` to the owner of `dir`. A service that runs as that
+/// user could not use it otherwise.
 pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
     let owner = fs::metadata(dir)?;
     let is_needed = geteuid().is_root() && owner.uid() != 0;
     if is_needed { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
 }
 
-/// The step that gives this process access to a path, if another user has caused the error. That user owns the
-/// path, or the closest directory above it that this process can see.
+/// The step that gives this process access to a path, if another user has caused the error. That
+/// user owns the path, or the closest directory above it that this process can see.
 pub fn access_advice(path: &Path, error: &io::Error) -> Option<String> {
     let (path, found) =
         path.ancestors().find_map(|above| Some((above, fs::metadata(above).ok()?)))?;
-    let (owner, user, shown) = (found.uid(), geteuid(), path.display());
-    let step = match found.is_dir() {
-        true => format!(
-            "chown -R {user} it if it is only for this program, or choose another directory"
-        ),
-        false => format!("chown {user} it, on the host if it is mounted into a container"),
-    };
+    let owner = found.uid();
+    let user = geteuid();
+
+    let is_owner_the_cause =
+        error.kind() == io::ErrorKind::PermissionDenied && owner != user.as_raw();
+    if !is_owner_the_cause {
+        return None;
+    }
+
+    let shown = path.display();
     let cause = format!("{shown} belongs to uid {owner}, and this process runs as uid {user}");
-    let is_cause = error.kind() == io::ErrorKind::PermissionDenied && owner != user.as_raw();
-    is_cause.then(|| format!("{cause}: {step}"))
+    let step = if found.is_dir() {
+        format!("chown -R {user} it if it is only for this program, or choose another directory")
+    } else {
+        format!("chown {user} it, on the host if it is mounted into a container")
+    };
+    Some(format!("{cause}: {step}"))
 }
 
 #[cfg(test)]

@@ -20,15 +20,19 @@ pub fn is_deleted(file: &Metadata) -> bool {
 }
 
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
-/// Whether a file takes its space from the volume of a directory. False if one of them is missing. Two
-/// volumes with exactly the same size and free space count as one.
+/// Whether a file takes its space from the volume of a directory. False if one of them is missing.
+/// Two volumes with exactly the same size and free space count as one.
 pub fn is_on_volume_of(file: &Path, dir: &Path) -> bool {
-    let (Ok(of_file), Ok(of_dir)) = (file.metadata(), dir.metadata()) else { return false };
-    // Subvolumes of btrfs and the layers of an overlay have devices of their own, and share their space.
-    of_file.is_file() && (of_file.dev() == of_dir.dev() || space_of(file) == space_of(dir))
+    let Ok(of_file) = file.metadata() else { return false };
+    let Ok(of_dir) = dir.metadata() else { return false };
+
+    // Subvolumes of btrfs and the layers of an overlay have devices of their own, and share their
+    // space.
+    let is_same_device = of_file.dev() == of_dir.dev();
+    of_file.is_file() && (is_same_device || space_of(file) == space_of(dir))
 }
 
 /// The name of a file for a text that may contain an IPv6 address.
@@ -36,8 +40,8 @@ pub fn file_name(text: &str) -> String {
     text.to_owned()
 }
 
-/// The bytes of the volume with this directory, and those that this user may still take. None if the
-/// volume does not report its size.
+/// The bytes of the volume with this directory, and those that this user may still take. None if
+/// the volume does not report its size.
 #[allow(clippy::useless_conversion)] // the types differ between systems
 pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
     let found = nix::sys::statvfs::statvfs(dir).ok().filter(|volume| volume.blocks() > 0)?;
@@ -56,10 +60,12 @@ pub fn allocate(file: &File, length: u64) -> io::Result<()> {
 
 /// The command with which a user renames a directory.
 pub fn move_command(from: &Path, to: &Path) -> String {
-    let word = |path: &Path| {
-        let text = path.display().to_string();
-        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
-        if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
-    };
-    format!("mv {} {}", word(from), word(to))
+    format!("mv {} {}", shell_word(from), shell_word(to))
+}
+
+/// A path as one word of a shell, in quotes if it needs them.
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

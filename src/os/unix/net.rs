@@ -9,6 +9,8 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::os::OwnIpv6;
+
 /// Time after which a pending connect to this machine counts as refused. None if the system reports
 /// a refusal at once.
 pub const LOCAL_REFUSAL_TIME: Option<Duration> = None;
@@ -27,10 +29,11 @@ pub fn delay_acks(socket: &TcpSocket) {
     let _ = socket2::SockRef::from(socket).set_tcp_quickack(false);
 }
 
-/// Ends a connection whose other side has acknowledged nothing for this time. Linux would retransmit for 15 minutes,
-/// and only it has that option. None lifts the limit.
+/// Ends a connection whose other side has acknowledged nothing for this time. Linux would
+/// retransmit for 15 minutes, and only it has that option. None lifts the limit.
 ///
-/// The option also ends a connection whose other side is there, but whose buffer has been full for that time.
+/// The option also ends a connection whose other side is there, but whose buffer has been full for
+/// that time.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
     // After a failure the system's own limit applies.
@@ -38,19 +41,20 @@ pub fn limit_unacknowledged(stream: &TcpStream, time: Option<Duration>) {
     let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(time);
 }
 
-/// As [`limit_unacknowledged`], but the limit is off while the other side reads nothing. The caller has to repeat this
-/// call well within the time. The limit is also off if the kernel does not report pauses, as in some sandboxes.
+/// As [`limit_unacknowledged`], but the limit is off while the other side reads nothing. The caller
+/// has to repeat this call well within the time. The limit is also off if the kernel does not
+/// report pauses, as in some sandboxes.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
     #[cfg(target_os = "linux")]
-    limit_unacknowledged(
-        stream,
-        (super::tcp_state::is_paused(stream) == Some(false)).then_some(time),
-    );
+    {
+        let is_reading = super::tcp_state::is_paused(stream) == Some(false);
+        limit_unacknowledged(stream, is_reading.then_some(time));
+    }
 }
 
-/// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes for each
-/// connection, and then drop the packets of all. Other systems have small buffers.
+/// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes
+/// for each connection, and then drop the packets of all. Other systems have small buffers.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn limit_unsent(stream: &TcpStream, bytes: u32) {
     // After a failure the system's own limit applies.
@@ -80,31 +84,41 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
         interface.flags.contains(InterfaceFlags::IFF_UP)
             && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
     });
+
     let addresses = up.filter_map(|interface| {
         let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|socket| socket.ip().into());
-        v4.or_else(|| address.as_sockaddr_in6().map(|socket| socket.ip().into()))
+        match address.as_sockaddr_in() {
+            Some(v4) => Some(IpAddr::from(v4.ip())),
+            None => address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())),
+        }
     });
     Ok(addresses.collect())
 }
 
 /// The IPv6 addresses of this machine that can be used. Only Linux has this list.
-pub fn ipv6_addresses() -> Vec<crate::os::OwnIpv6> {
+pub fn ipv6_addresses() -> Vec<OwnIpv6> {
+    let text = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    text.lines().filter_map(parse_ipv6_address).collect()
+}
+
+/// Parses a line of `if_inet6`. None if its address cannot be used.
+fn parse_ipv6_address(line: &str) -> Option<OwnIpv6> {
     const TEMPORARY: u32 = 0x01;
     const DEPRECATED: u32 = 0x20;
     /// A duplicate was found, or the check for one is under way.
     const UNUSABLE: u32 = 0x08 | 0x40;
-    let text = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
-    let entry = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let ip = u128::from_str_radix(fields.next()?, 16).ok()?;
-        let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
-        let (is_temporary, is_deprecated) = (flags & TEMPORARY != 0, flags & DEPRECATED != 0);
-        (flags & UNUSABLE == 0).then_some(crate::os::OwnIpv6 {
-            ip: ip.into(),
-            is_temporary,
-            is_deprecated,
-        })
-    };
-    text.lines().filter_map(entry).collect()
+
+    // The address is the first field, and the flags are the fifth. Both are hexadecimal.
+    let mut fields = line.split_whitespace();
+    let ip = u128::from_str_radix(fields.next()?, 16).ok()?;
+    let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
+    if flags & UNUSABLE != 0 {
+        return None;
+    }
+
+    Some(OwnIpv6 {
+        ip: ip.into(),
+        is_temporary: flags & TEMPORARY != 0,
+        is_deprecated: flags & DEPRECATED != 0,
+    })
 }

@@ -1,4 +1,7 @@
 //! The processes that this one has started, and all that those have started.
+//!
+//! A program never runs an operator's command itself. It starts a *guard*, whose only child is the
+//! command.
 
 use std::io;
 use std::net::TcpStream;
@@ -24,7 +27,8 @@ pub const SIGNALS_CHILD_END: bool = true;
 /// Least number of the descriptor by which a command inherits a connection. Scripts redirect lower
 /// ones, which would close it.
 const INHERITED_FD: i32 = 100;
-/// Time in which a guard sends a process no second SIGTERM. One stop may reach a guard on several ways.
+/// Time in which a guard sends a process no second SIGTERM. One stop may reach a guard in several
+/// ways.
 const SAME_STOP: Duration = Duration::from_secs(1);
 /// The start of the first argument of each guard.
 const GUARD_ARGUMENT: &[u8] = b"--guard-";
@@ -36,9 +40,8 @@ pub fn is_runnable(file: &Path) -> bool {
 
 /// The file of this program. An upgrade may have replaced it since the start.
 pub fn own_program() -> io::Result<PathBuf> {
-    Ok(Some(std::env::current_exe()?)
-        .filter(|file| file.exists())
-        .unwrap_or("/proc/self/exe".into()))
+    let file = std::env::current_exe()?;
+    Ok(if file.exists() { file } else { "/proc/self/exe".into() })
 }
 
 /// Whether this process has a controlling terminal, whatever its streams are.
@@ -50,17 +53,23 @@ pub fn has_terminal() -> bool {
 pub struct Interrupts(mpsc::UnboundedReceiver<Signal>);
 
 impl Interrupts {
-    /// Must be called before other threads are started. A guard inherits the blocked signals, so none
-    /// ends it before it has its handlers. Nothing is received if the caller ignores SIGINT.
+    /// Blocks the interrupts, and starts a thread that receives them. Must be called before other
+    /// threads are started. A guard inherits the blocked signals, so none ends it before it has its
+    /// handlers. Nothing is received if this process was started with SIGINT ignored.
     pub fn new() -> io::Result<Self> {
         interrupts().thread_block()?;
         let (sender, received) = mpsc::unbounded_channel();
         if is_ignored(Signal::Interrupt) == Some(true) {
             return Ok(Self(received));
         }
-        let receive =
-            move || while next_interrupt().is_ok_and(|interrupt| sender.send(interrupt).is_ok()) {};
-        std::thread::Builder::new().name("interrupts".to_owned()).spawn(receive)?;
+
+        std::thread::Builder::new().name("interrupts".to_owned()).spawn(move || {
+            while let Ok(interrupt) = next_interrupt() {
+                if sender.send(interrupt).is_err() {
+                    return;
+                }
+            }
+        })?;
         Ok(Self(received))
     }
 
@@ -69,7 +78,8 @@ impl Interrupts {
         self.0.recv().await
     }
 
-    /// Ends this process by SIGINT, because a shell leaves its loop only then. Returns if the signal is ignored.
+    /// Ends this process by SIGINT, because a shell leaves its loop only then. Returns if the
+    /// signal is ignored.
     pub fn end_process(&self) {
         let _ = SigSet::from(UnixSignal::SIGINT).thread_unblock();
         let _ = raise(UnixSignal::SIGINT);
@@ -80,9 +90,11 @@ fn interrupts() -> SigSet {
     UnixSignal::SIGINT | number_of(Signal::TerminalInterrupt)
 }
 
+/// Waits for the next SIGINT. If the kernel has sent it, it is the Ctrl-C of a terminal.
 #[cfg(target_os = "linux")]
 fn next_interrupt() -> nix::Result<Signal> {
     use nix::sys::signalfd::{SfdFlags, SignalFd};
+
     let source = SignalFd::with_flags(&UnixSignal::SIGINT.into(), SfdFlags::SFD_CLOEXEC)?;
     loop {
         match source.read_signal() {
@@ -95,21 +107,25 @@ fn next_interrupt() -> nix::Result<Signal> {
     }
 }
 
-/// Other systems do not show the sender. In the foreground of a terminal it is taken to be the terminal.
+/// Waits for the next SIGINT. Systems other than Linux do not show its sender. If this process is
+/// in the foreground of a terminal, the sender is taken to be that terminal.
 #[cfg(not(target_os = "linux"))]
 fn next_interrupt() -> nix::Result<Signal> {
     use nix::unistd::{getpgrp, tcgetpgrp};
+
     SigSet::from(UnixSignal::SIGINT).wait()?;
     let is_in_front =
         std::fs::File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(&terminal) == Ok(getpgrp()));
     Ok(if is_in_front { Signal::TerminalInterrupt } else { Signal::Interrupt })
 }
 
-/// Starts a guard. A signal to this process group, such as that of `timeout`, does not reach it. If this
-/// process `adopts`, it gets the processes that a killed guard leaves behind.
+/// Starts a guard in a process group of its own. So a signal to the group of this process, such as
+/// that of `timeout`, does not reach it. If this process `adopts`, it gets the processes that a
+/// killed guard leaves behind.
 pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
-    // A shell may have left children to this process, as for `> >(gzip)`.
-    let foreign = if adopts { below(&[], &|_| false) } else { Vec::new() };
+    // A shell may have left children to this process, as for `> >(gzip)`. They are not the guard's.
+    let foreign = if adopts { processes_below(&[], &|_| false) } else { Vec::new() };
+
     let mut guard = Descendants::spawn(command.process_group(0), adopts, true)?;
     guard.foreign = foreign;
     Ok(guard)
@@ -119,7 +135,8 @@ pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendant
 pub struct GuardedParent(Pid);
 
 impl GuardedParent {
-    /// The guard must have installed its handlers of signals.
+    /// Prepares the signals of a guard whose parent has this `id`. The guard must have installed
+    /// its handlers of signals, because the interrupts are unblocked here.
     pub fn new(id: i32) -> io::Result<Self> {
         // The guard is in the background of a terminal, which may stop it for printing an error.
         SigSet::from(UnixSignal::SIGTTOU).thread_block()?;
@@ -133,33 +150,45 @@ impl GuardedParent {
 
     /// Lets later commands inherit a connection, which then stays open while one of them runs.
     pub fn pass_on(&self, socket: &TcpStream) -> io::Result<()> {
+        // A duplicate of the descriptor stays open across `exec`. If no high number is available,
+        // any is taken.
         fcntl(socket, FcntlArg::F_DUPFD(INHERITED_FD))
             .or_else(|_| fcntl(socket, FcntlArg::F_DUPFD(0)))?;
         Ok(())
     }
 
-    /// Starts a command: in the parent's process group if it `shares` that, and otherwise in its own.
+    /// Starts the command of this guard: in the parent's process group if it `shares` that, and
+    /// otherwise in its own. The guard adopts the orphans below the command.
     pub fn spawn(&self, command: &mut Command, shares: bool) -> io::Result<Descendants> {
-        let shared = shares.then(|| getpgid(Some(self.0))).transpose()?;
-        let spawn = |command: &mut Command| {
-            Descendants::spawn(command.process_group(shared.map_or(0, Pid::as_raw)), true, false)
-        };
+        let shared_group = if shares { Some(getpgid(Some(self.0))?) } else { None };
+        // The number 0 gives a process a new group.
+        let group = shared_group.map_or(0, Pid::as_raw);
+
+        // The guard blocks SIGTTOU for itself. The command must not inherit that.
         SigSet::from(UnixSignal::SIGTTOU).thread_unblock()?;
-        let spawned = match spawn(command) {
+        let spawned = match Descendants::spawn(command.process_group(group), true, false) {
             // A shell runs a script without `#!` itself, as `execvp` would.
             Err(error) if error.raw_os_error() == Some(Errno::ENOEXEC as i32) => {
-                let mut shell = Command::new("/bin/sh");
-                shell.args(["-c", r#"exec "$0" "$@""#]).arg(command.get_program());
-                shell.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-                spawn(shell.args(command.get_args()))
+                Descendants::spawn(through_shell(command).process_group(group), true, false)
             }
             spawned => spawned,
         };
         SigSet::from(UnixSignal::SIGTTOU).thread_block()?;
+
         let mut spawned = spawned?;
-        spawned.shared_group = shared;
+        spawned.shared_group = shared_group;
         Ok(spawned)
     }
+}
+
+/// A command in which `/bin/sh` runs the program of `command`, with the same arguments and
+/// variables.
+fn through_shell(command: &Command) -> Command {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#"exec "$0" "$@""#]).arg(command.get_program());
+    shell.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    shell.args(command.get_args());
+    shell
 }
 
 /// A child that this process has started, until its `Descendants` is dropped.
@@ -167,6 +196,7 @@ struct Started {
     pid: Pid,
     /// Whether it is continued after a stop. A stopped guard could not end its command in time.
     is_guard: bool,
+    /// None while it runs.
     end: Option<WaitStatus>,
 }
 
@@ -175,24 +205,34 @@ fn started() -> MutexGuard<'static, Vec<Started>> {
     STARTED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Collects all children that have ended, also adopted ones. Returns whether any is left.
+/// Collects all children that have ended, also adopted ones, and notes how the started ones have
+/// ended. Returns whether any child is left.
 pub fn collect_children() -> bool {
     let mut started = started();
     loop {
         let (pid, status) = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_pid()), status),
-            none => return none.err() != Some(rustix::io::Errno::CHILD),
+            // This process has no children.
+            Err(rustix::io::Errno::CHILD) => return false,
+            Ok(None) | Err(_) => return true,
         };
-        match started.iter_mut().find(|child| child.end.is_none() && child.pid == pid) {
-            Some(child) if !status.stopped() => child.end = Some(status),
-            Some(Started { is_guard: true, .. }) => _ = kill(pid, UnixSignal::SIGCONT),
-            _ => {}
+
+        // An adopted child is not in the list, and only has to be collected.
+        let child = started.iter_mut().find(|child| child.end.is_none() && child.pid == pid);
+        let Some(child) = child else { continue };
+
+        if !status.stopped() {
+            child.end = Some(status);
+        } else if child.is_guard {
+            // A stopped guard could not end its command in time.
+            let _ = kill(pid, UnixSignal::SIGCONT);
         }
     }
 }
 
-/// A child, and the processes below it. On Linux this process can adopt their orphans, so none escapes by
-/// a double fork or a new session. macOS shows only the direct child, and its process group.
+/// A child, and the processes below it. On Linux this process can adopt their orphans, so none
+/// escapes by a double fork or a new session. macOS shows only the direct child, and its process
+/// group.
 pub struct Descendants {
     child: Pid,
     /// The child's exit code, as a shell reports it. None while it runs.
@@ -211,64 +251,73 @@ pub struct Descendants {
 }
 
 impl Descendants {
+    /// Starts a child, and adds it to the list in which `collect_children` notes its end. On Linux,
+    /// this process becomes the parent of the orphans below it if it `adopts` them.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     fn spawn(command: &mut Command, adopts: bool, is_guard: bool) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         nix::sys::prctl::set_child_subreaper(adopts)?;
+
+        // The list is locked before the child starts, so that no other thread collects the child
+        // before it is listed.
         let mut started = started();
         let mut spawned = command.spawn()?;
-        let (child, stdin, stdout) = (
-            Pid::from_raw(spawned.id().cast_signed()),
-            spawned.stdin.take(),
-            spawned.stdout.take(),
-        );
+        let child = Pid::from_raw(spawned.id().cast_signed());
         started.push(Started { pid: child, is_guard, end: None });
-        let (code, was_killed, shared_group, foreign, terminated) = Default::default();
+
         Ok(Self {
             child,
-            code,
-            was_killed,
-            stdin,
-            stdout,
+            code: None,
+            was_killed: false,
+            stdin: spawned.stdin.take(),
+            stdout: spawned.stdout.take(),
             is_guard,
-            shared_group,
-            foreign,
-            terminated,
+            shared_group: None,
+            foreign: Vec::new(),
+            terminated: None,
         })
     }
 
-    /// Collects the processes that have ended. Returns whether this process has any child left.
+    /// Collects the processes that have ended, and sets `code` if the child is among them. Returns
+    /// whether this process has any child left.
     pub fn reap(&mut self) -> bool {
         let is_any_left = collect_children();
-        if let Some(end) =
-            started().iter().find(|child| child.pid == self.child).and_then(|child| child.end)
-        {
-            self.was_killed = end.signaled();
+
+        let end =
+            started().iter().find(|child| child.pid == self.child).and_then(|child| child.end);
+        if let Some(end) = end {
+            // A shell reports the end by a signal as 128 plus the number of that signal.
             let code = end.exit_status().or(end.terminating_signal().map(|signal| 128 + signal));
             self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
+            self.was_killed = end.signaled();
         }
         is_any_left
     }
 
-    /// Sends a signal to the child, if it still runs. A command gets Ctrl-C only if the terminal has not
-    /// sent it one.
+    /// Sends a signal to the child, if it still runs. A command gets Ctrl-C only if the terminal
+    /// has not sent it one.
     pub fn signal_child(&mut self, mut signal: Signal) {
         if signal == Signal::TerminalInterrupt && !self.is_guard {
-            if getpgid(Some(self.child)).ok() == self.shared_group {
+            // The terminal sends Ctrl-C to the whole group of the guard's parent.
+            let is_in_shared_group = getpgid(Some(self.child)).ok() == self.shared_group;
+            if is_in_shared_group {
                 return;
             }
             signal = Signal::Interrupt;
         }
+
         if self.code.is_none() && !self.is_repeated(signal) {
             let _ = kill(self.child, number_of(signal));
         }
     }
 
-    /// Whether the command has just had this SIGTERM.
+    /// Whether this is a SIGTERM for a command that has just had one. If it is a new SIGTERM, its
+    /// time is noted, because the caller then sends it.
     fn is_repeated(&mut self, signal: Signal) -> bool {
         if signal != Signal::Terminate || self.is_guard {
             return false;
         }
+
         let is_repeated = self.terminated.is_some_and(|at| at.elapsed() < SAME_STOP);
         if !is_repeated {
             self.terminated = Some(Instant::now());
@@ -276,27 +325,37 @@ impl Descendants {
         is_repeated
     }
 
-    /// Sends a signal to each process, parents first. Returns whether there was any. A nested guard passes
-    /// SIGTERM to its own processes, so each gets it once.
+    /// Sends a signal to the child and to each process below it, parents first. Returns whether
+    /// there was any.
+    ///
+    /// One of them may be a nested guard, which runs a command of its own. It passes SIGTERM to its
+    /// own processes, so each gets it once.
     pub fn signal_all(&mut self, signal: Signal) -> bool {
-        let is_nested = |pid: Pid| signal == Signal::Terminate && is_guard(pid);
-        let mut all = below(&self.foreign, &is_nested);
-        if all.is_empty() && self.code.is_none() {
+        let passes_it_on = |pid: Pid| signal == Signal::Terminate && is_guard(pid);
+        let mut targets = processes_below(&self.foreign, &passes_it_on);
+
+        // Without Linux's `/proc`, only the child is known. If it leads a process group, a negative
+        // number reaches that whole group.
+        if targets.is_empty() && self.code.is_none() {
             let is_leader = getpgid(Some(self.child)) == Ok(self.child);
-            all.push(if is_leader { Pid::from_raw(-self.child.as_raw()) } else { self.child });
+            targets.push(if is_leader { Pid::from_raw(-self.child.as_raw()) } else { self.child });
         }
-        for &pid in &all {
-            if is_nested(pid) {
+
+        for &pid in &targets {
+            // The child is skipped if it has just had this SIGTERM.
+            if passes_it_on(pid) {
                 let _ = kill(pid, number_of(Signal::TerminateAll));
             } else if pid != self.child || !self.is_repeated(signal) {
                 let _ = kill(pid, number_of(signal));
             }
+
             // A stopped process acts on no request to end.
             if signal == Signal::Terminate {
                 let _ = kill(pid, UnixSignal::SIGCONT);
             }
         }
-        !all.is_empty()
+
+        !targets.is_empty()
     }
 }
 
@@ -306,38 +365,60 @@ impl Drop for Descendants {
     }
 }
 
+/// Whether a process is a guard, by its first argument. False without Linux's `/proc`.
 fn is_guard(pid: Pid) -> bool {
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     words.split(|byte| *byte == 0).nth(1).is_some_and(|word| word.starts_with(GUARD_ARGUMENT))
 }
 
-/// The processes below this one, parents first, without those in and below `except`, and without those
-/// below a leaf.
-fn below(except: &[Pid], is_leaf: &dyn Fn(Pid) -> bool) -> Vec<Pid> {
-    let (mut found, all, mut next) = (vec![Pid::this()], processes(), 0);
+/// The processes below this one, parents first. Those in `except` are left out with all below them.
+/// A process for which `is_leaf` holds is listed, but none below it.
+fn processes_below(except: &[Pid], is_leaf: &dyn Fn(Pid) -> bool) -> Vec<Pid> {
+    let all = processes();
+
+    // The search is breadth-first, and `found` is its queue. It starts with this process.
+    let mut found = vec![Pid::this()];
+    let mut next = 0;
     while let Some(&parent) = found.get(next) {
-        let children = all.iter().filter(|(pid, of)| *of == parent && !except.contains(pid));
-        if next == 0 || !is_leaf(parent) {
-            found.extend(children.map(|(pid, _)| *pid));
+        let is_this_process = next == 0;
+        if is_this_process || !is_leaf(parent) {
+            let children = all.iter().filter(|process| process.parent == parent);
+            found.extend(children.map(|child| child.pid).filter(|pid| !except.contains(pid)));
         }
         next += 1;
     }
+
     found.split_off(1)
 }
 
-/// Each process of the machine with its parent. Empty without Linux's `/proc`.
-fn processes() -> Vec<(Pid, Pid)> {
-    let with_parent = |entry: std::fs::DirEntry| {
+/// A process of this machine.
+struct Process {
+    pid: Pid,
+    parent: Pid,
+}
+
+impl Process {
+    /// Reads an entry of `/proc`. None if it is no process, or the process has ended.
+    fn read(entry: &std::fs::DirEntry) -> Option<Self> {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read(entry.path().join("stat")).ok()?;
+
         // The state and the parent follow the name, which may contain any byte.
         let stat = String::from_utf8_lossy(&stat);
-        let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
-        Some((Pid::from_raw(pid), Pid::from_raw(parent)))
-    };
+        let (_, after_name) = stat.rsplit_once(')')?;
+        let parent = after_name.split_whitespace().nth(1)?.parse().ok()?;
+        Some(Self { pid: Pid::from_raw(pid), parent: Pid::from_raw(parent) })
+    }
+}
+
+/// All processes of the machine. Empty without Linux's `/proc`.
+fn processes() -> Vec<Process> {
     // In a new namespace of processes, `/proc` may still have the numbers of the outer one.
-    if std::fs::read_link("/proc/self").ok() != Some(std::process::id().to_string().into()) {
+    let own_id = PathBuf::from(std::process::id().to_string());
+    if std::fs::read_link("/proc/self").ok() != Some(own_id) {
         return Vec::new();
     }
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(with_parent).collect()
+
+    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
+    entries.flatten().filter_map(|entry| Process::read(&entry)).collect()
 }

@@ -8,15 +8,15 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::time::{ClockId, clock_gettime};
 
-/// The clock that keeps running while the machine sleeps. `Instant` uses CLOCK_MONOTONIC on Linux and
-/// CLOCK_UPTIME_RAW on macOS, and both stop.
+/// The clock that keeps running while the machine sleeps. `Instant` uses CLOCK_MONOTONIC on Linux
+/// and CLOCK_UPTIME_RAW on macOS, and both stop.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const WITH_SLEEP: ClockId = ClockId::CLOCK_BOOTTIME;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const WITH_SLEEP: ClockId = ClockId::CLOCK_MONOTONIC;
 
-/// Descriptor limits to try if the hard limit is refused. macOS reports an unlimited one, but accepts
-/// at most `kern.maxfilesperproc`. Its OPEN_MAX is the last number.
+/// Descriptor limits to try if the hard limit is refused. macOS reports an unlimited one, but
+/// accepts at most `kern.maxfilesperproc`. Its OPEN_MAX is the last number.
 const LOWER_LIMITS: [rlim_t; 3] = [65_536, 24_576, 10_240];
 
 /// The time since a fixed moment, including the time for which the machine has slept. None if
@@ -25,8 +25,8 @@ pub fn stopwatch() -> Option<Duration> {
     clock_gettime(WITH_SLEEP).ok().map(Duration::from)
 }
 
-/// Raises the descriptor limit as far as the system allows. HTTP clients could exhaust the usual 256
-/// or 1,024. This process would then fail to answer probes and be voted dead.
+/// Raises the descriptor limit as far as the system allows. HTTP clients could exhaust the usual
+/// 256 or 1,024. This process would then fail to answer probes and be voted dead.
 pub fn allow_files() {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         raise(soft, hard, |limit| setrlimit(Resource::RLIMIT_NOFILE, limit, hard).is_ok());
@@ -47,7 +47,8 @@ pub fn resident_bytes() -> Option<u64> {
     Some(kibibytes << 10)
 }
 
-/// Returns the highest limit above `soft` that `set` has accepted.
+/// Tries limits above `soft` with `set`, from `hard` downwards. Returns the first one that is
+/// accepted.
 fn raise(soft: rlim_t, hard: rlim_t, set: impl Fn(rlim_t) -> bool) -> Option<rlim_t> {
     let limits = [hard].into_iter().chain(LOWER_LIMITS);
     limits.filter(|limit| soft < *limit && *limit <= hard).find(|limit| set(*limit))

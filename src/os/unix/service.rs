@@ -9,12 +9,17 @@ use std::time::Duration;
 pub fn notify(lines: &[&str]) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let message = lines.join("\n") + "\n";
-    let send = || UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address_of(&socket)?);
+
     // If this fails, the node continues all the same.
-    let _ = send();
+    let _ = send(&message, &socket);
 }
 
-/// A name that begins with `@` is in Linux's abstract namespace, which the crate `sd-notify` does not know.
+fn send(message: &str, socket: &OsStr) -> io::Result<usize> {
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address_of(socket)?)
+}
+
+/// A name that begins with `@` is in Linux's abstract namespace, which the crate `sd-notify` does
+/// not know.
 fn address_of(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {

@@ -1,4 +1,5 @@
-//! Asks Linux whether the other side of a connection is there but reads nothing (`man 7 sock_diag`).
+//! Asks Linux whether the other side of a connection is there but reads nothing
+//! (`man 7 sock_diag`).
 //!
 //! `TCP_INFO` shows the same, but only to unsafe code.
 
@@ -16,46 +17,65 @@ const REQUEST_BYTES: u32 = 72;
 /// The value of `idiag_timer` while a closed window is probed.
 const PROBES_WINDOW: u8 = 4;
 
-/// Whether the other side's window is closed, and it answers the probes of that window. None if the system does not say.
+/// Whether the other side of a connection is there but reads nothing: its window is closed, and it
+/// answers the probes of that window. None if the kernel does not report that.
 pub fn is_paused(stream: &TcpStream) -> Option<bool> {
     let request = request(stream.local_addr().ok()?, stream.peer_addr().ok()?);
     let mut socket =
         Socket::new(AF_NETLINK.into(), Type::DGRAM.nonblocking(), Some(NETLINK_SOCK_DIAG.into()))
             .ok()?;
+
     // The answer is there when the call returns.
     socket.send(&request).ok()?;
     let mut answer = [0; 20];
     socket.read_exact(&mut answer).ok()?;
-    // `inet_diag_msg` follows the 16 bytes of `nlmsghdr`.
+
+    // `inet_diag_msg` follows the 16 bytes of `nlmsghdr`. An answer of another type is an error.
     let [_, _, _, _, kind_0, kind_1, .., timer, unanswered_probes] = answer;
+    if u16::from_ne_bytes([kind_0, kind_1]) != SOCK_DIAG_BY_FAMILY {
+        return None;
+    }
+
     // One probe may be on its way.
-    (u16::from_ne_bytes([kind_0, kind_1]) == SOCK_DIAG_BY_FAMILY)
-        .then_some(timer == PROBES_WINDOW && unanswered_probes <= 1)
+    Some(timer == PROBES_WINDOW && unanswered_probes <= 1)
 }
 
+/// The netlink message that requests the state of the TCP connection between these two addresses
+/// from the kernel (`man 7 sock_diag`).
 fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
+    const NO_SEQUENCE_OR_PORT: [u8; 8] = [0; 8];
+    const ALL_STATES: [u8; 4] = [0xff; 4];
+    const NO_COOKIE: [u8; 8] = [0xff; 8];
+
     let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
-    let octets = |ip| match ip {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
-        IpAddr::V6(ip) => ip.octets(),
-    };
     let interface = if let SocketAddr::V6(remote) = remote { remote.scope_id() } else { 0 };
-    let (sequence_and_port, all_states, no_cookie) = ([0; 8], [0xff; 4], [0xff; 8]);
+
     [
+        // The header, `nlmsghdr`.
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &(NLM_F_REQUEST as u16).to_ne_bytes(),
-        &sequence_and_port,
+        &NO_SEQUENCE_OR_PORT,
+        // The kind of socket, in `inet_diag_req_v2`.
         &[family as u8, IPPROTO_TCP as u8, 0, 0],
-        &all_states,
+        &ALL_STATES,
+        // The connection, `inet_diag_sockid`.
         &local.port().to_be_bytes(),
         &remote.port().to_be_bytes(),
-        &octets(local.ip()),
-        &octets(remote.ip()),
+        &padded_octets(local.ip()),
+        &padded_octets(remote.ip()),
         &interface.to_ne_bytes(),
-        &no_cookie,
+        &NO_COOKIE,
     ]
     .concat()
+}
+
+/// An address in 16 bytes. An IPv4 address takes the first four.
+fn padded_octets(ip: IpAddr) -> [u8; 16] {
+    match ip {
+        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
+        IpAddr::V6(ip) => ip.octets(),
+    }
 }
 
 #[cfg(test)]

@@ -24,13 +24,14 @@ pub(super) fn number_of(signal: Signal) -> UnixSignal {
     }
 }
 
-/// The handler of one signal.
+/// The handler of one signal. It has None if the signal stays ignored.
 pub struct SignalListener(Option<unix::Signal>);
 
 impl SignalListener {
     /// Installs the handler. The signal no longer ends the process.
     pub fn new(signal: Signal) -> io::Result<Self> {
-        unix::signal(SignalKind::from_raw(number_of(signal) as i32)).map(Some).map(Self)
+        let handler = unix::signal(SignalKind::from_raw(number_of(signal) as i32))?;
+        Ok(Self(Some(handler)))
     }
 
     /// As [`SignalListener::new`], but a signal that the caller ignores stays ignored, also for the
@@ -52,8 +53,8 @@ pub fn controlling_streams() -> [bool; 3] {
         .map(|group| group.is_ok())
 }
 
-/// Whether this process was started to outlive its terminal, as by `nohup`. A handler of SIGHUP hides
-/// that.
+/// Whether this process was started to outlive its terminal, as by `nohup`. It then ignores SIGHUP,
+/// which cannot be seen once a handler of that signal is installed.
 pub fn outlives_terminal() -> bool {
     // `nohup` also redirects both output streams.
     is_ignored(Signal::Hangup)
@@ -64,36 +65,46 @@ pub fn outlives_terminal() -> bool {
 pub(super) fn is_ignored(signal: Signal) -> Option<bool> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    Some(u64::from_str_radix(mask.trim(), 16).ok()? >> (number_of(signal) as i32 - 1) & 1 == 1)
+    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
+
+    // The lowest bit stands for signal 1.
+    let bit = number_of(signal) as i32 - 1;
+    Some(mask >> bit & 1 == 1)
 }
 
 /// Whether this process may read from its terminal. A background process would be stopped if it
 /// tried.
 pub fn is_at_terminal() -> bool {
     let stdin = io::stdin();
-    stdin.is_terminal()
-        && match tcgetpgrp(&stdin) {
-            Ok(front) => front == getpgrp(),
-            // Stdin is not this process's controlling terminal. If another session owns it, this
-            // process is a daemon and must not read it. Otherwise a program created the terminal
-            // for this process.
-            Err(_) => !is_somebodys(),
-        }
+    if !stdin.is_terminal() {
+        return false;
+    }
+
+    match tcgetpgrp(&stdin) {
+        Ok(foreground) => foreground == getpgrp(),
+        // Stdin is not this process's controlling terminal. If another session owns it, this
+        // process is a daemon and must not read it. Otherwise a program created the terminal
+        // for this process.
+        Err(_) => !is_stdin_of_a_session(),
+    }
 }
 
 /// Whether stdin is the controlling terminal of any session. This needs Linux's `/proc`, and
 /// returns true on other systems.
-fn is_somebodys() -> bool {
-    let terminal = fs::metadata("/proc/self/fd/0").map(|terminal| terminal.rdev());
-    let (Ok(terminal), Ok(processes)) = (terminal, fs::read_dir("/proc")) else { return true };
-    let is_there = |process: fs::DirEntry| {
-        let stat = fs::read_to_string(process.path().join("stat")).ok()?;
-        // Skip the process name, which may contain any character. The fields after it are state,
-        // parent, group, session and terminal.
-        let at: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(4)?.parse().ok()?;
-        Some(at == terminal)
-    };
-    processes.flatten().any(|process| is_there(process) == Some(true))
+fn is_stdin_of_a_session() -> bool {
+    let Ok(stdin) = fs::metadata("/proc/self/fd/0") else { return true };
+    let Ok(processes) = fs::read_dir("/proc") else { return true };
+    processes.flatten().any(|process| terminal_of(&process) == Some(stdin.rdev()))
+}
+
+/// The device number of the controlling terminal of a process in `/proc`.
+fn terminal_of(process: &fs::DirEntry) -> Option<u64> {
+    let stat = fs::read_to_string(process.path().join("stat")).ok()?;
+
+    // Skip the process name, which may contain any character. The fields after it are state,
+    // parent, group, session and terminal.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_whitespace().nth(4)?.parse().ok()
 }
 
 /// The settings of the terminal, which a line editor changes.
@@ -110,8 +121,8 @@ pub fn restore_terminal(modes: &TerminalModes) {
 /// Blocks SIGINT and SIGWINCH in this thread, and in those that it starts later.
 ///
 /// rustyline installs handlers for both while it reads a line. It notices a signal only if that
-/// interrupts its own thread, and the system may choose any thread that does not block it. So SIGWINCH
-/// is left to that thread, and SIGINT is received without a handler.
+/// interrupts its own thread, and the system may choose any thread that does not block it. So
+/// SIGWINCH is left to that thread, and SIGINT is received without a handler.
 pub fn block_editor_signals() -> io::Result<()> {
     Ok((UnixSignal::SIGINT | UnixSignal::SIGWINCH).thread_block()?)
 }
@@ -122,8 +133,8 @@ pub fn receive_resizes() {
     let _ = SigSet::from(UnixSignal::SIGWINCH).thread_unblock();
 }
 
-/// Starts a thread that receives the blocked SIGINT. Unless `end_command` has ended a command, it stops
-/// the peer.
+/// Starts a thread that receives the blocked SIGINT. Each one calls `end_command`, which returns
+/// whether it has ended a command. If it has not, the thread stops the peer with SIGTERM.
 pub fn receive_interrupts(end_command: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
     let receive = move || {
         while SigSet::from(UnixSignal::SIGINT).wait().is_ok() {

@@ -1,5 +1,5 @@
-//! Permissions of files. A file inherits those of its folder, and they are not checked. The folders of a
-//! user's profile are private by default.
+//! Permissions of files. A file inherits those of its folder, and they are not checked. The folders
+//! of a user's profile are private by default.
 
 use std::fs::{File, Metadata};
 use std::io;

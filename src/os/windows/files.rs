@@ -27,7 +27,7 @@ pub fn is_deleted(_: &Metadata) -> bool {
 
 /// Stable Rust does not show the number of a file, so this compares the times.
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    (one.creation_time(), one.last_write_time()) == (other.creation_time(), other.last_write_time())
+    one.creation_time() == other.creation_time() && one.last_write_time() == other.last_write_time()
 }
 
 /// A name must not contain a colon.
@@ -47,12 +47,14 @@ pub fn allocate(file: &File, length: u64) -> io::Result<()> {
 
 /// The command is for `cmd`.
 pub fn move_command(from: &Path, to: &Path) -> String {
-    let word = |path: &Path| {
-        let text = path.display().to_string();
-        let is_plain = text.chars().all(|c| c.is_alphanumeric() || r"\._-:".contains(c));
-        if is_plain { text } else { format!("\"{text}\"") }
-    };
-    format!("move {} {}", word(from), word(to))
+    format!("move {} {}", shell_word(from), shell_word(to))
+}
+
+/// A path as one word of `cmd`, in quotes if it needs them.
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = text.chars().all(|c| c.is_alphanumeric() || r"\._-:".contains(c));
+    if is_plain { text } else { format!("\"{text}\"") }
 }
 
 /// Compares the drives or shares.

@@ -10,9 +10,9 @@ use tokio::net::{TcpSocket, TcpStream};
 const WSAEHOSTDOWN: i32 = 10_064;
 const WSATRY_AGAIN: i32 = 11_002;
 
-/// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option against
-/// that needs unsafe code. Within one machine the system accepts at once and loses no packet, so a
-/// connect that is still pending has been refused.
+/// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option
+/// against that needs unsafe code. Within one machine the system accepts at once and loses no
+/// packet, so a connect that is still pending has been refused.
 pub const LOCAL_REFUSAL_TIME: Option<Duration> = Some(Duration::from_millis(250));
 
 /// Windows allows that by default. Its SO_REUSEADDR would let a second process take a live port.

@@ -1,7 +1,8 @@
 //! The processes that this one has started, and all that those have started.
 //!
-//! A job object holds the processes of a command. The system kills them when the job is closed, also if
-//! this process is killed. Windows cannot request a process to end, so every signal but Ctrl-C kills.
+//! A job object holds the processes of a command. The system kills them when the job is closed,
+//! also if this process is killed. Windows cannot request a process to end, so every signal but
+//! Ctrl-C kills.
 
 use std::io;
 use std::net::TcpStream;
@@ -33,6 +34,7 @@ impl ProcessGroup {
         Ok(Self(Some(job)))
     }
 
+    /// Kills all processes by closing the job, unless the signal is Ctrl-C.
     fn signal(&mut self, signal: Signal) {
         // The console has sent its Ctrl-C to all of its processes.
         if signal != Signal::Interrupt {
@@ -48,6 +50,7 @@ impl ProcessGroup {
 }
 
 impl Drop for ProcessGroup {
+    /// Lifts the limit that kills at the close, so the processes that are left keep running.
     fn drop(&mut self) {
         if let Some(job) = &self.0 {
             let _ = job.set_extended_limit_info(&ExtendedLimitInfo::new());
@@ -123,16 +126,23 @@ impl Descendants {
     fn spawn(command: &mut Command) -> io::Result<Self> {
         let mut child = command.spawn()?;
         let group = ProcessGroup::of(child.as_raw_handle()).inspect_err(|_| drop(child.kill()))?;
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+
+        let stdin = child.stdin.take();
+        let stdout = child.stdout.take();
         Ok(Self { child, group, code: None, was_killed: false, stdin, stdout })
     }
 
     pub fn reap(&mut self) -> bool {
-        if let (None, Ok(Some(status))) = (self.code, self.child.try_wait()) {
-            // A process that ends with its job may have the code 0.
+        let waited = self.child.try_wait();
+        if self.code.is_none()
+            && let Ok(Some(status)) = waited
+        {
+            // A process that ends with its job may have the code 0. So the code counts only while
+            // the job is open.
             let code = if self.group.0.is_some() { status.code() } else { None };
             self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
         }
+
         self.code.is_none() || !self.group.is_empty()
     }
 
