@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpSocket;
 
+use super::by_name::open_first;
 use super::*;
 use crate::net::secure::{Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret};
 use crate::net::transport::connect;
