@@ -114,8 +114,8 @@ impl DirectCalls {
         earliest([self.alarm.next(), self.outbox.alarm.next()])
     }
 
-    /// Handles a command of the program, as a caller or as the receiver of requests. `past` stands
-    /// for its writes so far, which the other program has to get before a request or a reply.
+    /// Handles a command of the program, as a caller or as the receiver of requests. `past` names
+    /// this peer's writes so far. The other peer holds a request or reply back until it has them.
     pub fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
         match command {
             CallCommand::Call { request, to, kind, payload, limit, is_ordered } => {
@@ -152,7 +152,8 @@ impl DirectCalls {
     }
 
     /// Sends a request of this peer's program to the member `to`. The program gets the reply, or an
-    /// error after the time `limit`. Without a past the request is unordered.
+    /// error after the time `limit`. The receiver holds the request back until it has the writes in
+    /// `past`. With None the request is unordered: neither it nor its reply waits for writes.
     fn call(
         &mut self,
         cx: &mut Context,
@@ -385,7 +386,8 @@ impl DirectCalls {
         }
     }
 
-    /// Passes an answer to the program, unless it is late or comes from another member.
+    /// Ends a request with the answer that has come over `conn`, or from this peer's own program
+    /// (None). The answer is ignored if the request has ended, or was sent another way.
     fn complete(
         &mut self,
         cx: &mut Context,
@@ -407,7 +409,8 @@ impl DirectCalls {
         }
     }
 
-    /// Ends a pending request, and passes its result to the program.
+    /// Ends a pending request, and passes its result to the program. `is_incomplete` flags a reply
+    /// that is delivered although earlier writes of its sender are still missing here.
     fn end(
         &mut self,
         cx: &mut Context,
@@ -425,8 +428,8 @@ impl DirectCalls {
 
         cx.turn().reply(CallReply::Ended { request, result, is_incomplete });
 
-        // A connection with abandoned requests is closed once no request waits on it, which may be
-        // now.
+        // A connection on which a caller has given up a request is closed once no other request
+        // waits on it. This may have been the last one, so the timer checks that.
         let opened = conn.and_then(|conn| self.opened.get(&conn));
         if opened.is_some_and(|opened| opened.has_abandoned) {
             self.alarm.set_earlier(cx.now() + SOON);
@@ -479,9 +482,9 @@ impl DirectCalls {
         self.outbox.forget(conn);
     }
 
-    /// Replaces the connections on which callers have given up, and closes each once nobody waits
-    /// on it. Such a connection may be stuck. And its end shows the other peer that the requests
-    /// are void.
+    /// Replaces the connections on which this peer's program has given up a request, and closes
+    /// each once no request waits on it. Such a connection may be stuck. And only its end shows the
+    /// other peer that it need not work on those requests any more.
     fn replace_abandoned(&mut self, cx: &mut Context) {
         let abandoned = self.opened.iter().filter(|(_, opened)| opened.has_abandoned);
         let abandoned: Vec<_> =
@@ -493,7 +496,7 @@ impl DirectCalls {
         let busy = self.busy();
         for (conn, to, since) in abandoned {
             if cx.now() < since + MIN_CONNECTION_AGE {
-                // Replacing new connections could use up the ports of the host, so check again
+                // Each new connection takes a port of the host, so a young one is replaced only
                 // later.
                 self.alarm.set_earlier(since + MIN_CONNECTION_AGE);
             } else if !busy.contains(&conn) {
@@ -614,7 +617,8 @@ impl CallOutbox {
             return outgoing.transmit(cx);
         }
 
-        // The host reports congestion only after a turn, so the next turn may go on sending.
+        // A message that only the limit of this turn holds back is tried again in the next turn. By
+        // then the host has reported any congestion. At its deadline an unsent message is dropped.
         if is_turn_full {
             self.alarm.set_earlier(now + SOON);
         }

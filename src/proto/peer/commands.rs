@@ -30,11 +30,11 @@ impl PeerMachine {
         self.gossip.start(now, incarnation);
         self.data.start(cx, self.replica.store());
 
-        // Writes on the disk show that the network is at least as old as the last of them. Seeds
-        // that were founded later have replaced others, and do not know the earlier holders of
-        // locks.
+        // The claims have to notice seeds that were set up anew, because those do not know the
+        // earlier holders of locks. Such seeds are younger than this peer's last write on the disk,
+        // so the claims get the time of that write.
         if !self.replica.store().context().is_empty() {
-            // The Lamport time follows the wall clock.
+            // The store's Lamport time is about the wall clock at its last write.
             let age = cx.wall().since(Time::from_micros(self.replica.store().lamport()));
             self.claims.note_known(now.saturating_sub(age));
         }
@@ -56,7 +56,7 @@ impl PeerMachine {
         self.pings.start(cx);
         self.sync_rounds.start(cx);
         if let Authority::Nobody = self.authority {
-            // A fixed member may never start, so its tags are not waited for.
+            // With a fixed list of members, some may never start. So their tags are not waited for.
             self.tags.skip_fetch();
         }
 
@@ -81,7 +81,7 @@ impl PeerMachine {
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
             // The store moves to another address, so the stop hands no writes over.
             ToPeerMachine::KeepStore => self.keeps_store = true,
-            // A restore and a write-off are writes, so they need a replica.
+            // Restoring a backup and giving up all lost writes both write, so they need a replica.
             ToPeerMachine::Restore { token, .. } | ToPeerMachine::GiveUpAllLostWrites { token }
                 if !self.cx.config.store.replicates =>
             {
@@ -116,7 +116,8 @@ impl PeerMachine {
             ToPeerMachine::NewSince(time) => self.order.set_new_since(&mut self.cx, time),
             ToPeerMachine::Watch { prefix, resumes } => {
                 self.replica.watch(prefix);
-                // A client that resumes also gets earlier changes, so it may see any write.
+                // A client that resumes also gets earlier changes, so it may see any write. Later
+                // releases of locks have to name all writes that a client may have seen.
                 if resumes {
                     self.replica.mark_all_shown();
                 }
@@ -126,8 +127,9 @@ impl PeerMachine {
         }
     }
 
-    /// Executes a command of the released type `PeerCommand`, which `ToPeerMachine` wraps. Messages
-    /// and tags carry the *past* of this peer: its writes, which receivers have to get first.
+    /// Executes a command of `PeerCommand`, the older public type that `ToPeerMachine` wraps.
+    /// Messages and tags carry the *past* of this peer: its writes, which receivers have to get
+    /// first.
     fn base_command(&mut self, command: PeerCommand) {
         match command {
             PeerCommand::Store { token, request, seen } => self.store_request(token, request, seen),
@@ -178,7 +180,8 @@ impl PeerMachine {
         let mut ids = Vec::with_capacity(payloads.len());
         let mut rest = Ok(());
         for payload in payloads {
-            // The caller waits for room, so a rate at the limit is no flood, and only means `Busy`.
+            // `accept_message` would report a flood at the rate limit. The sender of a list waits
+            // for room and is no flood, so it only gets `Busy`.
             if self.gossip.is_over_rate(self.cx.now()) {
                 rest = Err(PublishError::Busy);
                 break;
@@ -213,7 +216,8 @@ impl PeerMachine {
 
         let id = self.gossip.publish(&mut self.cx.turn(), payload, past)?;
 
-        // During a stop, this was one of the messages that the program had posted before.
+        // During a stop, only messages that were posted before it get here. The hand-over counts
+        // them down, and waits for the rest.
         if let Some(hand_over) = &mut self.hand_over {
             hand_over.posted_published();
         }

@@ -84,6 +84,7 @@ pub(super) struct Context {
 }
 
 impl Context {
+    /// The context of a peer that has not started: it has no members, neighbours or connections.
     pub fn new(config: PeerConfig, rng: SmallRng) -> Self {
         Self {
             limits: TimeLimits::new(config.detection.probe_timeout),

@@ -168,9 +168,9 @@ impl Copies {
         }
         self.deadlines.set(request, cx.now() + within);
 
-        // The neighbours are requested to confirm each write as soon as it is on their disks. One
-        // with protocol version 12 remembers only the last request. So the own writes, which are
-        // the newest, go last.
+        // The neighbours are requested to confirm each write as soon as it is on their disks. A
+        // neighbour with protocol version 12 remembers only the last request. So the request for
+        // this replica's own writes, which are the newest, is sent last.
         let (own, others): (Vec<_>, Vec<_>) =
             writes.iter().partition(|(replica, _)| *replica == store.name());
         for (replica, count) in others.into_iter().chain(own) {

@@ -30,7 +30,8 @@ impl PeerMachine {
         self.data.was_ever_synced()
     }
 
-    /// Whether this replica has no reason to think that other replicas hold a store that it lacks.
+    /// Whether this replica may serve an export of the store. It may not if it has started empty,
+    /// and other replicas may hold keys that it has not fetched yet.
     #[cfg(feature = "http")]
     pub(crate) fn has_whole_store(&self) -> bool {
         if self.data.had_writes() {
@@ -43,9 +44,9 @@ impl PeerMachine {
             return self.data.is_synced();
         }
 
-        // This peer is the only member. Former members and contacts that it has not met may come
-        // back with their data. They count only while the store is empty, and so do not block the
-        // export of new keys.
+        // This peer is the only member. Former members, and configured contacts that it has never
+        // met, may still have data. They block the export only while the store is empty, so that
+        // keys which were written here since can be exported.
         let contacts = match &cx.config.membership {
             Membership::Open(contacts) => &contacts[..],
             _ => &[],
@@ -130,8 +131,9 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
-                // The writes of a neighbour that stops no longer count as copies. They are noted
-                // apart, in case the whole network stops.
+                // The writes of a neighbour that stops no longer count as copies. They are recorded
+                // separately: if the whole network stops, they are still safe on that neighbour's
+                // disk.
                 if state.is_stopping {
                     self.neighbour_stops(link);
                     if let ReplicaState::Synced(writes) = &state.replica
@@ -143,8 +145,9 @@ impl PeerMachine {
                 return self.state_received(link.addr, &state);
             }
 
-            // The neighbour hands over, and asks what this peer lacks. Only a peer that stays
-            // answers that. One that stops too sends its state instead.
+            // The neighbour stops, and asks which of its messages this peer lacks. A peer that
+            // stays answers, and also announces which writes it has. One that stops too sends its
+            // state instead.
             Custody::Question { .. } if self.cx.own.is_stopping() => self.send_state(vec![conn]),
             Custody::Question { serial, messages } => {
                 let lacking = self.gossip.lacking_of(&messages)?;
@@ -159,14 +162,16 @@ impl PeerMachine {
                 return result.unwrap_or(Ok(()));
             }
 
-            // The neighbour's disk takes no writes, or takes them again. This peer links around it.
+            // The neighbour's disk takes no writes, or takes them again. It passes none on
+            // meanwhile, so this peer may need a link to another member.
             Custody::Blocked(is_blocked) => {
                 self.data.set_blocked(link.addr, is_blocked);
                 self.overlay.set_blocked(&mut self.cx, &link.addr, is_blocked);
                 self.fill_links();
             }
+            // The neighbour wants only messages up to this age.
             Custody::History(history) => self.gossip.on_history(&mut self.cx.turn(), conn, history),
-            // These belong to the answer to a question, which has a connection of its own.
+            // These are parts of the answer to `Inspection::AskWrites`, which does not use a link.
             Custody::Unconfirmed(_) | Custody::Recovered => return Err(Breach),
 
             // A client waits for copies of a write: at the neighbour, or at this peer.
@@ -197,8 +202,9 @@ impl PeerMachine {
             self.lag.watch(self.cx.now());
         }
 
-        // A neighbour that stops passes its writes to one member only, so a synced replica does not
-        // wait for them.
+        // `data` waits for announced writes, and the peer is not ready if they fail to arrive. A
+        // neighbour that stops passes its writes to one member only, which may be another one. So a
+        // synced replica does not wait for those.
         let awaits_writes = !self.states.is_stopping(link.conn) || !self.data.is_synced();
         if awaits_writes {
             let earlier = self.copies.at(&link.addr);
@@ -240,8 +246,8 @@ impl PeerMachine {
         }
     }
 
-    /// Notes any message of a neighbour. During a hand-over it counts as progress if the neighbour
-    /// stays, and payloads are on their way to it.
+    /// Counts any message of a neighbour as progress of a hand-over, if that neighbour stays and
+    /// payloads are on their way to it.
     pub(super) fn neighbour_heard(&mut self, conn: Conn) {
         if let Some(hand_over) = &mut self.hand_over
             && self.gossip.uplink.awaits_receipt(conn)
@@ -258,8 +264,9 @@ impl PeerMachine {
         !self.cx.own.is_stopping() || self.hand_over.as_ref().is_some_and(HandOver::awaits_posted)
     }
 
-    /// Handles the command to stop: refuses new work, and begins to hand over. `posted` is the
-    /// number of messages that the program has posted, and that the host has not published yet.
+    /// Handles the command to stop: refuses new work, and begins the *hand-over*, which passes this
+    /// peer's writes and messages to a member that stays. `posted` is the number of messages that
+    /// the program has submitted before, and that the host has not passed to this machine yet.
     pub(super) fn begin_stop(&mut self, posted: u64) {
         let knows_members = self.has_member_list();
         let cx = &mut self.cx;
@@ -277,7 +284,7 @@ impl PeerMachine {
         self.lifecycle.begin_stop(cx);
         self.claims.leave(cx);
 
-        // One copy of the data is enough, and a second one would only take time.
+        // The data has to reach only one other member, and a second copy would only delay the stop.
         self.gossip.uplink.prefer_one_neighbour(cx.now());
         self.replica.begin_stop(&mut cx.turn());
 

@@ -36,8 +36,9 @@ impl PeerMachine {
         Some(self.order.missing_for(&self.cx, self.replica.store(), token))
     }
 
-    /// Calls `change` with the order of deliveries and the parts that it reads. Then gives the
-    /// program each delivery whose wait has ended, through the part that owns its kind.
+    /// Runs `change` on the `DeliveryOrder`, which holds deliveries to the program back until
+    /// earlier writes and messages have arrived. The change may end such waits. So each delivery
+    /// that is due then goes to the program, through the part that owns its kind.
     pub(super) fn with_order(
         &mut self,
         change: impl FnOnce(&mut DeliveryOrder, &mut Context, Sources<'_>),
@@ -46,6 +47,7 @@ impl PeerMachine {
             gossip: &self.gossip,
             replica: &self.replica,
             copies: &self.copies,
+            // `knows_members` stays true once the list and the members' tags have arrived.
             has_member_list: self.knows_members() || self.has_member_list(),
         };
         change(&mut self.order, &mut self.cx, from);
@@ -71,7 +73,8 @@ impl PeerMachine {
         }
     }
 
-    /// Handles a direct request or its reply. The program gets it once the replica has its `past`.
+    /// Handles a direct request or its reply. The program gets it once the replica has its `past`:
+    /// the writes that its sender had made before.
     pub(super) fn call_received(
         &mut self,
         from: Remote,
@@ -85,7 +88,7 @@ impl PeerMachine {
             Some(self.calls.request_received(&mut self.cx, from, call)?)
         };
 
-        // The request for a reply may have ended meanwhile.
+        // A reply is dropped if its request has ended, or has a reply already.
         let Some(received) = received else { return Ok(()) };
 
         // The reply to an unordered request waits for no writes.
@@ -126,7 +129,8 @@ impl PeerMachine {
                 return self.call_received(Remote { conn, addr: from }, call, past, false);
             }
 
-            // Tags. `PromptTags` also names the unordered changes, and `Tags` has none.
+            // Tags. `PromptTags` also names the tags whose changes wait for no writes. `Tags` is
+            // handled as such a message without any names.
             (Session::Neighbour(_), Ordered::Tags(tagged)) => {
                 let with_order = |(tagged, past)| (tagged, TagOrder { past, prompt: Vec::new() });
                 let message = Ordered::PromptTags(tagged.into_iter().map(with_order).collect());
@@ -137,7 +141,8 @@ impl PeerMachine {
                 return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
             }
 
-            // A peer that has joined late requests the first number of an origin that it can get.
+            // A peer that has joined late asks from which number on it can get a publisher's
+            // messages, so that it does not wait for older ones. `Start` is the answer.
             (Session::Neighbour(_) | Session::Sync { .. }, Ordered::AskStart(tag)) => {
                 self.with_order(|order, cx, from| order.start_asked(cx, from, tag, conn));
             }
@@ -145,8 +150,8 @@ impl PeerMachine {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
             }
 
-            // A subscriber wants only new messages, and its peer's neighbours name the first of
-            // them.
+            // A peer whose subscribers want only new messages sends `WantsNew`, with the greatest
+            // age that counts as new. Its neighbours then name each publisher's first new message.
             (Session::Neighbour(_), Ordered::FirstNew(tag, number)) => {
                 self.with_order(|order, cx, from| order.first_new_received(cx, from, tag, number));
             }
@@ -157,7 +162,7 @@ impl PeerMachine {
                 self.gossip.set_new_since(conn, sent.saturating_sub(age));
             }
 
-            // Data for which deliveries may wait is on its way nearby, which counts as progress.
+            // A slow transfer nearby is still moving. Deliveries that need its data go on waiting.
             (Session::Neighbour(_), Ordered::Moving(notices)) => {
                 self.with_order(|order, cx, from| order.notices_received(cx, from, notices));
             }

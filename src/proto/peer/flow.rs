@@ -34,8 +34,9 @@ pub(crate) struct Backlog {
 }
 
 impl PeerMachine {
-    /// The data that the neighbour `peer` still has to get over the link `conn`, and the way that
-    /// it takes.
+    /// The data that the neighbour `peer` still has to get over the link `conn`, for operators. The
+    /// mode is how new payloads reach it: *pushed* without a request, *offered* and sent once it
+    /// accepts, or only *announced*, so that it can request them.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn backlog_of(&self, now: Time, peer: &Addr, conn: Conn) -> Backlog {
         let (messages, bytes) = self.gossip.backlog_of(conn);
@@ -45,8 +46,8 @@ impl PeerMachine {
             None => 0,
         };
 
-        // Even an eager link gets offers while it is backed up, or its neighbour lacks earlier
-        // writes.
+        // An eager link belongs to the tree, and normally gets pushes. It gets offers while too
+        // much is under way on it, or while its neighbour lacks earlier writes.
         let is_eager = self.gossip.flow(conn).is_some_and(|flow| flow.pushes || flow.parent);
         let is_backed_up = self.gossip.uplink.mode(now, conn) == Mode::BackedUp;
         let is_catching_up = is_eager && writes > 0 && self.replica.needs_offers(conn);
@@ -102,6 +103,7 @@ impl PeerMachine {
     pub(super) fn signal_received(&mut self, link: Remote, signal: Signal) -> Result<(), Breach> {
         let conn = link.conn;
         match signal {
+            // The neighbour's next pong may have waited behind payloads, and so shows no distance.
             Signal::Busy => self.pings.mark_busy(conn),
             // The neighbour has found that the round trip of the link has changed.
             Signal::RoundTrip(least) => {
@@ -114,15 +116,16 @@ impl PeerMachine {
             _ => {}
         }
 
-        // Whether gossip has room for an offer depends on the messages that wait for their
-        // delivery.
+        // The signal may be an *offer* of messages, which this peer can accept or defer. Gossip
+        // defers it if too many messages wait for their delivery here, so it first gets their
+        // present state.
         self.share_undelivered();
         let had_signals = self.gossip.uplink.has(conn);
         let turn = &mut self.cx.turn();
         let result = self.gossip.on_signal(turn, conn, signal);
 
-        // Only some builds with protocol version 10 understand offers, and their first signal shows
-        // that.
+        // Only some builds with protocol version 10 understand offers. A neighbour's first signal
+        // shows that it does, so the replica can offer it writes from now on.
         if !had_signals && self.gossip.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
@@ -201,7 +204,8 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles a published message that has arrived. Without a past the message is unordered.
+    /// Passes a published message that has arrived to gossip. `past` has the writes that its
+    /// delivery waits for. None marks an unordered message, which waits for nothing.
     pub(super) fn gossip_received(
         &mut self,
         conn: Conn,
@@ -219,6 +223,7 @@ impl PeerMachine {
         // detect slow clocks instead.
         let ahead_micros = self.gossip.list().ahead(&origin, incarnation);
         if ahead_micros > 0 && cx.members.alive(&origin).is_some() {
+            // The list compares with the machine's own time, from which the wall clock may differ.
             let ahead_of_wall_millis = ahead_micros.saturating_sub(cx.ahead()) / 1_000;
             let (mut turn, clocks) = cx.turn_with_clocks();
             clocks.observe_message(&mut turn, origin, ahead_of_wall_millis);
@@ -246,7 +251,8 @@ impl PeerMachine {
     }
 
     /// Passes a neighbour's message to the replica. The replica does not see the state of the
-    /// links, so it first gets what it needs for this message.
+    /// links, so it first gets what it needs for this message. An `Exchange` is about an *offer* of
+    /// writes, which are sent only if the receiver accepts.
     pub(super) fn store_received(
         &mut self,
         link: Remote,
@@ -257,13 +263,14 @@ impl PeerMachine {
             ReplicaMessage::Exchange(Exchange::Decline(_)) => {
                 self.gossip.uplink.end_offer(self.cx.now(), conn)
             }
-            // The offer may have waited behind payloads, whose receipt has now shown the rate of
-            // the link.
+            // The accepted writes go in a frame that fits the rate of the link. It is sized only
+            // now, because that rate may have become known while the offer waited behind payloads.
             ReplicaMessage::Exchange(Exchange::Accept(_)) => {
                 self.replica.fit_frame(conn, self.gossip.uplink.frame_bytes(self.cx.now(), conn));
             }
             ReplicaMessage::Exchange(Exchange::Offer(_)) => self.rate_source_of_writes(link),
-            // Snapshots to members that lag keep no other member waiting.
+            // The neighbour requests a new snapshot. The replica sends only a few at a time, but
+            // lets no member wait for those that lag. So it needs to know which neighbours lag.
             ReplicaMessage::Sync(StoreSync::SnapshotAsk { seen: Some(_), .. }) => {
                 let lagging = self.cx.neighbours.iter().filter(|(peer, _)| self.cx.lags(peer));
                 self.replica.set_lagging(lagging.map(|(_, link)| link.conn).collect());
@@ -297,8 +304,9 @@ impl PeerMachine {
     /// Ends a turn: counts the payloads that it has sent, and uses the room that is left on the
     /// uplink.
     pub(super) fn control_flow(&mut self, was_small_message: bool) {
-        // A mark follows the payloads. They count as under way until the neighbour's receipt for
-        // it.
+        // Each link that has carried payloads gets a *mark*, a small signal that the neighbour
+        // answers with a receipt. Until that receipt the payloads count as under way, and take
+        // room.
         let gossip = &mut self.gossip;
         let turn = &mut self.cx.turn();
         gossip.uplink.count(turn.now, &mut gossip.sent);
@@ -309,8 +317,8 @@ impl PeerMachine {
             return;
         }
 
-        // Small messages come by the thousand, so after one of them the offers get a turn of their
-        // own.
+        // Small messages come by the thousand. So offering them to neighbours is left to a turn of
+        // its own, for which the timer is set to now.
         if was_small_message && self.gossip.owes_any() {
             return self.next_offer.set_earlier(self.cx.now());
         }
@@ -324,18 +332,19 @@ impl PeerMachine {
         }
     }
 
-    /// Feeds the streams, and makes the offers for which there is room. Returns when there may be
-    /// room again.
+    /// Uses the free room on this peer's uplink for the messages and writes that it owes to
+    /// neighbours. Returns when there may be room again.
     fn use_uplink(&mut self) -> Option<Time> {
         let turn = &mut self.cx.turn();
         let gossip = &mut self.gossip;
         let replica = &mut self.replica;
 
-        // These payloads need no offer.
+        // These payloads are sent without asking: writes over long links, and queued messages.
         replica.feed_streams(turn, &mut gossip.uplink);
         gossip.push_owed(turn);
 
-        // The uplink chooses the link for each offer, and alternates between messages and writes.
+        // The others are first *offered*, and sent if the neighbour accepts. The uplink chooses the
+        // link for each offer, and alternates between messages and writes.
         loop {
             let owing = gossip.owing_links().chain(replica.owing_links());
             match gossip.uplink.next_offer(turn.now, owing) {

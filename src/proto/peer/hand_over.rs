@@ -85,8 +85,9 @@ pub(super) struct HandOver {
     questions: SortedMap<Conn, Question>,
     /// The serial of the latest question.
     serial: u64,
-    /// Number of writes and messages that were left at the last answer. None before the first one.
-    left: Option<u64>,
+    /// Number of writes and messages still to pass on at the last answer. None before the first
+    /// one.
+    last_remaining: Option<u64>,
     /// Number of all writes that each neighbour had at its last answer.
     received: SortedMap<Conn, u64>,
     /// Whether a member that stays has given a sign of progress.
@@ -107,8 +108,9 @@ pub(super) struct HandOver {
 }
 
 impl HandOver {
-    /// Begins to hand over `writes`, the messages that gossip holds, and `posted` messages that the
-    /// host will still publish. The first step is due at once.
+    /// Begins the part of a stop that passes this peer's data to a member that stays: `writes`, the
+    /// messages that gossip holds, and `posted` messages that the host will still publish. The
+    /// first step is due at once.
     pub fn begin(
         cx: &Context,
         gossip: &mut Plumtree,
@@ -128,7 +130,7 @@ impl HandOver {
             posted,
             questions: SortedMap::new(),
             serial: 0,
-            left: None,
+            last_remaining: None,
             received: SortedMap::new(),
             has_progress: false,
             idle: Duration::ZERO,
@@ -171,24 +173,25 @@ impl HandOver {
         self.counted = now;
     }
 
-    /// Takes the next step of the hand-over: reports its end, or asks the neighbours what they
-    /// still lack. Without progress it also dials further members.
+    /// Takes the next step of a stopping peer, which passes its data to members that stay: reports
+    /// the end, or asks the neighbours what they still lack. Without progress it dials further
+    /// members.
     pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
-        // A long time since the last step shows that this peer was held up, so only a part of it
-        // counts.
+        // A long time since the last step shows that this process was held up. That is not the
+        // neighbours' fault, so at most `MAX_STEP` counts as time without progress.
         let now = cx.now();
         self.idle += now.since(self.counted).min(MAX_STEP);
         self.counted = now;
         self.next_step.set(now + ASK_INTERVAL);
 
-        // The time limits allow twice for the distance: a search needs a handshake, and then a
-        // question.
+        // Distant neighbours get extra time. It counts twice, because a newly dialled member needs
+        // a handshake, and then a question.
         let staying = own.states.staying(cx);
         let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
         let allowance = 2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance());
 
         let idle_limit = if self.has_progress { STALL } else { SILENCE };
-        let is_complete = self.left(own).is_complete();
+        let is_complete = self.remaining(own).is_complete();
         let is_stalled = self.idle >= idle_limit + allowance;
         let is_out_of_time = now.since(self.began) >= cx.config.drain_timeout;
         let is_last_member = staying.is_empty() && !self.may_find_member(cx);
@@ -207,7 +210,7 @@ impl HandOver {
     }
 
     /// The writes and messages that no member which stays has confirmed.
-    fn left(&self, own: &Holdings<'_>) -> LeaveReport {
+    fn remaining(&self, own: &Holdings<'_>) -> LeaveReport {
         let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
         LeaveReport { writes, messages: own.gossip.count_open() + self.posted }
     }
@@ -234,8 +237,9 @@ impl HandOver {
         !self.tried.contains(peer) && !self.gone.contains(peer) && !cx.neighbours.contains_key(peer)
     }
 
-    /// Asks a neighbour which of this peer's messages it lacks. With its answer the neighbour also
-    /// announces its writes. An unanswered question is repeated only after `ASK_AGAIN`.
+    /// Asks a neighbour which messages of this stopping peer it lacks. With its answer the
+    /// neighbour also announces its writes. An unanswered question is repeated only after
+    /// `ASK_AGAIN`.
     fn ask(&mut self, cx: &mut Context, own: &mut Holdings<'_>, conn: Conn) {
         let now = cx.now();
         let unanswered = self.questions.get(&conn).copied().filter(|last| !last.is_answered);
@@ -243,6 +247,8 @@ impl HandOver {
             return;
         }
 
+        // `messages` lists those that are not passed on yet. `asked` records which ones the answer
+        // covers.
         let (asked, messages) = own.gossip.open_messages();
         let question = match unanswered {
             // A repeated question keeps its number, because the answer to the first one may be on
@@ -259,7 +265,8 @@ impl HandOver {
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
         } else {
             // Before version 12, a peer answers no such question, and closes its links when it
-            // begins to stop. So any answer shows that it stays.
+            // begins to stop. So a pong shows that it stays, and a receipt shows which payloads
+            // have reached it.
             own.gossip.uplink.request_receipt(&mut cx.turn(), conn);
             ping(cx, vec![conn]);
         }
@@ -303,8 +310,9 @@ impl HandOver {
         }
     }
 
-    /// Counts the writes of a neighbour that has answered as passed on, and notes whether the
-    /// answer shows progress.
+    /// Evaluates the answer of a neighbour that stays, while this peer stops. The writes on its
+    /// disk count as handed over. An answer that shows progress restarts the time limit of the
+    /// hand-over.
     fn count_answer(&mut self, cx: &mut Context, own: &Holdings<'_>, link: Remote) {
         let now = cx.now();
         if let Some(question) = self.questions.get_mut(&link.conn) {
@@ -314,8 +322,8 @@ impl HandOver {
         if let Some(writes) = own.copies.at(&link.addr) {
             self.passed_writes.merge(writes);
 
-            // Any new write at the neighbour is progress. This peer may wait in line while the
-            // neighbour fetches from others that stop.
+            // Any new write at the neighbour is progress. It may be fetching from other peers that
+            // stop, and get to this one afterwards.
             let total = writes.total();
             let total_before = self.received.insert(link.conn, total);
             if total_before.is_some_and(|before| before < total) {
@@ -324,15 +332,15 @@ impl HandOver {
         }
 
         // The first answer is progress too, and so is each one that leaves less to pass on.
-        let LeaveReport { writes, messages } = self.left(own);
-        let left = writes.saturating_add(messages);
-        if self.left.is_none_or(|before| left < before) {
+        let LeaveReport { writes, messages } = self.remaining(own);
+        let remaining = writes.saturating_add(messages);
+        if self.last_remaining.is_none_or(|before| remaining < before) {
             self.mark_progress(now);
         }
-        self.left = Some(left);
+        self.last_remaining = Some(remaining);
 
         // The next step ends a complete hand-over. A long one is logged once.
-        if left == 0 {
+        if remaining == 0 {
             self.next_step.set(now);
         } else if now.since(self.began) >= SILENCE && !self.is_logged {
             self.is_logged = true;
@@ -341,24 +349,26 @@ impl HandOver {
         }
     }
 
-    /// The writes and messages that may be at no member that stays: those that the hand-over has
-    /// waited for. If no such member has answered, this peer goes by what it knew before.
+    /// Counts the writes and messages that this stop may lose, because no member that stays is
+    /// known to have them.
     fn report(&self, cx: &Context, own: &Holdings<'_>) -> LeaveReport {
         let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
 
-        // A member that has answered may have begun its own stop since.
-        let has_answer = self.left.is_some();
+        // The answers count only if some member may stay, because all that have answered may have
+        // begun their own stop since.
+        let has_answer = self.last_remaining.is_some();
         let may_one_stay = !staying.is_empty() || self.may_find_member(cx);
         if has_answer && may_one_stay {
-            return self.left(own);
+            return self.remaining(own);
         }
 
+        // Otherwise this peer goes by what it knows of the other replicas and of its neighbours.
         let mut elsewhere = own.copies.anywhere();
         let messages = if may_one_stay {
             own.gossip.count_only_here(&staying)
         } else {
-            // The whole network stops. No member could read a message, and the writes are on the
-            // disks.
+            // The whole network stops. No member is left that could miss a message. If stores are
+            // kept on disks, the writes at replicas that have stopped are safe too.
             if own.has_disk {
                 elsewhere.merge(own.copies.at_stopped());
             }

@@ -36,6 +36,8 @@ impl PeerMachine {
     pub(super) fn input(&mut self, input: Input<ToPeerMachine>) {
         match input {
             Input::Start => self.start(),
+            // A handshake is recorded only for a connection that has a session. So it is set after
+            // the call that may begin one.
             Input::Incoming { conn, hello, version } => {
                 self.incoming(conn, &hello);
                 let handshake = Handshake { version, identity: hello.identity };
@@ -122,6 +124,8 @@ impl PeerMachine {
             from: self.cx.me(),
             incarnation: self.cx.own.incarnation(),
             leaving: self.cx.own.is_leaving(),
+            // The clock is filled in on sending, and an identity follows from the encrypted
+            // handshake.
             clock: 0,
             identity: None,
         };
@@ -140,12 +144,14 @@ impl PeerMachine {
 
         let me = self.cx.me();
         if strangers::is_stranger(&self.cx, hello) {
-            // The caller may belong to this peer's old network, so a starting replica waits longer.
+            // The caller may belong to this peer's old network, and bring its data. So an empty
+            // replica that is starting waits longer for a link.
             if hello.from != me {
                 self.data.mark_probed();
             }
 
-            // A peer that is alone and empty has no origin, and any network may take it in.
+            // The refusal describes this peer's network (its *origin*). A peer that is alone and
+            // empty has none, and accepts the caller, so that any network may take it in.
             if let Some(origin) = seedless.origin(&self.cx, self.replica.store(), &self.data) {
                 strangers::log_refusal(&mut self.cx, hello.from, &origin);
                 self.cx.turn().respond(conn, Response::Stranger(origin));
@@ -171,7 +177,7 @@ impl PeerMachine {
                 let member = MemberId { peer: from, incarnation: hello.incarnation };
                 self.overlay.link_up(&mut self.cx, conn, member, false);
             }
-            // The caller will send a suspect notice.
+            // The caller suspects a member, and will send a notice about it.
             Purpose::Errand => {
                 let session = Session::NoticeReceived { from, since };
                 self.cx.connections.insert_short(since, conn, session);
@@ -184,7 +190,8 @@ impl PeerMachine {
                 let session = Session::QuestionReceived { from, since };
                 self.cx.connections.insert_short(since, conn, session);
             }
-            // Only a probe is left, and the welcome has answered it.
+            // Only a probe is left, and the welcome has answered it. The caller may open a link
+            // next, so an empty replica that is starting waits longer for one.
             _ => {
                 self.data.mark_probed();
                 self.cx.turn().close(conn);
@@ -216,17 +223,20 @@ impl PeerMachine {
     fn log_refusal(&mut self, hello: &Hello, reason: Refused) {
         use Refused::{Myself, SeedList, WrongIdentity, WrongRole};
 
-        // A peer dials itself if its settings have its own host name, or if it still has an earlier
+        // A call from this peer's own address needs no operator if the peer has dialled itself.
+        // That happens if its settings have its own host name, or if it still has an earlier
         // address.
         let is_own_dial = reason == Myself
             && (hello.purpose == Purpose::Probe || hello.incarnation == self.cx.own.incarnation());
         let needs_operator =
             matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_dial;
 
-        // A conflict of identities ends by itself after a lost disk. Only one that lasts is a
-        // warning.
-        let may_heal = reason == WrongIdentity
-            && !self.identity_conflicts.record_refusal(&self.cx, hello.from);
+        // A member that has lost its disk returns with a new identity, and is refused until its old
+        // process is known to be gone. So only a conflict that lasts is a warning.
+        let may_heal = reason == WrongIdentity && {
+            let has_lasted = self.identity_conflicts.record_refusal(&self.cx, hello.from);
+            !has_lasted
+        };
 
         if may_heal {
             let words = "the caller has a new identity, as after a lost disk; it is accepted \
@@ -246,7 +256,8 @@ impl PeerMachine {
             self.cx.turn().note(severity, "link refused", keys);
         }
 
-        // A peer that is behind its neighbours refuses comparisons without having reached a limit.
+        // `Full` normally means that a limit is reached. But a peer that is behind its neighbours
+        // also refuses comparisons as `Full`, and that is not logged.
         match (reason, hello.purpose) {
             (Refused::Full, Purpose::Sync) if !self.cx.is_behind_neighbours() => {
                 self.cx.turn().over_limit(Limit::Guests, Some(hello.from))
@@ -296,7 +307,8 @@ impl PeerMachine {
             }),
         };
 
-        // A starting replica and a poll both wait for addresses that may have writes.
+        // A starting replica, and a new holder of a lock, both wait for peers that may have writes.
+        // A failed dial may show that no such peer runs at this address.
         self.data.dial_ended(&self.cx, dial, &result);
         if let Dial::Question { to, .. } = dial
             && let Err(error) = &result
@@ -361,7 +373,7 @@ impl PeerMachine {
             Dial::Seed(seed) => {
                 let Authority::Seeds(seeds) = &mut self.authority else { return };
                 seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
-                // The claims have their own requests for that seed.
+                // This peer's claims on locks have their own requests for that seed.
                 if seeds.connections().is_connected(&seed) {
                     self.claims.seed_connected(cx, seed);
                 }
@@ -416,7 +428,9 @@ impl PeerMachine {
 
         let cx = &mut self.cx;
         let result = match (session, message) {
-            // Another node has known an earlier run of this peer.
+            // Another node has known an earlier run of this peer. Gossip then counts missed
+            // messages from the end of that run. The replica can tell from the incarnation whether
+            // its disk is outdated.
             (Session::Neighbour(_) | Session::Seed(_), Envelope::EarlierRun { ended }) => {
                 self.gossip.expect_since(cx.now(), ended);
                 Ok(())
@@ -434,7 +448,8 @@ impl PeerMachine {
                 self.seed_received(Remote { conn, addr: seed }, message)
             }
 
-            // `ordered_received` checks the session itself. A plain call has an empty past.
+            // Direct requests and replies. `ordered_received` checks the session itself. A plain
+            // `Call` names no writes that it has to wait for.
             (_, Envelope::Call(call)) => {
                 self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
             }
@@ -476,7 +491,9 @@ impl PeerMachine {
             Base(Message::Broadcast(Broadcast::Gossip(gossip))) => {
                 return self.gossip_received(conn, gossip, Some(VersionVector::new()));
             }
-            // Such a member makes no offers, so it would send messages that are on their way.
+            // A digest begins the comparison. That member would then send all that this peer lacks,
+            // without asking first. So a peer that is still receiving declines, or it would get
+            // messages twice.
             Base(Message::AntiEntropy(AntiEntropy::Digest { .. }))
                 if self.gossip.is_receiving(cx.now()) =>
             {
@@ -484,6 +501,7 @@ impl PeerMachine {
                 self.close_on_purpose(conn);
             }
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
+            // The member wants only messages up to this age.
             Envelope::Custody(Custody::History(history)) => {
                 self.gossip.on_history(&mut cx.turn(), conn, history)
             }
@@ -493,8 +511,11 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles a part of a member's answer to the question that `command` waits for. A member that
-    /// is asked for its writes first sends the state of its replica.
+    /// Handles a part of a member's answer to the question that `command` waits for.
+    ///
+    /// A member that is asked for its writes first sends the `Custody` messages that are needed to
+    /// judge them: whether it is synced, whether its disk is blocked, which own writes still wait
+    /// for the disk, and whether it has restarted with all writes of its address.
     fn answer_received(
         &mut self,
         member: Addr,
@@ -645,7 +666,7 @@ impl PeerMachine {
             Envelope::Poll(poll) => return self.poll_received(conn, poll),
             Envelope::Custody(message) => return self.custody_received(link, message),
 
-            // Members.
+            // Members. A *need* is what one member requires of all others, such as signed messages.
             Envelope::Needs(members) => {
                 self.needs.received(cx, link, members)?;
                 self.gossip.set_checked(conn, self.needs.checks_signatures(link));
@@ -653,7 +674,7 @@ impl PeerMachine {
             }
             Envelope::Slow(report) => {
                 lag::spread(cx, Some(conn), *report);
-                // A peer whose older neighbours are slow opens a further link.
+                // If the neighbour itself is slow, this peer may need a link to another member.
                 if report.peer == peer {
                     self.fill_links();
                 }
@@ -792,8 +813,8 @@ impl PeerMachine {
         self.connection_lost(conn, false);
     }
 
-    /// Passes the end of a connection to the part that owns its session. `unexpected` if neither
-    /// side closed it on purpose.
+    /// Passes the end of a connection to the part that owns its session. `unexpected` is set unless
+    /// this peer has closed it itself, as it does after a neighbour's `Parting`.
     fn connection_lost(&mut self, conn: Conn, unexpected: bool) {
         let cx = &mut self.cx;
         match cx.connections.remove(conn) {

@@ -203,7 +203,7 @@ impl Inspector {
         self.deadlines.cancel(&command);
         let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
 
-        // The connection may be open, or still being dialled.
+        // The connection may be open, or still being dialled. Its version is lost on removal.
         let version = cx.connections.version(conn);
         cx.connections.remove(conn);
         cx.connections.end_dial(conn);
@@ -272,7 +272,8 @@ pub(super) fn question_received(
         | Inspection::Arrival { .. } => return Err(Breach),
     };
 
-    // The connection serves one request. It is closed after the answer, which may be long.
+    // The connection serves one request, so its session ends now. The replica closes it after the
+    // answer, which may be long.
     cx.connections.remove(conn);
     if topic == Topic::Keys {
         replica.send_keys(&mut cx.turn(), conn);

@@ -50,8 +50,9 @@ struct Overdue {
 }
 
 impl Overdue {
-    /// Adds a sample, and returns the age of the oldest one with a missing write. The replica
-    /// should have the `wanted` writes, and has `count` of each writer.
+    /// Measures how far a replica lags: notes which writes it lacks now, and returns for how long
+    /// the oldest of them has been missing. It should have `wanted`, and has `count` of each
+    /// writer.
     fn sample(
         &mut self,
         now: Time,
@@ -70,7 +71,7 @@ impl Overdue {
             self.samples.pop_front();
         }
 
-        // In a long wait every second sample makes room. The oldest one stays.
+        // A full list drops every second sample. The oldest one stays, because it gives the result.
         if self.samples.len() >= MAX_SAMPLES {
             self.samples = self.samples.drain(..).step_by(2).collect();
         }
@@ -187,7 +188,9 @@ impl Lag {
         let sync_time = self.sample_disk(now, replica);
         self.behind = writes.missing.max(self.message_age);
 
-        // Only times beyond their thresholds are reported, and none while this peer is starting.
+        // The report names how late this peer gets data, how long its own data has reached no
+        // neighbour, and how long its disk takes. Short times count as zero, and so do all while it
+        // is starting.
         let slowness = if cx.is_starting {
             Slowness::default()
         } else {
@@ -198,7 +201,8 @@ impl Lag {
             }
         };
 
-        // The samples go on only while there is something to measure or to take back.
+        // The samples go on only while data is outstanding, or while this peer is slow or has still
+        // to report that it no longer is.
         self.next_sample.cancel();
         let is_waiting = !self.missing.is_empty() || !self.unsent.is_empty() || gossip.owes_any();
         let is_or_was_slow = slowness.is_slow() || self.reported.is_some();
@@ -254,7 +258,8 @@ impl Lag {
     }
 
     /// Compares this replica with the writes that its neighbours have announced. Returns for how
-    /// long it has lacked their writes, and for how long they have lacked its own.
+    /// long it has lacked any of them (`missing`), and those for which the delay counts against
+    /// this peer (`passed_by`), and for how long no neighbour has had its own writes (`unsent`).
     fn sample_writes(
         &mut self,
         cx: &Context,

@@ -85,8 +85,8 @@ impl MemberNeeds {
         self.update(cx);
     }
 
-    /// Handles the report of a neighbour. The first one of a link is compared with the own
-    /// settings.
+    /// Handles a neighbour's report of *needs*: what some member requires of all others, such as
+    /// signed messages. It names at most one member for each need.
     pub fn received(
         &mut self,
         cx: &mut Context,
@@ -100,6 +100,7 @@ impl MemberNeeds {
         self.is_informed = true;
         let is_first = self.reported.insert(link.conn, members).is_none();
 
+        // Once for each link, operators are told if only one of its two peers checks signatures.
         if is_first && self.checks_signatures(link) != self.checks_signatures {
             let reason = advice::SIGNING_DIFFERS;
             cx.log_reason(Severity::Info, "settings differ", "peer", link.addr, reason.to_owned());
@@ -109,7 +110,8 @@ impl MemberNeeds {
         Ok(())
     }
 
-    /// Finds a member for each need, after a change of the links or the members. Returns whether
+    /// Finds out which *needs* this peer has to meet, after a change of the links or the members. A
+    /// need is what some member requires of all others, such as signed messages. Returns whether
     /// the result has changed, and was sent to the neighbours.
     pub fn update(&mut self, cx: &mut Context) -> bool {
         let known: Vec<NeedyMember> =
@@ -132,8 +134,9 @@ impl MemberNeeds {
         true
     }
 
-    /// A running member with a need. The one that was found last is preferred, so that reports stay
-    /// rare.
+    /// A running member that requires `need` of all others, such as signed messages. The member
+    /// that this peer has reported last is preferred, because each change is sent to the
+    /// neighbours.
     fn find(&self, cx: &Context, need: Need) -> Option<NeedyMember> {
         if need == Need::Signatures && self.checks_signatures {
             return Some(NeedyMember { need, peer: cx.me(), incarnation: cx.own.incarnation() });
@@ -148,7 +151,8 @@ impl MemberNeeds {
             Some(NeedyMember { need, peer: *peer, incarnation: cx.incarnation_of(peer)? })
         });
 
-        // A report ends with its member's incarnation, so that it cannot circle for ever.
+        // Neighbours repeat each other's reports. One counts only while its member runs in the
+        // named incarnation, or it could circle for ever.
         let reported = self.reported.values().flatten();
         let mut candidates = self.known.iter().chain(reported).copied().chain(inferred);
         candidates.find(|member| {

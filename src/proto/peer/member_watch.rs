@@ -29,7 +29,7 @@ pub(super) struct MemberWatch {
     records: CowMap<Addr, Record>,
     /// The rest of the last report, for the members that have tags or are suspected. Their records
     /// are left out.
-    others: SortedMap<Addr, MemberState>,
+    states: SortedMap<Addr, MemberState>,
     /// The revision of the list of members at the last report. None before the first comparison,
     /// which reports nothing.
     revision: Option<u64>,
@@ -49,8 +49,8 @@ impl MemberWatch {
         detector: &FailureDetector,
         started: Time,
     ) {
-        // Apart from changed records, only members with changed tags and suspects need a
-        // comparison.
+        // `changed_records` finds the changed records itself. The other members that may differ are
+        // those with changed tags, and the earlier and present suspects if that list has changed.
         let mut touched = tags.take_changed();
         if !detector.suspects().eq(&self.suspects) {
             touched.extend(self.suspects.drain(..));
@@ -61,14 +61,15 @@ impl MemberWatch {
         // The first comparison only notes the state, and reports nothing.
         let is_first = self.revision.is_none();
         for (address, records) in self.changed_records(&cx.members, touched) {
-            let others =
+            let state =
                 state_without_record(&address, records.after.as_ref(), &cx.members, tags, detector);
-            let earlier_others = self.replace_others(address, &others);
-            let before = MemberState { record: records.before, ..earlier_others };
-            let after = MemberState { record: records.after, ..others };
+            let earlier_state = self.replace_state(address, &state);
+            let before = MemberState { record: records.before, ..earlier_state };
+            let after = MemberState { record: records.after, ..state };
 
             // This peer's first appearance in the list, or a rise of its own incarnation, is no
-            // join for its program.
+            // join for its program. An incarnation is a start time, so a lower one is the record of
+            // an earlier run.
             let is_own = address == cx.me();
             let stays = before.alive().is_some() && after.alive().is_some();
             let is_own_start = is_own && (stays || !self.was_listed);
@@ -84,17 +85,18 @@ impl MemberWatch {
     }
 
     /// Remembers a member's tags and suspicion, and returns those of the last report.
-    fn replace_others(&mut self, address: Addr, others: &MemberState) -> MemberState {
-        let earlier = if *others == MemberState::default() {
-            self.others.remove(&address)
+    fn replace_state(&mut self, address: Addr, state: &MemberState) -> MemberState {
+        let earlier = if *state == MemberState::default() {
+            self.states.remove(&address)
         } else {
-            self.others.insert(address, others.clone())
+            self.states.insert(address, state.clone())
         };
         earlier.unwrap_or_default()
     }
 
-    /// The reported and the present record of each address whose record has changed, and of the
-    /// `touched` ones.
+    /// For each member that the next report has to examine, its record at the last report and now.
+    /// These are the members whose records have changed, and the `touched` ones, whose tags or
+    /// suspicion may have. The present records then count as reported.
     fn changed_records(
         &mut self,
         members: &MemberList,
@@ -123,7 +125,8 @@ impl MemberWatch {
     }
 }
 
-/// A member's tags and suspicion, as the program sees them. The record is left out of the result.
+/// A member's tags and suspicion, as the program sees them. The result has no record, because the
+/// caller remembers records separately, and adds them.
 fn state_without_record(
     address: &Addr,
     record: Option<&Record>,

@@ -601,7 +601,7 @@ impl PeerMachine {
         // A lock may be won or released in this turn, so the claims need the state of the replica.
         self.claims.follow_replica(&mut self.replica, self.data.is_synced());
 
-        // An overdue timer shows how long this process has had no processor.
+        // An overdue timer shows how long this process has had to wait for a processor.
         let late = match self.next_due {
             Some(due) if self.cx.own.has_started() => now.since(due),
             _ => Duration::ZERO,
@@ -645,11 +645,13 @@ impl PeerMachine {
         // Gossip and the store apply what is due.
         self.step(Self::tick);
 
-        // The deliveries and the requests of holders that have waited for that data can go on.
+        // Deliveries to the program, and store requests under a lock, may have waited for that
+        // data.
         self.step(|peer| peer.with_order(DeliveryOrder::end_turn));
         self.step(Self::serve_waiting_holders);
 
-        // The replica may be synced now, which ends the wait for the first tags.
+        // The replica may be synced now. Without seeds that can also complete the member list,
+        // which a starting peer needs before it checks whether it has all tags.
         self.step(Self::check_data);
         self.step(Self::check_tags);
 
@@ -763,7 +765,9 @@ impl PeerMachine {
             Part::Connections => self.close_overdue_sessions(),
             Part::Data => {
                 self.data.wake();
-                // A request whose own wait ends in this turn is served first.
+                // This may end the wait of a starting replica's clients. It runs before the
+                // replica's timers, so a request whose own time limit ends in this turn is still
+                // served.
                 self.check_data();
             }
             Part::Needs => {
@@ -808,7 +812,8 @@ impl PeerMachine {
     fn ping_round(&mut self) {
         let cx = &mut self.cx;
 
-        // Each part checks for what is overdue: a neighbour's message, a receipt, a registration.
+        // Each part checks for what is overdue: a neighbour's message, a receipt for payloads, or a
+        // neighbour's registration with the seeds.
         self.detector.watch_silent_neighbours(cx);
         self.gossip.uplink.repeat_marks(&mut cx.turn());
         self.silence.check(cx, &self.authority);
@@ -823,6 +828,8 @@ impl PeerMachine {
             self.detector.probe_random_member(cx);
         }
         self.detector.probe_random_suspect(cx);
+        // The seeds may have lost the records of some members. No vote would remove those if they
+        // die.
         if let Some(seeds) = self.authority.seeds() {
             self.detector.probe_forgotten(cx, seeds.forgotten());
         }
@@ -889,8 +896,9 @@ impl PeerMachine {
     /// Recovers after this process was suspended. It could not receive meanwhile, so every
     /// neighbour's suspect timeout restarts.
     ///
-    /// The sleep extends no wait for a seed, because leases run on meanwhile. A needless new
-    /// connection costs a handshake, and a dead one that is kept can cost a lock.
+    /// The time limits for seeds do not restart, because the leases of locks have run on meanwhile.
+    /// Replacing a working connection to a seed costs a handshake, but keeping a dead one can cost
+    /// a lock.
     fn wake_up(&mut self, late: Duration) {
         let now = self.cx.now();
         let cx = &mut self.cx;

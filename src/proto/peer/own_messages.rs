@@ -29,7 +29,8 @@ impl OwnMessages {
         }
     }
 
-    /// Publishes one of the messages that this peer generates. The settings give their number.
+    /// Publishes the next of the messages that the peer generates itself with `--gossip-count`, as
+    /// `TIME:IP:NUMBER`, and schedules the one after it.
     pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
         self.next.cancel();
         let count = cx.config.broadcast.gossip_count;
@@ -38,6 +39,8 @@ impl OwnMessages {
         }
         self.published += 1;
 
+        // The text has no port. So the port goes into the microseconds, to tell peers of one host
+        // apart.
         let at = moment_of(cx.config.me.port(), cx.wall());
         let ip = match cx.config.me.ip() {
             IpAddr::V4(ip) => ip.to_string(),

@@ -117,12 +117,13 @@ impl Pings {
         }
     }
 
-    /// Pings the neighbours whose distance is in doubt, once no payload is under way to them. Their
-    /// further payloads wait for that. Returns the time at which the next of these waits ends.
+    /// Measures the links whose last pongs were all late. Such a *doubt* may mean a longer route,
+    /// or only a wait behind payloads. So new payloads for these links are held back, and the links
+    /// are pinged once they are empty. Returns the time at which the next of these pauses ends.
     ///
-    /// Each link waits only as long as its own doubt allows, because that of a limping neighbour
-    /// may never be empty. The other links go on, because their prompt answers show that they fill
-    /// no queue at this peer.
+    /// Each link pauses for at most three of its late round trips, because the link to a slow
+    /// neighbour may never be empty. The other links go on: their prompt pongs show that they fill
+    /// no queue here.
     pub fn measure(&mut self, cx: &mut Context, gossip: &mut Plumtree) -> Option<Time> {
         let mut waits: Vec<Wait> = Vec::new();
         if let Some(since) = self.measuring_since {
@@ -131,7 +132,8 @@ impl Pings {
                     .map(|(conn, doubt)| Wait { conn, until: since + doubt.min(MAX_DOUBT) * 3 }),
             );
 
-            // The pings are quiet if neither they nor their answers can wait behind payloads.
+            // A ping shows the true round trip only if neither it nor its pong can wait behind
+            // payloads.
             let are_links_empty = !waits.iter().any(|wait| gossip.uplink.is_link_busy(wait.conn));
             if are_links_empty && !gossip.is_receiving(cx.now()) {
                 self.quiet_ping = Some(cx.now());

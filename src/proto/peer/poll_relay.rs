@@ -24,7 +24,8 @@ pub(super) struct WayBack {
 }
 
 impl PeerMachine {
-    /// Handles a question or an answer of a poll that has arrived over the link `conn`. Returns a
+    /// Handles a step of a *poll*, in which the new holder of a lock asks the members which writes
+    /// they have. It travels over the links for members that take no new connection. Returns a
     /// breach if it is malformed.
     pub(super) fn poll_received(
         &mut self,
@@ -50,6 +51,9 @@ impl PeerMachine {
                     return Ok(());
                 }
 
+                // These two qualify the answer, so they come first: which of the member's writes
+                // still wait for its disk, and whether it has restarted with all writes of its
+                // address.
                 self.order.poll.unconfirmed_reported(*member, unconfirmed);
                 if *is_recovered {
                     self.order.poll.recovery_reported(*member);
@@ -68,8 +72,8 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Passes another member's question to the other neighbours, and answers it if this peer
-    /// `is_asked`.
+    /// Floods the question of a lock's new holder, which asks members for their writes, and
+    /// remembers the link for the answers. Answers it if this peer `is_asked`.
     fn relay_question(&mut self, conn: Conn, poll: Box<RelayedPoll>, is_asked: bool) {
         let me = self.cx.me();
         let RelayedPoll { asker, serial, .. } = *poll;
@@ -83,7 +87,8 @@ impl PeerMachine {
         self.ways_back.retain(|asker, _| self.cx.members.alive(asker).is_some());
         self.ways_back.insert(asker, WayBack { serial, conn });
 
-        // A member that leaves may not have handed its writes over yet, so it stays silent.
+        // A member that leaves may not have handed its writes over yet. It gives no answer, so the
+        // asker counts its writes as unknown.
         if is_asked && !self.cx.own.is_leaving() {
             let step = PollStep::Answer {
                 member: me,

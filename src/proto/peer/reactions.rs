@@ -74,6 +74,7 @@ impl PeerMachine {
                 self.overlay.mark_reachable(&member.peer);
                 self.fill_links();
             }
+            // A member that accepts a comparison runs, which ends any suspicion of it.
             PeerEvent::SyncPartnerAnswered(member) => {
                 self.detector.refuted(cx, member, member.peer);
                 self.fill_links();
@@ -103,7 +104,8 @@ impl PeerMachine {
 
             // This peer itself.
             PeerEvent::Accused { conn, by, incarnation } => {
-                // Only a member's notice about the present incarnation calls for a defence.
+                // Another peer suspects this one, which may refute that with a higher incarnation.
+                // It does so only if a member suspects the present incarnation.
                 let is_current = incarnation == cx.own.incarnation();
                 let has_raised = match by {
                     Some(by) if is_current => self.lifecycle.defend(cx, by),
@@ -131,6 +133,7 @@ impl PeerMachine {
                 self.needs.update(cx);
                 self.authority.announce_incarnation(cx);
             }
+            // This peer is no member any more.
             PeerEvent::Withdrawn => {
                 self.detector.forget_all();
                 self.overlay.unlink_all(cx);
@@ -178,7 +181,8 @@ impl PeerMachine {
             // The store.
             PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
             PeerEvent::ReplicaAnswered { peer, answer } => {
-                // If the connection has failed, an answer may still come over the links.
+                // A lock's new holder may wait for this answer. A failure does not end that wait,
+                // because an answer may still come over the links.
                 if let Some(answer) = &answer {
                     let writes = Some(&answer.writes);
                     self.with_order(|order, cx, from| order.answered(cx, from, peer, writes));
@@ -188,7 +192,7 @@ impl PeerMachine {
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
             PeerEvent::Synced => self.synced(),
 
-            // Deliveries.
+            // Deliveries to the program, which wait for earlier writes. A *name* is a lock.
             PeerEvent::TagsArrived(tagged, past) => {
                 self.with_order(|order, cx, from| order.add_tags(cx, from, tagged, past))
             }
@@ -207,6 +211,7 @@ impl PeerMachine {
             PeerEvent::GrantIncomplete { lacks_writes } => {
                 self.order.count_incomplete_grant(cx, lacks_writes)
             }
+            // A delivery waits for data that does not arrive, so the neighbours are asked for it.
             PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
             PeerEvent::GapStalled { tag, numbers } => {
                 self.gossip.request_gap(&mut self.cx.turn(), tag, numbers)
@@ -445,8 +450,9 @@ impl PeerMachine {
             seedless.reply(cx, store, &self.data, link, &reply);
         }
 
-        // A starting replica learns from the neighbour's context which writes it needs. Handling
-        // the records may have closed the link.
+        // A starting replica learns from the neighbour's version vector which writes it needs. It
+        // fetches them at once if that neighbour is synced (`caught_up`). Handling the records may
+        // have closed the link.
         if let AwaitedReply::Fetch { context, caught_up } = reply
             && context.is_sane()
             && cx.connections.is_link(link.conn)

@@ -61,7 +61,8 @@ impl PeerMachine {
             return Some(Obstacle::new(ObstacleKind::CutOff, silent.words()));
         }
 
-        // Its replica has to have the data. With seeds, a missing member list is named first.
+        // Its replica has to have the data. With seeds, missing data is reported only once the
+        // member list has arrived. Until then the last check names that list as the obstacle.
         if self.replica.lacks_room(cx.now()) {
             let words = "the disk has no room for the writes of other replicas; enlarge or clear the volume of the data directory, or delete keys";
             return Some(Obstacle::new(ObstacleKind::Data, words));

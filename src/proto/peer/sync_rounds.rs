@@ -67,8 +67,9 @@ impl SyncRounds {
         self.next_round.hurry(cx.now(), cx.early_deadline(cx.config.sync.sync_interval));
     }
 
-    /// Starts a round: schedules the next one, chooses up to `fanout` partners, and begins to
-    /// compare messages with them.
+    /// Starts a round of anti-entropy, which finds lost messages: schedules the next one, closes
+    /// the connection to the last random partner, and begins to compare with up to `fanout`
+    /// partners.
     pub fn start_round(
         &mut self,
         cx: &mut Context,
@@ -81,14 +82,15 @@ impl SyncRounds {
             return Round { links: Vec::new(), partner_count: 0 };
         }
 
-        // A random member makes no offers, so it would send a busy peer messages that are on their
-        // way.
+        // One partner may be a random member that is no neighbour. It sends all that this peer
+        // lacks without asking first. So a peer that is still receiving dials none, or it would get
+        // messages twice.
         let wants_random_partner = wants_random_partner(cx, detector);
         let is_busy = gossip.is_receiving(cx.now()) || cx.is_behind_neighbours();
         let has_called = wants_random_partner && !is_busy && call_random_member(cx, detector);
         let random_partners = usize::from(has_called);
 
-        // Neighbours take the remaining places.
+        // Neighbours take the remaining places. Messages that are still spreading are not compared.
         let all_links = cx.links();
         let wanted = cx.config.sync.fanout.saturating_sub(random_partners);
         let drawn = sample(&mut cx.rng, all_links.len(), wanted);
@@ -208,7 +210,8 @@ fn call_random_member(cx: &mut Context, detector: &FailureDetector) -> bool {
     true
 }
 
-/// Returns why this peer refuses a connection for a comparison, or None if it accepts it.
+/// Returns why this peer refuses a member that is no neighbour, and wants to compare messages with
+/// it. None if it accepts the connection.
 pub(super) fn objection(cx: &Context, hello: &Hello) -> Option<Refused> {
     if cx.own.is_leaving() {
         return Some(Refused::Leaving);
@@ -225,7 +228,8 @@ pub(super) fn objection(cx: &Context, hello: &Hello) -> Option<Refused> {
         return Some(Refused::AlreadyLinked);
     }
 
-    // A peer that is behind its neighbours would only get the same messages once more.
+    // The number of such callers is limited. A peer that cannot keep up with its neighbours refuses
+    // all, because they would only send it the same messages once more.
     let visitors = cx
         .connections
         .matching(|session| matches!(session, Session::Sync { opened_here: false, .. }));

@@ -105,9 +105,9 @@ impl TagFetch {
         }
     }
 
-    /// Checks whether the tags of all members have arrived, and ends the wait if so. Call it once
-    /// the members are known. Returns the links over which the next part of a long table has to be
-    /// requested.
+    /// Checks whether a starting peer has the tags of all members, and ends its wait if so. Call it
+    /// once the members are known. `own_sum` is the checksum of its table. Returns the links over
+    /// which the table, or its next part, has to be requested.
     pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
         let now = cx.now();
         let timeout = TAGS_TIMEOUT + cx.limits.least_allowance();
@@ -118,7 +118,8 @@ impl TagFetch {
         let is_alone =
             cx.members.members().all(|(peer, record)| *peer == cx.me() || record.incarnation == 0);
 
-        // One neighbour has to answer. The other first links then have one timeout to follow.
+        // One neighbour has to send its whole table. It may have just started too, so the other
+        // links then get one timeout to follow.
         let awaits_others = !self.awaited.is_empty() || cx.connections.dialled_links() > 0;
         let end = self.first_answer.map(|first| first + timeout);
         let has_all_answers = end.is_some_and(|end| !awaits_others || now >= end);
@@ -138,8 +139,8 @@ impl TagFetch {
         unfinished
     }
 
-    /// Ends the wait for each neighbour whose tags have arrived. Returns the links over which the
-    /// table has to be requested again.
+    /// Ends a starting peer's wait for each neighbour whose table of tags has arrived. Returns the
+    /// links over which the table has to be requested again. A *sum* is the checksum of a table.
     fn check_links(&mut self, cx: &Context, own_sum: u64, timeout: Duration) -> Vec<Conn> {
         let now = cx.now();
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
@@ -151,8 +152,9 @@ impl TagFetch {
             let marks_end =
                 link.sum.is_some() && cx.connections.has(neighbour.conn, Ability::SyncsTags);
 
-            // A long table comes in parts, and each has to be requested. A table is also requested
-            // again if the mark of its end is long overdue.
+            // A neighbour sends only a part of a long table, so a pause after a full message calls
+            // for the next request. So does a message that marks the table's end, if it is long
+            // overdue.
             let needs_next_part = is_timed_out && link.may_have_more;
             let is_end_lost = marks_end && now >= link.since + timeout * PATIENCE;
             if needs_next_part || is_end_lost {
@@ -162,8 +164,8 @@ impl TagFetch {
                 continue;
             }
 
-            // Equal sums show equal tables. A responsive neighbour that marks no end has sent its
-            // tags within the timeout.
+            // Equal sums show equal tables. A neighbour of an earlier release may mark no end. If
+            // it has sent anything at all, its tags are taken to be complete after the timeout.
             let has_answered = link.sum.is_some() || neighbour.last_received > link.since;
             let has_had_time = is_timed_out && has_answered && !marks_end;
             if link.sum == Some(own_sum) || has_had_time {

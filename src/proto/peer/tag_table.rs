@@ -171,8 +171,8 @@ impl TagTable {
 
     /// Replaces this peer's tags by those that the program has chosen, and sends them.
     ///
-    /// Other programs see the change once their replicas have the `past`. Without a past the change
-    /// is unordered: its names become *prompt*, and are shown at once.
+    /// Other programs see the change once their replicas have the writes in `past`. With None they
+    /// see it at once. The names of such changes are sent in the list `prompt`.
     pub fn change(&mut self, cx: &mut Context, tags: TagMap, past: Option<VersionVector>) {
         let known = self.own_tags(cx);
         let removed = known.keys().filter(|name| !tags.contains_key(*name));
@@ -191,7 +191,8 @@ impl TagTable {
             None => order.prompt.extend(changed),
         }
 
-        // The names of removed tags would add up, so the oldest of them make room.
+        // Removed tags stay in that list, so it could grow for ever. At its limit they are dropped
+        // first, from the oldest on.
         while order.prompt_bytes() > MAX_PROMPT {
             let oldest_removed = order.prompt.iter().position(|name| !tags.contains_key(name));
             order.prompt.remove(oldest_removed.unwrap_or(0));
@@ -240,6 +241,8 @@ impl TagTable {
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
         let own = TaggedMember { member: cx.me(), incarnation, number, tags };
 
+        // An empty table has not been compared with those of the neighbours. `pass_on` makes up for
+        // that.
         let was_empty = self.members.is_empty();
         self.insert(own.clone());
         self.pass_on(cx, cx.links(), vec![own], was_empty);
@@ -317,9 +320,9 @@ impl TagTable {
         Ok(())
     }
 
-    /// Compares the sum of a neighbour's table with the own one. If they differ, it sends the
-    /// entries of this table, or begins to find the parts that differ. A sum of 0 stands for an
-    /// empty table.
+    /// Compares the checksum (*sum*) of a neighbour's table of tags with the own one. If they
+    /// differ, it sends the entries of this table, or the sums of its parts to find those that
+    /// differ. A sum of 0 stands for an empty table.
     fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) {
         // A starting peer needs the neighbour's table too, and requests it with its own sum.
         let is_unrequested = self.fetch.sum_received(conn, sum);
@@ -327,7 +330,8 @@ impl TagTable {
             self.compare(cx, vec![conn]);
         }
 
-        // This table has become empty since its sum was sent, and the neighbour waits for its end.
+        // A neighbour without tags sends its sum only to request this table, which has become empty
+        // since. It would wait for ever without the empty message that marks the end of a table.
         if sum == 0 && self.members.is_empty() {
             return cx.turn().send(conn, Tags::Changed(Vec::new()));
         }
@@ -336,7 +340,8 @@ impl TagTable {
         }
 
         if self.members.is_empty() {
-            // A peer without tags starts no comparison, so it has to answer with its sum.
+            // This peer has no tags, and so has not sent its sum yet. Sending it requests the
+            // table.
             self.is_fetching = true;
             self.fetch.sum_sent(conn);
             cx.turn().send(conn, Tags::Sum(self.sum));
@@ -356,8 +361,9 @@ impl TagTable {
         }
     }
 
-    /// Takes over the entries of a neighbour that are new, and passes them on to the other
-    /// neighbours. Each comes with its order. Returns a breach if an entry is too large.
+    /// Takes over the members' tags that a neighbour has sent and that are new, and passes them on.
+    /// The `TagOrder` of each names the writes that the program has to get first. Returns a breach
+    /// if an entry is too large.
     pub fn changes_received(
         &mut self,
         cx: &mut Context,
@@ -382,13 +388,15 @@ impl TagTable {
             return Ok(());
         }
 
-        // The neighbour's table may be too long to be sent at once.
+        // After a full message, a starting peer may have to request the rest of the neighbour's
+        // table.
         if is_full_message {
             self.fetch.part_received(cx.now(), conn);
         }
 
-        // Other tags of this peer are from before its restart. Its present ones have to replace
-        // them.
+        // The neighbour may have sent tags of this peer from before its restart, which `learn` has
+        // taken over. The present ones are set again, with a higher number, and so replace them at
+        // all peers.
         if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
             self.set(cx, own);
         }
@@ -436,8 +444,9 @@ impl TagTable {
                 }
             }
 
-            // The neighbour has sent a sum for each part of its table. This peer requests the parts
-            // that differ, and the neighbour sends their entries and then `End`.
+            // The neighbour has split its table by a hash of the addresses, and sent a checksum for
+            // each part. This peer requests the parts that differ, and the neighbour sends their
+            // entries and then `End`.
             TagSync::Parts(theirs) if (1..=MAX_TAGGED).contains(&theirs.len()) => {
                 let own = self.parts(theirs.len());
                 let differs = own.into_iter().zip(theirs).map(|(own, theirs)| own != theirs);
@@ -511,7 +520,8 @@ impl TagTable {
             return false;
         }
 
-        // This peer's own entry keeps its order, and waits for nothing.
+        // The order names the writes that have to arrive before the program sees these tags. This
+        // peer's own entry waits for nothing, and keeps the order that it has.
         if !is_own {
             self.wait_for_past(cx, tagged, &order);
             self.set_order(member, order);
@@ -520,8 +530,9 @@ impl TagTable {
         true
     }
 
-    /// Hides another member's new entry from the program until the replica has its past, and the
-    /// member's earlier entries are shown. Call it before the entry replaces the known one.
+    /// Hides another member's new tags from the program until the replica has the writes in
+    /// `order.past`, and the member's earlier tags are shown. Only the names in `order.prompt` are
+    /// shown at once. Call it before the entry replaces the known one.
     fn wait_for_past(&mut self, cx: &mut Context, tagged: &TaggedMember, order: &TagOrder) {
         let member = tagged.member;
         let waiting = self.waiting.remove(&member);
@@ -529,8 +540,8 @@ impl TagTable {
             return;
         }
 
-        // The first list of a starting peer waits for no writes. A wait also ends once it has to
-        // remember too many prompt names.
+        // The tags that a starting peer fetches wait for no writes. A wait also ends once it has to
+        // remember too many names. The event counts such tags as incomplete if writes are missing.
         if !self.fetch.is_complete() || waiting.as_ref().is_some_and(WaitingTags::is_full) {
             cx.report(PeerEvent::TagsShownEarly(order.past.clone()));
             return;
@@ -599,7 +610,8 @@ impl TagTable {
         self.orders.remove(member);
         self.waiting.remove(member);
 
-        // The last tags of members without a record are dropped, once there are many.
+        // The tags of a former member are kept as long as its record. The others are dropped only
+        // when they are the majority, so that this pass is rare.
         if self.former.len() > 2 * cx.members.len() {
             self.former.retain(|member, _| cx.members.get(member).is_some());
         }

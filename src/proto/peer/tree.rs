@@ -129,9 +129,9 @@ impl Tree {
             && cx.neighbours.keys().chain([&cx.me()]).all(|peer| changes.of(peer).is_none())
     }
 
-    /// Announces the distance to the root to younger neighbours. A neighbour's first announcement
-    /// is sent immediately. Later changes are batched until the timer fires and passes
-    /// `announces_now`.
+    /// Announces this peer's latency to the root of the gossip tree, by which younger neighbours
+    /// choose their parents. A neighbour's first announcement is sent at once. Later changes are
+    /// batched until the timer fires and passes `announces_now`.
     fn announce_distance(
         &mut self,
         cx: &mut Context,
@@ -255,9 +255,10 @@ struct ParentChoice {
 }
 
 impl ParentChoice {
-    /// Chooses the older neighbour with the shortest path to the root, or the oldest neighbour if
-    /// no path is known. The present parent stays unless another one is clearly better. `hanging`
-    /// is the number of older neighbours left out of `neighbours` because they have stalled.
+    /// Chooses this peer's parent in the gossip tree, whose root is the oldest member: the older
+    /// neighbour with the shortest path to the root, or the oldest neighbour if no path is known.
+    /// The present parent stays unless another one is clearly better. `hanging` is the number of
+    /// older neighbours left out of `neighbours` because they have stalled.
     fn choose<'a>(
         &mut self,
         me: Addr,
@@ -288,7 +289,8 @@ impl ParentChoice {
             }
         }
 
-        // Each change causes a few duplicates, so it needs a clear gain, and its rate is limited.
+        // Each change of the parent causes a few duplicate messages. So it needs a clear gain, and
+        // its rate is limited.
         let is_better = match (best, present) {
             (Some(best), Some(present)) => best.is_clearly_better_than(&present),
             _ => false,
@@ -302,7 +304,8 @@ impl ParentChoice {
                 let distance = (distance < Duration::MAX).then_some(distance);
                 Position { parent: Some(conn), is_root: false, distance }
             }
-            // No member is older than this peer, except for neighbours that hang.
+            // This peer is the root if no member is older, except for neighbours that hang. The
+            // count of older members can stop at one more than those.
             None if older(members, &me, hanging + 1) <= hanging => {
                 Position { parent: None, is_root: true, distance: Some(Duration::ZERO) }
             }

@@ -31,7 +31,7 @@ pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
         return;
     }
 
-    // The allowance is for the distance between this peer and the member.
+    // A distant member gets extra time for its round trips.
     let within = within.min(MAX_SHORT_SESSION) + cx.limits.allowance(&peer);
     cx.dial_within(peer, Purpose::Probe, Dial::Inquiry { peer, seed }, within);
 }

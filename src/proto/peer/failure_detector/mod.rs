@@ -373,8 +373,8 @@ impl FailureDetector {
     fn check_consensus(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
 
-        // The sender of a notice reports the death. This peer reports it as well if the seeds have
-        // not decided by the first follow-up.
+        // If this peer was only asked to be a witness, it may leave the report to the peer that has
+        // asked. It reports as well if the seeds have not decided by the first follow-up.
         let is_for_others = suspicion.follow_ups == 0 && is_followed_by_others(cx, suspicion);
         if suspicion.reported.is_some() || is_for_others {
             return;
@@ -435,10 +435,11 @@ impl FailureDetector {
         is_sole_witness.then_some(witnesses)
     }
 
-    /// Follows up a suspicion that is neither confirmed nor refuted: probes the suspect again, and
-    /// sends the notices or the report again.
+    /// Runs at growing intervals while a suspicion is neither confirmed nor refuted. Probes the
+    /// suspect again. Then repeats the report of the death, or else the *notices*, which ask other
+    /// peers to probe the suspect and so become witnesses.
     fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
-        // The connections of the last notices are still open if they have brought no answer.
+        // Close the connections of earlier notices that have brought no answer.
         let is_notice =
             |session| matches!(session, Session::NoticeSent { suspect, .. } if suspect == peer);
         for conn in cx.connections.matching(is_notice) {
@@ -504,7 +505,8 @@ impl FailureDetector {
     pub fn member_renewed(&mut self, cx: &mut Context, member: MemberId) {
         let MemberId { peer, incarnation } = member;
 
-        // The peer was found dead before it had a record. Now it can be suspected, so probe it.
+        // A peer without a record cannot be suspected. If it was found dead then, probe it again
+        // now.
         if self.unregistered_dead.remove(&peer) {
             self.probes.start(cx, member, Reason::LinkLost);
         }
@@ -517,8 +519,10 @@ impl FailureDetector {
             return;
         }
 
-        // If only this peer fails to reach the member, each new suspicion would make it register
-        // again. So the suspicions of that member rest, and longer each time.
+        // Other peers may reach the member while this one does not. Each new suspicion would then
+        // make the member refute it, and register under a new incarnation. So this peer takes a
+        // *rest*: a time in which it begins no suspicion of that member on its own. Each rest is
+        // longer than the last.
         let mut pause = FOLLOW_UP.first;
         let is_reached_by_others = suspicion.is_contested && suspicion.witnesses.is_empty();
         if is_reached_by_others {
@@ -535,8 +539,9 @@ impl FailureDetector {
             return;
         }
 
-        // A single peer reports the later incarnation, and may be wrong, so the suspicion stays
-        // until the suspect itself answers. Witnesses of the earlier incarnation no longer count.
+        // Without seeds, a single peer reports the later incarnation, and may be wrong. So the
+        // suspicion stays until the suspect itself answers. Witnesses of the earlier incarnation no
+        // longer count.
         *suspicion = Suspicion::new(incarnation, suspicion.is_hard, suspicion.is_asked);
         suspicion.renewed = Some(cx.now());
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);

@@ -32,11 +32,12 @@ const NOTICE_LINES_A_MINUTE: u32 = 1_000;
 impl FailureDetector {
     // Notices of this peer.
 
-    /// Looks for a witness of the suspicion of `peer`: sends suspect notices to neighbours, to the
-    /// suspect, and to a few random members.
+    /// Looks for a *witness* of the suspicion of `peer`: a second peer whose probe of it fails.
+    /// Sends *notices*, which request such a probe, to neighbours and a few random members. The
+    /// suspect may get one too.
     ///
-    /// Hub and full overlays send no notices. Without seeds, a death that this peer has reported is
-    /// decided, and needs no further witness.
+    /// Hub and full overlays send no notices, to save messages. Without seeds, a death that this
+    /// peer has reported is decided, and needs no further witness.
     pub(super) fn send_notices(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
         let is_decided = suspicion.reported.is_some() && cx.peers_decide();
@@ -81,8 +82,9 @@ impl FailureDetector {
             && !self.has_announced_leave(cx, other)
     }
 
-    /// Handles the result of dialling the peer `to` for a notice about `suspect`, and sends the
-    /// notice. The receiver is a possible witness, or the suspect itself.
+    /// Sends a *notice* that this peer suspects `suspect`, once the dial of its receiver `to` has
+    /// ended. The receiver is a possible witness, which then probes the suspect, or the suspect
+    /// itself.
     pub fn notice_dial_ended(
         &mut self,
         cx: &mut Context,
@@ -105,8 +107,8 @@ impl FailureDetector {
 
         let incarnation = match self.suspicions.get(&suspect) {
             Some(suspicion) => suspicion.incarnation,
-            // A suspect that answers still gets the notice. Other peers suspect it too, and
-            // only the suspect can refute that to all.
+            // This peer's suspicion is over, but other peers may still have one. Only the suspect
+            // can refute it to all, so it still gets the notice.
             None if is_to_suspect => welcome.incarnation,
             // The suspicion has ended during the dial, so no witness is needed.
             None => return cx.turn().close(conn),
@@ -124,8 +126,9 @@ impl FailureDetector {
 
     // Messages of other peers.
 
-    /// Handles a message about a suspect: another peer's notice, or the answer to a notice of this
-    /// peer.
+    /// Handles a message about a suspect. A *notice* asks this peer to probe it. The other two
+    /// answer a notice of this peer: the sender has failed to reach the suspect too, or reports
+    /// that it runs.
     pub fn received(&mut self, cx: &mut Context, sender: Remote, message: Detection) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
@@ -133,6 +136,7 @@ impl FailureDetector {
                 if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
                     cx.turn().log(Event::SuspectNotice { peer, from: sender.addr });
                 }
+                // The connection stays open for this peer's answer.
                 self.check_report(cx, sender, MemberId { peer, incarnation });
                 return;
             }

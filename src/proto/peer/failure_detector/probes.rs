@@ -80,7 +80,8 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// The result of the probe if no process answered it. `is_hard` if it failed outright.
+    /// Describes a probe that no process has answered, for the suspicion that may follow. `is_hard`
+    /// if it failed outright, as with a refused connection, rather than timing out.
     pub fn finding(&self, is_hard: bool) -> Finding {
         let is_link_lost = self.reasons.contains(&Reason::LinkLost);
         let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
@@ -93,8 +94,9 @@ impl Probe {
             (false, false, false) => "no answer to handshakes for the suspect timeout",
         };
 
-        // A peer that probed only because of a notice answers the notice, and sends none itself.
-        // Otherwise every death would wake the whole network.
+        // A *notice* is another peer's request to probe its suspect. A peer that probed only for
+        // that reason sends no notices itself, or every death would wake the whole network. It
+        // pursues the suspicion if it has a reason of its own, such as a lost link.
         let is_asked = self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
         let has_own_reason = self
             .reasons
@@ -252,7 +254,6 @@ impl Probes {
 
         // An error such as a refusal for the protocol version is no evidence of a death.
         if cx.proves_nothing(&peer, &error) {
-            // Also reset the member's history of timeouts.
             self.settle(&peer);
             return None;
         }
@@ -286,8 +287,9 @@ impl Probes {
         let is_hard = *error != OpenError::TimedOut;
         let is_expected = probe.is_failure_expected();
 
-        // A time-out proves nothing if this process slept meanwhile. An unexpected refusal is
-        // checked by a second probe.
+        // A time-out proves nothing if this process slept meanwhile. A refusal is checked by a
+        // second probe, unless it was expected: after a lost link, or because some peer suspects
+        // the member.
         let has_slept = !is_hard && probe.started < self.awake_since;
         let needs_second_attempt = is_hard && !is_expected && !probe.is_second_attempt;
         if has_slept || needs_second_attempt {
@@ -318,7 +320,7 @@ impl Probes {
         self.unanswered.keys()
     }
 
-    /// Forgets that a member did not answer.
+    /// Forgets that a member's earlier probes have timed out.
     pub fn settle(&mut self, peer: &Addr) {
         self.unanswered.remove(peer);
     }

@@ -56,6 +56,7 @@ impl FailureDetector {
             has_own_reason: true,
             reason: "silent for the suspect timeout",
         };
+        // A new suspicion needs a witness, so other peers are asked to probe the neighbour.
         if self.suspect(cx, member, finding) {
             self.send_notices(cx, peer);
         }
@@ -176,23 +177,24 @@ impl FailureDetector {
     }
 
     /// Handles a probe that has not found its member. Suspects the member, and reports its death if
-    /// there is a witness already.
+    /// there is a *witness* already: another peer that has failed to reach it too.
     fn probe_failed(&mut self, cx: &mut Context, probe: &Probe, finding: Finding) {
         let peer = probe.peer;
 
-        // A peer that probed only because of a notice sends none itself. Otherwise every death
-        // would wake the whole network.
+        // Notices ask other peers to probe the suspect. A peer that probed only because of a notice
+        // sends none itself. Otherwise every death would wake the whole network.
         let is_new_suspect =
             self.suspect(cx, MemberId { peer, incarnation: probe.incarnation }, finding);
         if is_new_suspect && !finding.is_asked {
             self.send_notices(cx, peer);
         }
 
-        // The senders of notices become witnesses, so the death may be ready for its report.
+        // The peers that asked for this probe have failed too. They count as witnesses, so the
+        // death may be ready for its report.
         self.answer_notices_dead(cx, probe);
         self.check_consensus(cx, peer);
 
-        // The link with a neighbour that is not suspected shows that it runs.
+        // The other parts learn of the failure, unless a working link shows that the member runs.
         if self.is_suspected(&peer) || !cx.neighbours.contains_key(&peer) {
             cx.report(PeerEvent::NotFound(peer));
         }

@@ -27,6 +27,7 @@ impl DeliveryOrder {
     /// Takes a lock for which the seeds have voted, and begins the wait for the writes of its last
     /// holders. The wait ends with a `Due::Grant`.
     pub fn add_grant(&mut self, cx: &mut Context, sources: Sources<'_>, mut won: WonName) {
+        // Only tests plant flaws, to show that the checkers find them.
         if self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty() {
             won.needed.all = true;
         }
@@ -39,7 +40,8 @@ impl DeliveryOrder {
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
         } else if self.flaw != OrderFlaw::SkipsPoll && needs_poll(cx, sources, &grant) {
-            // The wait for writes begins when the members have reported which ones they have.
+            // The needed writes may be unknown or lost. So the members are first asked which ones
+            // they have.
             self.poll.add(cx.now(), grant);
             self.advance_poll(cx, sources);
         } else {
@@ -47,8 +49,9 @@ impl DeliveryOrder {
         }
     }
 
-    /// Lets a grant wait for the writes of its past. `stalled` is the time for which the missing
-    /// ones are known to have made no progress. It counts as time that the grant has waited.
+    /// Holds a lock that was won back from the program until the last holders' writes have arrived.
+    /// `stalled` is the time for which the missing ones are known to have made no progress. It
+    /// counts as time that the grant has waited.
     fn await_grant(
         &mut self,
         cx: &mut Context,
@@ -56,12 +59,13 @@ impl DeliveryOrder {
         grant: DataWaiter,
         mut stalled: Duration,
     ) {
+        // Such a grant waits only for the members' answers, which it has by now.
         if grant.only_polls() {
             return self.end_grant(cx, sources.replica.store(), grant);
         }
 
-        // A claim does not wait in full a second time for the same writes. One more check shows
-        // whether they are on their way by now.
+        // A claim does not wait in full a second time for the same writes. Two check intervals are
+        // left to it, in which any progress of those writes prolongs the wait.
         if grant.has_waited_in_vain(sources.replica.store()) {
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
         }

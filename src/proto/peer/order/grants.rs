@@ -31,7 +31,7 @@ pub(crate) struct Inherited {
     pub lacks: VersionVector,
     missing: MissingWrites,
     /// Whether an unconfirmed write was dropped. It may still take effect, or its peer may have
-    /// confirmed it behind a cut. So the last holder counts as lost.
+    /// confirmed it while cut off from the others. So the last holder counts as lost.
     pub has_left_write_behind: bool,
     /// The writes that the next holder needs if this one runs nothing.
     pub given: NeededWrites,
@@ -90,8 +90,8 @@ pub(crate) struct DataWaiter {
 }
 
 impl DataWaiter {
-    /// Works out which writes a lock that was just won needs. It starts from the seeds' record of
-    /// the last holders, and adjusts that to what this replica has.
+    /// Works out which writes the new holder of a lock has to get first: its *past*. It starts from
+    /// the seeds' record of the last holders, and adjusts that to what this replica has.
     pub(super) fn new(
         cx: &Context,
         store: &StoreState,
@@ -100,14 +100,16 @@ impl DataWaiter {
     ) -> Self {
         let WonName { held, mut needed, gap, patience } = won;
 
-        // An operator's write-off has given up the lost writes of all earlier releases. Instead of
-        // such a past, each write that a member has is needed.
+        // An operator may have given up the lost writes of all locks since the last holder's
+        // release (a *write-off*). Then the missing writes are not waited for, but each write that
+        // a member has is.
         if !store.covers(&needed.past) && needed.is_written_off(store.write_off().as_ref()) {
             needed = NeededWrites::of_all_members(VersionVector::new());
         }
 
-        // The seeds may have missed a holder before the time `gap`. So each write that a member had
-        // then is needed. This peer asks the members for that only once, and not for each lock.
+        // The seeds may have forgotten a holder from before the time `gap`. So each write that a
+        // member had then is needed. If this peer has `caught_up` with all members since, it knows
+        // those writes. Otherwise it asks them all.
         let mut closes_gap = None;
         if let Some(gap) = gap {
             match caught_up {
@@ -125,7 +127,9 @@ impl DataWaiter {
         needed.past.merge(&given_up.had);
         needed.given_up = given_up.lacks;
 
-        // A write leaves its peer only once it is on that disk. So one that is here is confirmed.
+        // `unconfirmed` are writes that still waited for their writer's disk at the release. A
+        // write leaves its peer only once it is on that disk, so those that have arrived here are
+        // confirmed.
         let NeededWrites { past, unconfirmed, .. } = &mut needed;
         unconfirmed.retain(|replica, _| store.count(replica) < past.get(replica));
 
@@ -176,8 +180,9 @@ impl DataWaiter {
         is_needed
     }
 
-    /// Stops needing the unconfirmed writes that no member has, because no peer can confirm them
-    /// any more. It is called only if all members have answered.
+    /// Stops a lock's new holder from waiting for *unconfirmed* writes that no member has. These
+    /// still waited for their writer's disk at the last release, and may never have reached it. It
+    /// is called only if all members have reported their writes.
     fn drop_unconfirmed(&mut self, store: &StoreState, findings: &Findings) {
         let NeededWrites { past, unconfirmed, all, .. } = &mut self.needed;
         for (replica, first) in unconfirmed.clone().iter() {
@@ -191,21 +196,22 @@ impl DataWaiter {
             *unconfirmed = unconfirmed.without(replica);
             past.raise(replica, first.saturating_sub(1));
 
-            // The dropped write may have been the only one to name the earlier writes that it
-            // depends on. So each write that a member has is needed instead.
+            // A past names only the latest writes. Without the dropped one, nothing may name the
+            // earlier writes that it depends on. So each write that a member has is needed instead.
             *all = true;
 
-            // The next holder is warned, because the write may still take effect, or was confirmed
-            // behind a cut. An anchor or a seal changes no key, and needs no warning if its writer
-            // reports that it still waits for the disk.
+            // The new holder is warned: the write may still take effect, or its writer may have
+            // confirmed it while cut off. Anchors and seals are the store's bookkeeping, and change
+            // no key. They need no warning if their writer reports that they still wait for the
+            // disk.
             let has_keys = !is_anchor_name(replica) && !is_seal_name(replica);
             let is_reported_unconfirmed = findings.unconfirmed.get(replica) != 0;
             self.has_left_write_behind |= has_keys || !is_reported_unconfirmed;
         }
     }
 
-    /// Updates the needed writes with the `findings` of a poll, in which the members have reported
-    /// their writes.
+    /// Updates the writes that a lock's new holder needs (its *past*) with the `findings` of a
+    /// poll, in which the members have reported their writes.
     ///
     /// Returns the time for which the missing writes are known to have made no progress, because
     /// their writers have ended and no member has them. The wait for them is shorter by that time.
@@ -216,13 +222,16 @@ impl DataWaiter {
         findings: &Findings,
     ) -> Duration {
         // A write is certainly at no member only if all have answered, and no answer may hide it.
+        // An answer may if it has a *seal* that this store lacks: that write replaces the entries
+        // of stopped replicas.
         let is_certain = findings.silent.is_empty()
             && !findings
                 .writes
                 .iter()
                 .any(|(replica, count)| is_missing_seal(store, replica, count));
 
-        // A write that a member has is confirmed by now, unless its writer reports otherwise.
+        // `unconfirmed` are writes that still waited for their writer's disk at the last release.
+        // One that a member has is on a disk by now, unless its writer reports otherwise.
         let NeededWrites { past, unconfirmed, .. } = &mut self.needed;
         unconfirmed.retain(|replica, _| findings.writes.get(replica) < past.get(replica));
         unconfirmed.merge(&findings.unconfirmed);
@@ -232,15 +241,17 @@ impl DataWaiter {
 
         self.add_found_writes(store, findings);
 
-        // A lost holder that is back with its disk has named all of its writes, whichever members
-        // are silent.
+        // A *lost* holder has ended without a release, so its writes were unknown. If it is back
+        // with its disk and has answered, it has named them all, whichever other members are
+        // silent.
         let needed = &mut self.needed;
         needed.lost_holders.retain(|holder| {
             !findings.recovered.contains(holder) || findings.silent.contains(holder)
         });
         needed.forget_needless_notes();
 
-        // These two explain an incomplete grant, and show whether waiting can help.
+        // The silent members, and the writes that no member has, explain an incomplete grant to the
+        // program. They show whether waiting can help.
         self.silent.clone_from(&findings.silent);
         if is_certain {
             self.nowhere.clone_from(&needed.past);
@@ -284,8 +295,8 @@ impl DataWaiter {
         matches!(&self.patience, Patience::UsedUpFor(writes) if !store.covers(writes))
     }
 
-    /// Describes the needed writes that are missing now, for a program or an operator. `silent` are
-    /// the members that may have further ones.
+    /// Describes the writes that a lock's new holder needs and still lacks, for a program or an
+    /// operator. `silent` are the members that have not answered, and may have further ones.
     pub(super) fn missing(
         &self,
         cx: &Context,
@@ -294,12 +305,15 @@ impl DataWaiter {
     ) -> MissingWrites {
         let lacks = split(store, &self.needed.past).lacks;
 
-        // A write-off has no writer that an operator could start again.
+        // The writers are named so that an operator can start them again. `NO_WRITER` is no real
+        // peer.
         let writers =
             lacks.iter().filter_map(|(replica, _)| run_of(replica)).map(|(writer, _)| writer);
         let writers: SortedSet<Addr> =
             writers.filter(|writer| *writer != NO_WRITER).map(Addr::from).collect();
 
+        // A write is lost if no member has it. Starting its writer does not help if that is back
+        // already.
         let are_lost = !store.covers(&self.nowhere);
         MissingWrites {
             count: store.count_missing(&lacks),
@@ -315,8 +329,9 @@ impl DataWaiter {
         Inherited { given: self.needed.clone(), accepted: self.needed, ..Inherited::default() }
     }
 
-    /// Ends the wait for the writes of the last holders, whether they have arrived or not. Returns
-    /// what the new holder has and lacks, and what it passes on to the next one.
+    /// Ends the wait of a lock's new holder for the writes of the last holders, whether they have
+    /// arrived or not. Returns what it has and lacks, and which writes it requires of the next
+    /// holder: `given` if it releases the lock unused, and `accepted` if it runs.
     pub(super) fn end(
         mut self,
         cx: &Context,
@@ -324,21 +339,23 @@ impl DataWaiter {
         caught_up: &mut Option<CaughtUp>,
     ) -> Inherited {
         let Split { had, lacks } = split(store, &self.needed.past);
-        let unfound = split(store, &self.needed.given_up).lacks;
+        let still_given_up = split(store, &self.needed.given_up).lacks;
 
-        // A grant that does not wait has asked no member, so this peer is named in their place.
-        // Silent members matter only if they may have needed writes that the past does not name.
+        // A member that has not answered makes the grant incomplete, but only if it may have needed
+        // writes beyond those listed in `past`. A grant that does not wait has asked no member.
+        // This peer's own address then stands for them all.
         let mut silent =
             if self.waits() { std::mem::take(&mut self.silent) } else { vec![cx.me()] };
         let names_all_writes =
-            unfound.is_empty() && self.needed.lost_holders.is_empty() && !self.needed.all;
+            still_given_up.is_empty() && self.needed.lost_holders.is_empty() && !self.needed.all;
         if names_all_writes {
             silent.clear();
         }
-        let accepted = self.needed_if_accepted(store, had, &lacks, &unfound, &silent);
+        let accepted = self.needed_if_accepted(store, had, &lacks, &still_given_up, &silent);
 
-        // This replica now has all writes of the holders that the seeds may have missed. So other
-        // locks need no poll for the same gap.
+        // All members may have been asked because the seeds may have forgotten holders (a *gap*).
+        // If all their writes have arrived, this is remembered, so that other locks need not ask
+        // again.
         let is_complete = lacks.is_empty() && silent.is_empty();
         if is_complete && let Some(at) = self.closes_gap {
             *caught_up = Some(CaughtUp { at, writes: store.cover().clone() });
@@ -348,8 +365,8 @@ impl DataWaiter {
         let had = accepted.past.clone();
         let has_left_write_behind = self.has_left_write_behind;
 
-        // Only a holder that has waited for missing writes, and then runs, gives them up. Any other
-        // holder of an incomplete grant passes on all that it needed.
+        // A holder that has waited in vain, and runs all the same, gives the missing writes up. Any
+        // other holder of an incomplete grant requires all that it needed of the next one too.
         let (given, accepted) = match (is_complete, self.waits()) {
             (true, _) => (accepted.clone(), accepted),
             (false, true) => (self.needed, accepted),
@@ -358,25 +375,26 @@ impl DataWaiter {
         Inherited { had, lacks, missing, has_left_write_behind, given, accepted }
     }
 
-    /// The writes that the next holder needs if this one runs with the writes that it `had`, and so
-    /// gives up those that it `lacks`.
+    /// The writes that a lock's next holder needs if this holder runs with the writes that it
+    /// `had`, and without those that it `lacks`. These are then *given up*: needed only if some
+    /// member has them.
     ///
-    /// `unfound` are the writes that earlier holders have given up, and that are still missing. The
-    /// `silent` members have not reported their writes.
+    /// `still_given_up` are the missing writes that earlier holders have given up. The `silent`
+    /// members have not reported their writes.
     fn needed_if_accepted(
         &self,
         store: &StoreState,
         had: VersionVector,
         lacks: &VersionVector,
-        unfound: &VersionVector,
+        still_given_up: &VersionVector,
         silent: &[Addr],
     ) -> NeededWrites {
         let mut accepted =
             NeededWrites { past: had, given_up: lacks.clone(), ..NeededWrites::default() };
 
-        // A missing write also stands for the earlier writes that it depends on. Some of those may
-        // be in this store, and no other entry names them. So the next holder needs all that this
-        // store has.
+        // A past names only the latest writes, each of which stands for those that it depends on.
+        // If one is given up, nothing names the earlier ones that this store has. So the next
+        // holder needs all writes of this store.
         if !lacks.is_empty() {
             accepted.past.merge(store.cover());
         }
@@ -385,11 +403,12 @@ impl DataWaiter {
         // A silent member may have the writes that were given up earlier, so the next holder asks
         // for them again.
         if !silent.is_empty() {
-            accepted.given_up.merge(unfound);
+            accepted.given_up.merge(still_given_up);
         }
 
-        // It also asks again for the writes of lost or unknown holders, unless only the lost
-        // holders themselves are silent. The writes that only a lost holder has are given up.
+        // A silent member may also have writes of *lost* holders, which ended without a release, or
+        // of unknown ones (`all`). So the next holder asks for those again too, unless only the
+        // lost holders themselves are silent. The writes that only they have are given up.
         let NeededWrites { lost_holders, all, .. } = &self.needed;
         if silent.iter().any(|peer| *all || !lost_holders.contains(peer)) {
             accepted.lost_holders = lost_holders.clone();

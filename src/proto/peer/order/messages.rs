@@ -34,12 +34,14 @@ const OUT_OF_TURN: &str = "a message of its publisher has not arrived in its tur
 
 impl DeliveryOrder {
     /// Takes a message that has just entered the message list. It is delivered once this peer has
-    /// its past and its publisher's earlier messages. Own messages and unordered ones do not wait.
+    /// its publisher's earlier messages and its *past*, the writes that it depends on. Own messages
+    /// do not wait, and nor do unordered ones, whose past is None.
     pub fn add_message(&mut self, cx: &mut Context, sources: Sources<'_>, mut arrival: Arrival) {
         let tag = arrival.tag;
         let past = arrival.past.take();
         self.unchecked_bytes += share_of(arrival.gossip.payload.len());
 
+        // The message may show at which number this peer's deliveries of its publisher start.
         if let Some(link) = arrival.from {
             let is_later_run = self.is_of_later_run(&arrival);
             self.sequences.arrived(
@@ -70,7 +72,8 @@ impl DeliveryOrder {
             }
         }
 
-        // Arriving messages push older ones out of the list. Those may still be waiting here.
+        // Arriving messages push older ones out of the list, and those may still be waiting here.
+        // That is checked only after a batch of bytes.
         if self.unchecked_bytes >= RISK_CHECK_BYTES {
             self.unchecked_bytes = 0;
             self.release_at_risk(cx, sources);
@@ -114,11 +117,11 @@ impl DeliveryOrder {
         cx.now() < line.advanced + wait_limit(cx).min(patience)
     }
 
-    /// Ends the waits of the messages that the message list will drop soon. Subscribers' streams
-    /// read delivered messages from that list, and need some time for that.
+    /// Delivers waiting messages early, complete or not, if the message list will drop them soon.
+    /// Subscribers read delivered messages from that list, and need some time for that.
     fn release_at_risk(&mut self, cx: &mut Context, sources: Sources<'_>) {
-        // The share of a line is the room that the list needs for its first message and all later
-        // ones.
+        // Each publisher's messages wait in one line. Its *share* is the bytes that the list needs
+        // to keep the first waiting message and all later ones of that publisher.
         let list = sources.gossip.list();
         let share_from =
             |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
@@ -129,7 +132,7 @@ impl DeliveryOrder {
         let mut shares: Vec<_> = shares.collect();
         let mut share_of_others: usize = shares.iter().map(|(share, _)| share).sum();
 
-        // The longest lines make room first.
+        // The lines with the largest shares give up messages first, until their first one is safe.
         sort(&mut shares);
         for (share_before, id) in shares.into_iter().rev() {
             share_of_others -= share_before;
@@ -147,8 +150,9 @@ impl DeliveryOrder {
         }
     }
 
-    /// Makes a message due. It is flagged as incomplete if the replica `lacks_writes` of its past,
-    /// or if it is not the next one of its publisher.
+    /// Ends the wait of a message, and queues it for the program. It is flagged as incomplete if
+    /// the replica `lacks_writes` that it depends on, or if it is not the next one of its
+    /// publisher.
     pub(super) fn release_message(
         &mut self,
         cx: &mut Context,
@@ -157,13 +161,13 @@ impl DeliveryOrder {
         audience: Audience,
         lacks_writes: bool,
     ) {
-        // The audience is already narrowed if some subscribers have got the message ahead of the
-        // history.
+        // Subscribers that want only new messages do not get an old one. The audience excludes them
+        // already if they have got this message ahead of the others.
         let audience =
             if audience == Audience::All { self.new.audience_of(&arrival) } else { audience };
 
         // This peer is owed the messages that were published since its start. Older ones are
-        // history.
+        // *history*. Only tests plant flaws, to show that the checkers find them.
         let is_owed = self.started <= arrival.published();
         let is_in_turn = self.is_in_turn(&arrival, is_owed);
         let flag = if lacks_writes {
@@ -267,14 +271,15 @@ impl DeliveryOrder {
         tag: Tag,
         number: u64,
     ) {
-        // A neighbour of an earlier release that got the request late takes some new messages for
-        // old ones. The subscribers may have had the first of them. So no new message that is here
-        // counts as old.
+        // A neighbour of an earlier release may name too high a number, if this peer's request
+        // reached it late. The subscribers would then silently skip new messages. So the number is
+        // lowered to that of the first new message that is here.
         let lowest_new_here =
             self.new.since.and_then(|since| sources.gossip.lowest_after(&tag, since));
         let number = number.min(lowest_new_here.unwrap_or(u64::MAX));
 
-        // A full table keeps only the publishers whose old messages are known to be still awaited.
+        // A full table keeps only the publishers whose old messages are still awaited, because only
+        // their new ones have anything to overtake.
         let origins = &mut self.new.origins;
         if origins.len() >= MAX_HISTORIES {
             origins.retain(|tag, end| {
@@ -289,15 +294,17 @@ impl DeliveryOrder {
         }
     }
 
-    /// Lets the new messages of a publisher pass its history, for the subscribers that want only
-    /// new messages. Each message stays in its line, and goes to the other subscribers in its turn.
+    /// Delivers a publisher's new messages ahead of its old ones that are still missing, but only
+    /// to the subscribers that want only new messages. The earliest of these has begun at `since`.
+    /// Each message also goes on waiting, for the other subscribers.
     pub(super) fn deliver_new(&mut self, cx: &Context, sources: Sources<'_>, tag: Tag) {
         let Some(since) = self.new.since else { return };
         let Some(end) = self.new.origins.get_mut(&tag) else { return };
         let Some(line) = self.lines.get_mut(&LineId::Publisher(tag)) else { return };
 
         loop {
-            // New messages keep their order among each other, so only the next number may pass.
+            // New messages keep their order among each other, so only the next one may go ahead.
+            // Unordered messages never wait, so their numbers are skipped.
             let least = end.first_new.max(end.passed).max(self.sequences.next(&tag).unwrap_or(0));
             let number = sources.gossip.skip_unordered(&tag, least);
             let places =
@@ -308,7 +315,7 @@ impl DeliveryOrder {
                 return;
             };
 
-            // It still has to wait for the writes of its past.
+            // It still has to wait for the writes that it depends on.
             if cx.config.store.replicates && !sources.replica.store().covers(past) {
                 return;
             }

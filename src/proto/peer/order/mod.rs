@@ -179,8 +179,8 @@ impl OriginQueue {
         })
     }
 
-    /// Notes the progress of the writes that the first delivery waits for. Progress prolongs the
-    /// wait.
+    /// Notes any progress of the writes that the first delivery of this line waits for (its
+    /// `past`). A wait ends after some time without progress, so progress prolongs it.
     ///
     /// `is_store_moving` is whether the replica has got any write, or a part of a snapshot, since
     /// the last check.
@@ -195,8 +195,8 @@ impl OriginQueue {
         let now = cx.now();
         let store = sources.replica.store();
 
-        // It is progress if a missing write has arrived, or is in line behind others that are
-        // arriving.
+        // It is progress if a missing write has arrived. It is also progress if other writes
+        // arrive, and a neighbour has a missing one, whose turn will come.
         let missing = store.count_missing(past);
         let has_write_arrived = self.missing.is_some_and(|before| missing < before);
         self.missing = Some(missing);
@@ -204,8 +204,8 @@ impl OriginQueue {
             self.progress = now;
         }
 
-        // Other peers wait in line for the same snapshot, or behind this peer. They see no progress
-        // of their own, so they get a notice of this slow fetch.
+        // Other peers may wait for the same snapshot at its sender, or for this peer to pass it on.
+        // They see no progress of their own, so they get a *notice* that this slow fetch is moving.
         if is_store_moving && sources.replica.is_fetching(past) && now.since(*since) >= SLOW {
             for (replica, needed) in past.iter() {
                 let count = store.count(replica);
@@ -216,13 +216,14 @@ impl OriginQueue {
             }
         }
 
-        // A notice that a needed write is moving nearby counts as progress too.
+        // Such a notice from a peer nearby, about a write that is needed here, counts as progress
+        // too.
         let last_notice = notices.last_of(|cargo| is_towards_past(cargo, store, past));
         self.progress = self.progress.max(last_notice.unwrap_or_default());
     }
 
-    /// Notes the progress of the earlier messages that the first delivery waits for. Progress
-    /// prolongs the wait.
+    /// Notes any progress of the publisher's earlier messages that the first message of this line
+    /// waits for. A wait ends after some time without progress, so progress prolongs it.
     fn check_messages(
         &mut self,
         now: Time,
@@ -233,7 +234,8 @@ impl OriginQueue {
         let EarlierMessages { tag, numbers } = earlier;
 
         // It is progress if a neighbour offers or sends the first missing message. If that is slow,
-        // the peers nearby get a notice, because they see no progress of their own.
+        // the peers nearby get a *notice* that it is moving, because they see no progress of their
+        // own.
         if !numbers.is_empty() && sources.gossip.is_coming(now, *tag, numbers.start) {
             self.progress = now;
             if self.first().is_some_and(|first| now.since(first.since) >= SLOW) {
@@ -293,6 +295,7 @@ pub(super) struct DeliveryOrder {
     started: Time,
     /// Number of incomplete deliveries of each kind.
     incomplete: [u64; KINDS.len()],
+    /// A defect that only tests plant, to show that the checkers find it.
     pub flaw: OrderFlaw,
 }
 
@@ -371,7 +374,9 @@ impl DeliveryOrder {
         }
     }
 
-    /// Makes a delivery due at once if it lacks nothing. Otherwise it waits in the line `id`.
+    /// Passes a delivery on to the program at once if it lacks nothing. Otherwise it waits in the
+    /// line `id`, with the deliveries among which it keeps its order, such as one publisher's
+    /// messages.
     fn add(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId, waiting: Waiting) {
         self.arrivals += 1;
 
@@ -387,7 +392,7 @@ impl DeliveryOrder {
             .entry(id)
             .or_insert_with(|| OriginQueue { advanced: cx.now(), ..OriginQueue::default() });
 
-        // A message that later ones have waited for is progress.
+        // A message that later ones have waited for is progress, which prolongs their wait.
         let fills_gap =
             line.waiting.last_key_value().is_some_and(|(last, _)| place.number < last.number);
         if fills_gap {
@@ -437,11 +442,15 @@ impl DeliveryOrder {
         earliest([self.next_check.next(), self.poll.wake_at(), self.notices.wake_at()])
     }
 
-    /// Ends a turn, in which writes or the list of members may have arrived.
+    /// Lets waiting deliveries go on at the end of a turn, in which writes or the list of members
+    /// may have arrived.
     pub fn end_turn(&mut self, cx: &mut Context, sources: Sources<'_>) {
+        // A new holder of a lock may have waited for that list, to ask the members for their
+        // writes.
         self.advance_poll(cx, sources);
 
-        // The peers nearby may wait for the same writes, so they get notices of slow fetches.
+        // The peers nearby may wait for the writes that this replica fetches slowly. A *notice*
+        // shows them that the transfer is moving, so that they go on waiting.
         let now = cx.now();
         if now.since(self.last_fetch_check) >= CHECK_INTERVAL {
             self.last_fetch_check = now;
@@ -478,8 +487,8 @@ impl DeliveryOrder {
         }
     }
 
-    /// Notes the progress of each line of waiting deliveries. If a line has stalled, the missing
-    /// data is requested from the neighbours, at most once in `REPAIR_AFTER`.
+    /// Checks periodically whether the data that deliveries wait for is arriving. If a line has
+    /// stalled, the missing data is requested from the neighbours, at most once in `REPAIR_AFTER`.
     fn check_lines(&mut self, cx: &mut Context, sources: Sources<'_>) {
         let now = cx.now();
         let revision = sources.replica.revision();
@@ -491,8 +500,8 @@ impl DeliveryOrder {
         let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
         let mut needs_repair = false;
         for (id, line) in &mut self.lines {
-            // Only a message waits for earlier numbers, and only once its publisher's start is
-            // known.
+            // A message also waits for its publisher's earlier ones. Which these are is known only
+            // once a neighbour has named the number at which this peer starts.
             let earlier = match (id, line.waiting.keys().next()) {
                 (LineId::Publisher(tag), Some(first)) => self
                     .sequences
@@ -509,7 +518,7 @@ impl DeliveryOrder {
             let is_stalled = now.since(line.progress.max(first.since)) >= REPAIR_AFTER;
             if may_repair && is_stalled {
                 needs_repair = true;
-                // The number at which the publisher's messages start may still be unknown.
+                // That start may be what is missing, so it is requested again.
                 if let Item::Message(Arrival { tag, from: Some(link), .. }, _) = &first.item {
                     self.sequences.ask(cx, *tag, link.conn);
                 }
@@ -599,8 +608,9 @@ impl DeliveryOrder {
         if let Some((_, waiting)) = first {
             self.bytes -= waiting.item.bytes();
 
-            // If it has waited and is complete now, that is progress for the deliveries behind it.
-            // They have waited in line for data that has arrived.
+            // If it has waited and is complete now, the data is flowing. That restarts the time
+            // limit of the deliveries behind it (`progress`), and keeps their senders slowed down
+            // for them (`advanced`).
             let is_complete = self.may_deliver(cx, sources, id, &waiting);
             let has_waited = waiting.since < cx.now();
             if is_complete
@@ -619,7 +629,8 @@ impl DeliveryOrder {
         debug_assert_eq!(self.bytes == 0, self.lines.is_empty());
     }
 
-    /// Makes a delivery due, and flags it as incomplete if the replica lacks writes of its past.
+    /// Ends the wait of a delivery, and queues it for the program. It counts as incomplete if the
+    /// replica still lacks writes that it depends on (its `past`).
     fn release(&mut self, cx: &mut Context, sources: Sources<'_>, waiting: Waiting) {
         let lacks_writes = !self.has_past(cx, sources, &waiting.past);
 
@@ -628,8 +639,9 @@ impl DeliveryOrder {
                 self.release_message(cx, sources, arrival, audience, lacks_writes);
             }
             Item::Grant(mut grant) => {
-                // A missing write that was never confirmed may be gone by now. One more poll of the
-                // members finds that out.
+                // A missing write may still have waited for its writer's disk at the lock's last
+                // release, and have been given up since. So the members are asked once more before
+                // the grant counts as incomplete.
                 let store = sources.replica.store();
                 if lacks_writes && grant.prepare_last_poll(store) {
                     self.poll.add(cx.now(), *grant);
@@ -641,6 +653,7 @@ impl DeliveryOrder {
                 if lacks_writes {
                     self.count_incomplete(cx, Kind::Request, Some(LACKS_WRITES));
                 }
+                // Only tests plant flaws, to show that the checkers find them.
                 let is_flagged = lacks_writes && self.flaw != OrderFlaw::HidesMark;
                 self.due.push_back(Due::Call { call, is_incomplete: is_flagged });
             }

@@ -145,8 +145,8 @@ impl<W> Poll<W> {
         }
     }
 
-    /// Takes the steps that are due: begins a poll, gives up on late members, and asks further
-    /// ones.
+    /// Advances the *poll*, which asks all members for their writes on behalf of the waiters: new
+    /// holders of locks. Begins one if needed, gives up on late members, and asks further ones.
     ///
     /// Returns the poll once each member has answered or counts as silent. The caller then calls
     /// again, because further waiters may need the next poll.
@@ -155,6 +155,7 @@ impl<W> Poll<W> {
         cx: &mut Context,
         has_member_list: bool,
     ) -> Option<EndedPoll<W>> {
+        // A member that is late may take no new connection, so it is asked over the links too.
         self.relay_if_due(cx);
 
         let is_idle = self.waiters.is_empty() && self.open.is_empty();
@@ -185,8 +186,8 @@ impl<W> Poll<W> {
         }
     }
 
-    /// Clears what the last poll has left, and begins one for the waiters in `later`. Returns
-    /// whether a poll has begun.
+    /// Clears the state of the last poll. Then begins to ask all members for their writes again, if
+    /// further new holders of locks wait for that. Returns whether a poll has begun.
     fn begin_next(&mut self, cx: &Context, has_member_list: bool) -> bool {
         let now = cx.now();
         self.unasked = Vec::new();
@@ -197,7 +198,8 @@ impl<W> Poll<W> {
         }
 
         // A peer that has just started would ask nobody, and take that for a whole answer. So it
-        // waits for the list of members. If none comes, it names itself as silent in their place.
+        // waits for the list of members. If none comes, it lists itself as not having answered, in
+        // place of the unknown members. The result then counts as incomplete.
         if !has_member_list {
             let wait_ends = *self.list_awaited.get_or_insert(now + cx.config.delivery_wait);
             if now < wait_ends {

@@ -50,9 +50,10 @@ impl Sequences {
         self.origins.get(tag).is_some_and(|sequence| sequence.has_delivered)
     }
 
-    /// Notes a message that has arrived over the link `from`, and finds out at which number the
-    /// deliveries of its origin start. `is_later_run` is whether that origin has started after this
-    /// peer.
+    /// Notes a message that has arrived over the link `from`, and finds the *start* of its
+    /// publisher: the number from which this peer delivers that publisher's messages. A peer that
+    /// joins late cannot get all of them, so it asks a neighbour. `is_later_run` is set if the
+    /// publisher started after this peer.
     pub fn arrived(
         &mut self,
         cx: &mut Context,
@@ -65,10 +66,11 @@ impl Sequences {
         if let Some(sequence) = self.origins.get_mut(&tag) {
             sequence.lowest = sequence.lowest.min(number);
             if let Some(next) = sequence.next {
-                // The start is known. Unordered messages wait in no line, so their numbers are
-                // skipped.
+                // The start is known. Unordered messages are delivered at once, so their numbers
+                // are skipped.
                 sequence.next = Some(gossip.skip_unordered(&tag, next));
-                // Another neighbour may have earlier messages than the one that was asked.
+                // A neighbour may have earlier messages than the one that was asked. The start then
+                // moves back, unless a message was delivered already.
                 if number < next {
                     self.start(cx, gossip, tag, number);
                 }
@@ -84,12 +86,14 @@ impl Sequences {
             self.origins.insert(tag, Sequence { lowest: number, ..Sequence::default() });
         }
 
-        // All messages of a later run are owed to this peer, whatever a neighbour has.
+        // This peer has to get all messages of a publisher that started after it, whatever a
+        // neighbour has.
         if number == 1 || is_later_run {
             return self.start(cx, gossip, tag, 1);
         }
 
-        // A neighbour with a longer history may have earlier messages than the sender.
+        // A neighbour that keeps messages for longer may have earlier ones than the sender, so it
+        // is asked first. The sender is the fallback.
         if let Some(conn) = gossip.link_with_longer_history(from)
             && self.ask(cx, tag, conn)
         {
