@@ -248,7 +248,7 @@ impl PeerMachine {
 
     /// Counts any message of a neighbour as progress of a hand-over, if that neighbour stays and
     /// payloads are on their way to it.
-    pub(super) fn neighbour_heard(&mut self, conn: Conn) {
+    pub(super) fn note_hand_over_progress(&mut self, conn: Conn) {
         if let Some(hand_over) = &mut self.hand_over
             && self.gossip.uplink.awaits_receipt(conn)
             && !self.states.is_stopping(conn)

@@ -368,7 +368,7 @@ impl PeerMachine {
                 self.replica.arriving(now, conn, bytes);
                 self.pings.part_arrived(&mut self.cx, conn);
             }
-            Some(Session::Seed(seed)) => self.seed_heard(seed),
+            Some(Session::Seed(seed)) => self.mark_seed_reachable(seed),
             _ => {}
         }
     }

@@ -423,7 +423,7 @@ impl PeerMachine {
     fn received(&mut self, conn: Conn, message: Envelope) {
         let Some(session) = self.cx.connections.get(conn) else { return };
         if let Session::Seed(seed) = session {
-            self.seed_heard(seed);
+            self.mark_seed_reachable(seed);
         }
 
         let cx = &mut self.cx;
@@ -575,7 +575,7 @@ impl PeerMachine {
     }
 
     /// Notes that bytes of a seed have arrived, which shows that the seed is reachable.
-    pub(super) fn seed_heard(&mut self, seed: Addr) {
+    pub(super) fn mark_seed_reachable(&mut self, seed: Addr) {
         if let Authority::Seeds(seeds) = &mut self.authority {
             seeds.connections_mut().mark_answering(&seed);
         }
@@ -637,7 +637,7 @@ impl PeerMachine {
         let Remote { conn, addr: peer } = link;
 
         // Any message is a sign of life.
-        self.neighbour_heard(conn);
+        self.note_hand_over_progress(conn);
         let cx = &mut self.cx;
         self.overlay.mark_received(cx, &peer);
         self.silence.reset(cx.now());

@@ -91,7 +91,7 @@ impl Overdue {
 #[derive(Default)]
 struct WriteDelays {
     missing: Duration,
-    passed_by: Duration,
+    missing_relayed: Duration,
     unsent: Duration,
 }
 
@@ -108,7 +108,7 @@ pub(super) struct Lag {
     /// The writes of the neighbours that are missing here.
     missing: Overdue,
     /// The same without each neighbour's own writes, which may be held up at that neighbour.
-    passed_by: Overdue,
+    missing_relayed: Overdue,
     /// The own writes that no neighbour has.
     unsent: Overdue,
     arrivals: Arrivals,
@@ -195,7 +195,7 @@ impl Lag {
             Slowness::default()
         } else {
             Slowness {
-                lag: zero_below(writes.passed_by.max(self.message_age), LATE),
+                lag: zero_below(writes.missing_relayed.max(self.message_age), LATE),
                 unsent: zero_below(writes.unsent.max(gossip.unsent_for(now)), LATE),
                 sync: zero_below(sync_time, SLOW_SYNC),
             }
@@ -259,7 +259,8 @@ impl Lag {
 
     /// Compares this replica with the writes that its neighbours have announced. Returns for how
     /// long it has lacked any of them (`missing`), and those for which the delay counts against
-    /// this peer (`passed_by`), and for how long no neighbour has had its own writes (`unsent`).
+    /// this peer (`missing_relayed`), and for how long no neighbour has had its own writes
+    /// (`unsent`).
     fn sample_writes(
         &mut self,
         cx: &Context,
@@ -272,7 +273,7 @@ impl Lag {
 
         let store = replica.store();
         let mut missing = VersionVector::new();
-        let mut passed_by = VersionVector::new();
+        let mut missing_relayed = VersionVector::new();
         let mut has_other_replica = false;
         let mut own_copied = 0;
         for peer in cx.neighbours.keys() {
@@ -287,7 +288,7 @@ impl Lag {
                 // this peer only if it has no other neighbour.
                 let is_neighbours_own = run_of(name).is_some_and(|(at, _)| *peer == at.into());
                 if !is_neighbours_own || cx.neighbours.len() == 1 {
-                    passed_by.raise(name, last);
+                    missing_relayed.raise(name, last);
                 }
             }
         }
@@ -301,7 +302,9 @@ impl Lag {
         let now = cx.now();
         WriteDelays {
             missing: self.missing.sample(now, missing, |name| store.count(name)),
-            passed_by: self.passed_by.sample(now, passed_by, |name| store.count(name)),
+            missing_relayed: self
+                .missing_relayed
+                .sample(now, missing_relayed, |name| store.count(name)),
             unsent: self.unsent.sample(now, own, |_| own_copied),
         }
     }

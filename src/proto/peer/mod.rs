@@ -302,7 +302,7 @@ impl PeerMachine {
     #[doc(hidden)]
     #[must_use]
     pub fn with_order_flaw(mut self, flaw: crate::proto::base::planted::OrderFlaw) -> Self {
-        self.order.flaw = flaw;
+        self.order.planted_flaw = flaw;
         self
     }
 

@@ -64,12 +64,12 @@ const MAX_UNREGISTERED_WITNESSES: usize = 64;
 struct Suspicion {
     incarnation: Incarnation,
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
-    is_hard: bool,
+    failed_outright: bool,
     /// Whether more than silence speaks for the death: a refusal, or the end of the link with the
     /// only other member. Its address may vanish with it, as that of a container does.
     has_ended: bool,
     /// Whether this peer probed only because of a notice.
-    is_asked: bool,
+    is_from_notice: bool,
     /// The other peers that have probed the member without an answer.
     witnesses: SortedSet<Addr>,
     /// The `Dead Node:` text of the report, once this peer has reported the death.
@@ -83,12 +83,12 @@ struct Suspicion {
 }
 
 impl Suspicion {
-    fn new(incarnation: Incarnation, is_hard: bool, is_asked: bool) -> Self {
+    fn new(incarnation: Incarnation, failed_outright: bool, is_from_notice: bool) -> Self {
         Self {
             incarnation,
-            is_hard,
-            has_ended: is_hard,
-            is_asked,
+            failed_outright,
+            has_ended: failed_outright,
+            is_from_notice,
             witnesses: SortedSet::new(),
             reported: None,
             follow_ups: 0,
@@ -206,10 +206,10 @@ impl FailureDetector {
     ) -> bool {
         // A further finding only strengthens an open suspicion.
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
-            suspicion.has_ended |= finding.is_hard;
-            if suspicion.is_asked && finding.has_own_reason {
+            suspicion.has_ended |= finding.failed_outright;
+            if suspicion.is_from_notice && finding.has_own_reason {
                 // This peer now has its own reason for the suspicion, so follow up sooner.
-                suspicion.is_asked = false;
+                suspicion.is_from_notice = false;
                 self.timers.set_earlier(Timer::Suspicion(peer), cx.now() + FOLLOW_UP.first);
             }
             return false;
@@ -244,7 +244,7 @@ impl FailureDetector {
         }
 
         let present = MemberId { peer, incarnation: record.incarnation };
-        if present.incarnation > incarnation && finding.is_hard {
+        if present.incarnation > incarnation && finding.failed_outright {
             // An earlier incarnation was found dead. The present one gets its own probe.
             self.probes.start(cx, present, Reason::Drawn);
             return false;
@@ -268,7 +268,7 @@ impl FailureDetector {
         // A rest assumes that only this peer fails to reach the member. A notice shows otherwise.
         let is_resting = self.rests.get(peer).is_some_and(|rest| cx.now() < rest.until);
 
-        self.is_departing(cx, peer) || is_link_active || (is_resting && !finding.is_asked)
+        self.is_departing(cx, peer) || is_link_active || (is_resting && !finding.is_from_notice)
     }
 
     /// Records and logs a new suspicion, and schedules its first follow-up.
@@ -278,10 +278,11 @@ impl FailureDetector {
         MemberId { peer, incarnation }: MemberId,
         finding: Finding,
     ) {
-        let Finding { is_hard, is_link_lost, is_asked, reason, .. } = finding;
+        let Finding { failed_outright, is_link_lost, is_from_notice, reason, .. } = finding;
         let has_lost_last_member = is_link_lost && cx.members.size() <= 2;
-        let has_ended = is_hard || has_lost_last_member;
-        let suspicion = Suspicion { has_ended, ..Suspicion::new(incarnation, is_hard, is_asked) };
+        let has_ended = failed_outright || has_lost_last_member;
+        let suspicion =
+            Suspicion { has_ended, ..Suspicion::new(incarnation, failed_outright, is_from_notice) };
 
         // If the sender of a notice pursues the suspicion, this peer is only the fallback.
         let pause = if is_followed_by_others(cx, &suspicion) {
@@ -292,7 +293,7 @@ impl FailureDetector {
         self.suspicions.insert(peer, suspicion);
 
         // In a large network, a peer that is only a witness logs at debug level.
-        let is_involved = !is_asked || !cx.is_large();
+        let is_involved = !is_from_notice || !cx.is_large();
         cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_involved));
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
 
@@ -338,10 +339,11 @@ impl FailureDetector {
         MemberId { peer, incarnation }: MemberId,
         by: Addr,
     ) {
-        let is_asked = self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.is_asked);
+        let is_from_notice =
+            self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.is_from_notice);
         if self.forget(&peer) {
             // The line has the same level as that of the suspicion.
-            let is_involved = !is_asked || !cx.is_large();
+            let is_involved = !is_from_notice || !cx.is_large();
             cx.turn().log(Event::SuspicionRefuted { peer, by }.aside_unless(is_involved));
             cx.report(PeerEvent::Refuted(MemberId { peer, incarnation }));
         }
@@ -364,13 +366,13 @@ impl FailureDetector {
     /// Checks all suspicions for enough witnesses, because members have changed.
     pub fn check_all(&mut self, cx: &mut Context) {
         for suspect in self.suspicions.keys().copied().collect::<Vec<_>>() {
-            self.check_consensus(cx, suspect);
+            self.report_if_witnessed(cx, suspect);
         }
     }
 
     /// Reports the death of a suspect once another peer has witnessed it, or if no other peer is
     /// left that could. It does so once for each suspicion, and `follow_up` repeats the report.
-    fn check_consensus(&mut self, cx: &mut Context, peer: Addr) {
+    fn report_if_witnessed(&mut self, cx: &mut Context, peer: Addr) {
         let Some(suspicion) = self.suspicions.get(&peer) else { return };
 
         // If this peer was only asked to be a witness, it may leave the report to the peer that has
@@ -483,7 +485,7 @@ impl FailureDetector {
     pub fn member_gone(&mut self, peer: &Addr, incarnation: Incarnation) {
         self.forget_departure(peer);
         self.end_rest(peer);
-        self.probes.settle(peer);
+        self.probes.forget_timeouts(peer);
         self.unregistered_dead.remove(peer);
 
         // The suspicion of a later incarnation stays.
@@ -495,7 +497,7 @@ impl FailureDetector {
     /// Handles the removal of a member's record that the seeds lack.
     pub fn member_forgotten(&mut self, peer: &Addr) {
         self.forget(peer);
-        self.probes.settle(peer);
+        self.probes.forget_timeouts(peer);
         self.end_rest(peer);
         self.forget_departure(peer);
     }
@@ -542,7 +544,8 @@ impl FailureDetector {
         // Without seeds, a single peer reports the later incarnation, and may be wrong. So the
         // suspicion stays until the suspect itself answers. Witnesses of the earlier incarnation no
         // longer count.
-        *suspicion = Suspicion::new(incarnation, suspicion.is_hard, suspicion.is_asked);
+        *suspicion =
+            Suspicion::new(incarnation, suspicion.failed_outright, suspicion.is_from_notice);
         suspicion.renewed = Some(cx.now());
         self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
         self.probes.start(cx, member, Reason::Suspected);
@@ -561,7 +564,7 @@ impl FailureDetector {
     pub fn log_death(&self, cx: &mut Context, seed: Addr, peer: Addr, record: &Record) {
         let has_detected = self.suspicions.get(&peer).is_some_and(|suspicion| {
             // In a large network it does not count if this peer was only a witness.
-            let is_only_witness = suspicion.is_asked && suspicion.reported.is_none();
+            let is_only_witness = suspicion.is_from_notice && suspicion.reported.is_none();
             suspicion.incarnation <= record.incarnation && !(is_only_witness && cx.is_large())
         });
         let is_neighbour = cx.neighbours.contains_key(&peer);
@@ -576,7 +579,7 @@ impl FailureDetector {
 /// Whether other peers pursue this suspicion, because this peer was only asked to be a witness.
 /// In a small network, and without seeds, every peer pursues each suspicion.
 fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
-    suspicion.is_asked && cx.is_large() && !cx.peers_decide()
+    suspicion.is_from_notice && cx.is_large() && !cx.peers_decide()
 }
 
 /// Whether this peer may report a death by its own finding, when no possible witness is left.

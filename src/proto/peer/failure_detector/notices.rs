@@ -57,7 +57,7 @@ impl FailureDetector {
         cx.turn().send_many(conns, Detection::SuspectNotice { peer, incarnation });
 
         // A suspect that was only silent may still run, and can then refute the suspicion.
-        if !suspicion.is_hard {
+        if !suspicion.failed_outright {
             notify_suspect(cx, MemberId { peer, incarnation });
         }
 
@@ -162,7 +162,7 @@ impl FailureDetector {
             && suspicion.incarnation == suspect.incarnation
         {
             suspicion.add_witness(witness, &cx.members);
-            self.check_consensus(cx, suspect.peer);
+            self.report_if_witnessed(cx, suspect.peer);
         }
     }
 
@@ -233,7 +233,7 @@ impl FailureDetector {
             Some(suspicion) if suspicion.incarnation == incarnation => {
                 suspicion.add_witness(from, &cx.members);
                 cx.turn().send(conn, Detection::Witness { peer, incarnation });
-                self.check_consensus(cx, peer);
+                self.report_if_witnessed(cx, peer);
             }
             // The answer follows the probe. A suspicion of another incarnation does not replace
             // the probe: the suspect may run in a later one than the one that this peer suspects.

@@ -57,11 +57,11 @@ pub(super) enum Reason {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finding {
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
-    pub is_hard: bool,
+    pub failed_outright: bool,
     /// Whether the probe followed the loss of a link.
     pub is_link_lost: bool,
     /// Whether this peer probed only because another peer sent a notice.
-    pub is_asked: bool,
+    pub is_from_notice: bool,
     /// Whether this peer had its own reason to probe, other than a notice or an existing suspicion.
     pub has_own_reason: bool,
     /// The words for the log.
@@ -80,12 +80,12 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Describes a probe that no process has answered, for the suspicion that may follow. `is_hard`
-    /// if it failed outright, as with a refused connection, rather than timing out.
-    pub fn finding(&self, is_hard: bool) -> Finding {
+    /// Describes a probe that no process has answered, for the suspicion that may follow.
+    /// `failed_outright` is set for an error such as a refused connection, and not for a time-out.
+    pub fn finding(&self, failed_outright: bool) -> Finding {
         let is_link_lost = self.reasons.contains(&Reason::LinkLost);
         let has_notice = self.reasons.iter().any(|reason| matches!(reason, Reason::Notice { .. }));
-        let reason = match (is_link_lost, has_notice, is_hard) {
+        let reason = match (is_link_lost, has_notice, failed_outright) {
             (true, _, true) => "link lost and connection refused",
             (true, _, false) => "link lost and no answer to a handshake",
             (false, true, true) => "noticed by another peer and connection refused",
@@ -97,12 +97,13 @@ impl Probe {
         // A *notice* is another peer's request to probe its suspect. A peer that probed only for
         // that reason sends no notices itself, or every death would wake the whole network. It
         // pursues the suspicion if it has a reason of its own, such as a lost link.
-        let is_asked = self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
+        let is_from_notice =
+            self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
         let has_own_reason = self
             .reasons
             .iter()
             .any(|reason| !matches!(reason, Reason::Notice { .. } | Reason::Suspected));
-        Finding { is_hard, is_link_lost, is_asked, has_own_reason, reason }
+        Finding { failed_outright, is_link_lost, is_from_notice, has_own_reason, reason }
     }
 
     /// Whether a lost link, a suspicion or a suspect notice already suggested that this probe would
@@ -123,8 +124,8 @@ enum ProbeFailure {
     Later(Time),
     /// Inconclusive, and not retried because `MAX_UNANSWERED` is reached.
     NoRoom,
-    /// The member is unreachable (`is_hard`), or has been silent for long enough.
-    NotFound { is_hard: bool },
+    /// The member is unreachable (`failed_outright`), or has been silent for long enough.
+    NotFound { failed_outright: bool },
 }
 
 /// How a probe has ended.
@@ -246,7 +247,7 @@ impl Probes {
         let peer = probe.peer;
         let error = match result {
             Ok(welcome) => {
-                self.settle(&peer);
+                self.forget_timeouts(&peer);
                 return Some(Outcome::Alive(probe, welcome));
             }
             Err(error) => error,
@@ -254,7 +255,7 @@ impl Probes {
 
         // An error such as a refusal for the protocol version is no evidence of a death.
         if cx.proves_nothing(&peer, &error) {
-            self.settle(&peer);
+            self.forget_timeouts(&peer);
             return None;
         }
 
@@ -267,8 +268,8 @@ impl Probes {
             }
             ProbeFailure::Later(at) => self.timers.set(Timer::Again(peer), at),
             ProbeFailure::NoRoom => cx.turn().over_limit(Limit::Doubts, Some(peer)),
-            ProbeFailure::NotFound { is_hard } => {
-                let finding = probe.finding(is_hard);
+            ProbeFailure::NotFound { failed_outright } => {
+                let finding = probe.finding(failed_outright);
                 return Some(Outcome::NotFound(probe, finding));
             }
         }
@@ -284,21 +285,21 @@ impl Probes {
         ping_interval: Duration,
         suspect_timeout: Duration,
     ) -> ProbeFailure {
-        let is_hard = *error != OpenError::TimedOut;
+        let failed_outright = *error != OpenError::TimedOut;
         let is_expected = probe.is_failure_expected();
 
         // A time-out proves nothing if this process slept meanwhile. A refusal is checked by a
         // second probe, unless it was expected: after a lost link, or because some peer suspects
         // the member.
-        let has_slept = !is_hard && probe.started < self.awake_since;
-        let needs_second_attempt = is_hard && !is_expected && !probe.is_second_attempt;
+        let has_slept = !failed_outright && probe.started < self.awake_since;
+        let needs_second_attempt = failed_outright && !is_expected && !probe.is_second_attempt;
         if has_slept || needs_second_attempt {
             return ProbeFailure::Repeat;
         }
 
         // The failure confirms the first attempt, or the evidence that has led to the probe.
-        if is_hard || is_expected {
-            return ProbeFailure::NotFound { is_hard };
+        if failed_outright || is_expected {
+            return ProbeFailure::NotFound { failed_outright };
         }
 
         // As with a neighbour, silence leads to a suspicion only after the suspect timeout. Until
@@ -310,7 +311,7 @@ impl Probes {
         let deadline = silent_since + suspect_timeout;
         if now >= deadline {
             self.unanswered.remove(&probe.peer);
-            return ProbeFailure::NotFound { is_hard };
+            return ProbeFailure::NotFound { failed_outright };
         }
         ProbeFailure::Later((now + ping_interval).min(deadline))
     }
@@ -321,7 +322,7 @@ impl Probes {
     }
 
     /// Forgets that a member's earlier probes have timed out.
-    pub fn settle(&mut self, peer: &Addr) {
+    pub fn forget_timeouts(&mut self, peer: &Addr) {
         self.unanswered.remove(peer);
     }
 
@@ -329,7 +330,7 @@ impl Probes {
     fn again(&mut self, cx: &mut Context, peer: Addr) {
         match cx.members.alive(&peer).map(|record| record.incarnation) {
             Some(incarnation) => self.start(cx, MemberId { peer, incarnation }, Reason::Drawn),
-            None => self.settle(&peer),
+            None => self.forget_timeouts(&peer),
         }
     }
 
@@ -396,8 +397,10 @@ mod tests {
         let start = Time::from_millis(60_000);
         let notice = Reason::Notice { conn: 1, from: peer, incarnation: 1 };
         let (unreachable, silent) = (OpenError::Unreachable, OpenError::TimedOut);
-        let (hard, soft) =
-            (ProbeFailure::NotFound { is_hard: true }, ProbeFailure::NotFound { is_hard: false });
+        let (hard, soft) = (
+            ProbeFailure::NotFound { failed_outright: true },
+            ProbeFailure::NotFound { failed_outright: false },
+        );
         // The reason, whether it is the second attempt, whether this process slept, the error, and
         // what follows.
         type Row = (Reason, bool, bool, OpenError, ProbeFailure);
@@ -455,7 +458,7 @@ mod tests {
                 other => break other,
             }
         };
-        assert_eq!(end, ProbeFailure::NotFound { is_hard: false });
+        assert_eq!(end, ProbeFailure::NotFound { failed_outright: false });
         assert_eq!((now, count), (start + Duration::from_secs(12), 4));
     }
 }

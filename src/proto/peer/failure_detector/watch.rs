@@ -50,9 +50,9 @@ impl FailureDetector {
 
         let member = MemberId { peer, incarnation: neighbour.incarnation };
         let finding = Finding {
-            is_hard: false,
+            failed_outright: false,
             is_link_lost: false,
-            is_asked: false,
+            is_from_notice: false,
             has_own_reason: true,
             reason: "silent for the suspect timeout",
         };
@@ -185,14 +185,14 @@ impl FailureDetector {
         // sends none itself. Otherwise every death would wake the whole network.
         let is_new_suspect =
             self.suspect(cx, MemberId { peer, incarnation: probe.incarnation }, finding);
-        if is_new_suspect && !finding.is_asked {
+        if is_new_suspect && !finding.is_from_notice {
             self.send_notices(cx, peer);
         }
 
         // The peers that asked for this probe have failed too. They count as witnesses, so the
         // death may be ready for its report.
         self.answer_notices_dead(cx, probe);
-        self.check_consensus(cx, peer);
+        self.report_if_witnessed(cx, peer);
 
         // The other parts learn of the failure, unless a working link shows that the member runs.
         if self.is_suspected(&peer) || !cx.neighbours.contains_key(&peer) {

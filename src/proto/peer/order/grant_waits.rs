@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::grants::{CaughtUp, DataWaiter, Inherited};
 use super::poll::EndedPoll;
 use super::{
-    CHECK_INTERVAL, DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, Sources, Waiting,
+    CHECK_INTERVAL, DeliveryOrder, Due, Item, Kind, LACKS_WRITES, QueueId, Sources, Waiting,
     is_at_neighbour, wait_limit,
 };
 use crate::proto::base::address::Addr;
@@ -28,7 +28,7 @@ impl DeliveryOrder {
     /// holders. The wait ends with a `Due::Grant`.
     pub fn add_grant(&mut self, cx: &mut Context, sources: Sources<'_>, mut won: WonName) {
         // Only tests plant flaws, to show that the checkers find them.
-        if self.flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty() {
+        if self.planted_flaw == OrderFlaw::AwaitsStrangers && !won.needed.lost_holders.is_empty() {
             won.needed.all = true;
         }
         let store = sources.replica.store();
@@ -39,7 +39,7 @@ impl DeliveryOrder {
             self.due.push_back(Due::Grant(grant.held.clone(), Box::new(grant.pass_through())));
         } else if !grant.waits() {
             self.end_grant(cx, store, grant);
-        } else if self.flaw != OrderFlaw::SkipsPoll && needs_poll(cx, sources, &grant) {
+        } else if self.planted_flaw != OrderFlaw::SkipsPoll && needs_poll(cx, sources, &grant) {
             // The needed writes may be unknown or lost. So the members are first asked which ones
             // they have.
             self.poll.add(cx.now(), grant);
@@ -70,7 +70,7 @@ impl DeliveryOrder {
             stalled = stalled.max(wait_limit(cx).saturating_sub(2 * CHECK_INTERVAL));
         }
 
-        let id = LineId::Grant(grant.held.token);
+        let id = QueueId::Grant(grant.held.token);
         let past = grant.past().clone();
         let since = cx.now().saturating_sub(stalled);
         self.add(cx, sources, id, Waiting { item: Item::Grant(Box::new(grant)), past, since });
@@ -80,7 +80,7 @@ impl DeliveryOrder {
     pub(super) fn end_grant(&mut self, cx: &Context, store: &StoreState, grant: DataWaiter) {
         let held = grant.held.clone();
         let mut inherited = grant.end(cx, store, &mut self.caught_up);
-        if self.flaw == OrderFlaw::HidesMark {
+        if self.planted_flaw == OrderFlaw::HidesMark {
             inherited = Inherited::default();
         }
         self.due.push_back(Due::Grant(held, Box::new(inherited)));
@@ -89,8 +89,8 @@ impl DeliveryOrder {
     /// Ends the wait of a grant that no claim needs any more.
     pub fn remove_grant(&mut self, token: FencingToken) {
         self.poll.retain(|grant| grant.held.token != token);
-        if let Some(line) = self.lines.remove(&LineId::Grant(token)) {
-            self.bytes -= line.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
+        if let Some(queue) = self.queues.remove(&QueueId::Grant(token)) {
+            self.bytes -= queue.waiting.values().map(|waiting| waiting.item.bytes()).sum::<usize>();
         }
     }
 
@@ -101,12 +101,14 @@ impl DeliveryOrder {
         store: &StoreState,
         token: FencingToken,
     ) -> MissingWrites {
-        let line = self.lines.get(&LineId::Grant(token));
-        if let Some(Waiting { item: Item::Grant(grant), .. }) = line.and_then(|line| line.first()) {
+        let queue = self.queues.get(&QueueId::Grant(token));
+        if let Some(Waiting { item: Item::Grant(grant), .. }) =
+            queue.and_then(|queue| queue.first())
+        {
             return grant.missing(cx, store, Vec::new());
         }
 
-        // A grant that is in no line may still wait for the answers of the members.
+        // A grant that is in no queue may still wait for the answers of the members.
         match self.poll.waiters().find(|(grant, _)| grant.held.token == token) {
             Some((grant, silent)) => grant.missing(cx, store, silent),
             None => MissingWrites::default(),

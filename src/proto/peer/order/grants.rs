@@ -82,7 +82,7 @@ pub(crate) struct DataWaiter {
     /// asked.
     silent: Vec<Addr>,
     /// The needed writes that no other member has. It is known only if all have answered.
-    nowhere: VersionVector,
+    at_no_member: VersionVector,
     /// See [`Inherited::has_left_write_behind`].
     has_left_write_behind: bool,
     /// Whether a wait has ended in vain already, so that no further poll follows.
@@ -139,7 +139,7 @@ impl DataWaiter {
             patience,
             closes_gap,
             silent: Vec::new(),
-            nowhere: VersionVector::new(),
+            at_no_member: VersionVector::new(),
             has_left_write_behind: false,
             has_last_poll: false,
         }
@@ -254,8 +254,8 @@ impl DataWaiter {
         // program. They show whether waiting can help.
         self.silent.clone_from(&findings.silent);
         if is_certain {
-            self.nowhere.clone_from(&needed.past);
-            self.nowhere.retain(|replica, count| findings.writes.get(replica) < count);
+            self.at_no_member.clone_from(&needed.past);
+            self.at_no_member.retain(|replica, count| findings.writes.get(replica) < count);
         }
 
         self.stalled_for(cx, store, findings)
@@ -314,7 +314,7 @@ impl DataWaiter {
 
         // A write is lost if no member has it. Starting its writer does not help if that is back
         // already.
-        let are_lost = !store.covers(&self.nowhere);
+        let are_lost = !store.covers(&self.at_no_member);
         MissingWrites {
             count: store.count_missing(&lacks),
             are_writers_back: are_lost && writers.iter().all(|writer| is_back(cx, &lacks, *writer)),

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::{
-    DeliveryOrder, Due, Item, Kind, LACKS_WRITES, LineId, OriginQueue, PlaceInLine, REPAIR_AFTER,
-    Sources, Waiting, wait_limit,
+    DeliveryOrder, DeliveryQueue, Due, Item, Kind, LACKS_WRITES, PlaceInQueue, QueueId,
+    REPAIR_AFTER, Sources, Waiting, wait_limit,
 };
 use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::protocol_version::Ability;
@@ -55,7 +55,7 @@ impl DeliveryOrder {
         }
 
         let is_own = arrival.from.is_none();
-        let id = LineId::Publisher(tag);
+        let id = QueueId::Publisher(tag);
         match past {
             Some(past) if !is_own => {
                 let item = Item::Message(arrival, Audience::All);
@@ -91,20 +91,20 @@ impl DeliveryOrder {
     /// The publishers whose messages wait. The senders are slowed down for those that make
     /// progress.
     pub fn undelivered(&self, cx: &Context, gossip: &Plumtree) -> SortedMap<Tag, Undelivered> {
-        let firsts = self.lines.values().filter_map(|line| {
-            let message = line.messages().next()?;
-            let makes_progress = self.is_advancing(cx, gossip, line, message);
+        let firsts = self.queues.values().filter_map(|queue| {
+            let message = queue.messages().next()?;
+            let makes_progress = self.is_advancing(cx, gossip, queue, message);
             Some((message.tag, Undelivered { first: message.gossip.number, makes_progress }))
         });
         firsts.collect()
     }
 
-    /// Whether a line of messages has advanced lately. `first` is its first message.
+    /// Whether a queue of messages has advanced lately. `first` is its first message.
     fn is_advancing(
         &self,
         cx: &Context,
         gossip: &Plumtree,
-        line: &OriginQueue,
+        queue: &DeliveryQueue,
         first: &Arrival,
     ) -> bool {
         let is_awaited_message_gone = self.sequences.next(&first.tag).is_some_and(|next| {
@@ -114,33 +114,33 @@ impl DeliveryOrder {
         // Another neighbour may still send a dropped message. The wait is short, because a sender
         // leaves a stalled peer behind. That peer would lose messages.
         let patience = if is_awaited_message_gone { REPAIR_AFTER } else { MAX_STALL / 2 };
-        cx.now() < line.advanced + wait_limit(cx).min(patience)
+        cx.now() < queue.advanced + wait_limit(cx).min(patience)
     }
 
     /// Delivers waiting messages early, complete or not, if the message list will drop them soon.
     /// Subscribers read delivered messages from that list, and need some time for that.
     fn release_at_risk(&mut self, cx: &mut Context, sources: Sources<'_>) {
-        // Each publisher's messages wait in one line. Its *share* is the bytes that the list needs
+        // Each publisher's messages wait in one queue. Its *share* is the bytes that the list needs
         // to keep the first waiting message and all later ones of that publisher.
         let list = sources.gossip.list();
         let share_from =
             |first: &Arrival| list.share_between(&first.tag, first.gossip.number..u64::MAX);
         let shares = self
-            .lines
+            .queues
             .iter()
-            .filter_map(|(id, line)| Some((share_from(line.messages().next()?), *id)));
+            .filter_map(|(id, queue)| Some((share_from(queue.messages().next()?), *id)));
         let mut shares: Vec<_> = shares.collect();
         let mut share_of_others: usize = shares.iter().map(|(share, _)| share).sum();
 
-        // The lines with the largest shares give up messages first, until their first one is safe.
+        // The queues with the largest shares give up messages first, until their first one is safe.
         sort(&mut shares);
         for (share_before, id) in shares.into_iter().rev() {
             share_of_others -= share_before;
 
-            while let Some(first) = self.lines.get(&id).and_then(|line| line.messages().next()) {
+            while let Some(first) = self.queues.get(&id).and_then(|queue| queue.messages().next()) {
                 let needed = share_of_others + share_from(first);
                 if !list.is_at_risk(&first.tag, first.gossip.number, first.position, needed) {
-                    // The rest of this line goes on waiting, and counts against the next lines.
+                    // The rest of this queue goes on waiting, and counts against the next queues.
                     share_of_others += share_from(first);
                     break;
                 }
@@ -150,7 +150,7 @@ impl DeliveryOrder {
         }
     }
 
-    /// Ends the wait of a message, and queues it for the program. It is flagged as incomplete if
+    /// Ends the wait of a message, and makes it due for the program. It is flagged as incomplete if
     /// the replica `lacks_writes` that it depends on, or if it is not the next one of its
     /// publisher.
     pub(super) fn release_message(
@@ -172,7 +172,7 @@ impl DeliveryOrder {
         let is_in_turn = self.is_in_turn(&arrival, is_owed);
         let flag = if lacks_writes {
             Some(Incomplete::Writes)
-        } else if is_in_turn || self.flaw == OrderFlaw::IgnoresNumbers {
+        } else if is_in_turn || self.planted_flaw == OrderFlaw::IgnoresNumbers {
             None
         } else if is_owed {
             Some(Incomplete::OutOfTurn)
@@ -187,7 +187,7 @@ impl DeliveryOrder {
             self.count_incomplete(cx, Kind::Message, is_owed.then_some(reason));
         }
 
-        let flag = if self.flaw == OrderFlaw::HidesMark { None } else { flag };
+        let flag = if self.planted_flaw == OrderFlaw::HidesMark { None } else { flag };
         self.due.push_back(Due::Message { arrival, incomplete: flag, audience });
     }
 
@@ -216,7 +216,7 @@ impl DeliveryOrder {
         number: u64,
     ) {
         self.sequences.answered(cx, sources.gossip, tag, number);
-        self.advance(cx, sources, LineId::Publisher(tag));
+        self.advance(cx, sources, QueueId::Publisher(tag));
     }
 }
 
@@ -244,7 +244,7 @@ impl DeliveryOrder {
     /// Whether messages of some publisher wait for its old ones.
     fn is_fetching_history(&self) -> bool {
         self.new.origins.iter().any(|(tag, end)| {
-            self.lines.contains_key(&LineId::Publisher(*tag))
+            self.queues.contains_key(&QueueId::Publisher(*tag))
                 && self.sequences.next(tag).is_none_or(|next| next < end.first_new)
         })
     }
@@ -252,7 +252,7 @@ impl DeliveryOrder {
     /// Lets these neighbours offer new messages without a wait for the old ones.
     pub fn request_new_first(&self, cx: &mut Context, mut links: Vec<Conn>) {
         let Some(since) = self.new.since else { return };
-        if self.flaw == OrderFlaw::AwaitsHistory {
+        if self.planted_flaw == OrderFlaw::AwaitsHistory {
             return;
         }
 
@@ -290,7 +290,7 @@ impl DeliveryOrder {
         if origins.len() < MAX_HISTORIES {
             let end = origins.entry(tag).or_default();
             end.first_new = end.first_new.max(number);
-            self.advance(cx, sources, LineId::Publisher(tag));
+            self.advance(cx, sources, QueueId::Publisher(tag));
         }
     }
 
@@ -300,7 +300,7 @@ impl DeliveryOrder {
     pub(super) fn deliver_new(&mut self, cx: &Context, sources: Sources<'_>, tag: Tag) {
         let Some(since) = self.new.since else { return };
         let Some(end) = self.new.origins.get_mut(&tag) else { return };
-        let Some(line) = self.lines.get_mut(&LineId::Publisher(tag)) else { return };
+        let Some(queue) = self.queues.get_mut(&QueueId::Publisher(tag)) else { return };
 
         loop {
             // New messages keep their order among each other, so only the next one may go ahead.
@@ -308,9 +308,9 @@ impl DeliveryOrder {
             let least = end.first_new.max(end.passed).max(self.sequences.next(&tag).unwrap_or(0));
             let number = sources.gossip.skip_unordered(&tag, least);
             let places =
-                PlaceInLine { number, arrival: 0 }..=PlaceInLine { number, arrival: u64::MAX };
-            let place = line.waiting.range(places).next().map(|(place, _)| *place);
-            let waiting = place.and_then(|place| line.waiting.get_mut(&place));
+                PlaceInQueue { number, arrival: 0 }..=PlaceInQueue { number, arrival: u64::MAX };
+            let place = queue.waiting.range(places).next().map(|(place, _)| *place);
+            let waiting = place.and_then(|place| queue.waiting.get_mut(&place));
             let Some(Waiting { item: Item::Message(arrival, audience), past, .. }) = waiting else {
                 return;
             };

@@ -2,10 +2,10 @@
 //!
 //! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its
 //! *past*, which is the writes that it depends on. It also waits for the earlier deliveries in its
-//! *line*, such as the earlier messages of the same publisher. The wait goes on while it makes
+//! *queue*, such as the earlier messages of the same publisher. The wait goes on while it makes
 //! progress. Otherwise the delivery is made all the same, and flagged as incomplete.
 //!
-//! This file has the lines and that rule. `messages` and `grant_waits` add what only one kind
+//! This file has the queues and that rule. `messages` and `grant_waits` add what only one kind
 //! needs.
 
 mod grant_waits;
@@ -121,13 +121,13 @@ pub(super) enum Due {
     Grant(HeldName, Box<Inherited>),
 }
 
-/// The name of a *line*: of deliveries that keep their order among each other.
+/// The name of a queue of deliveries that keep their order among each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LineId {
+enum QueueId {
     Publisher(Tag),
     Tags(Addr),
     Grant(FencingToken),
-    /// A line for one delivery.
+    /// A queue for one delivery.
     Single(u64),
 }
 
@@ -141,24 +141,24 @@ struct Waiting {
     since: Time,
 }
 
-/// The place of a delivery in its line. Messages are ordered by number, and all else by arrival.
+/// The place of a delivery in its queue. Messages are ordered by number, and all else by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PlaceInLine {
+struct PlaceInQueue {
     number: u64,
     arrival: u64,
 }
 
-/// The earlier messages of a publisher that the first message of its line waits for.
+/// The earlier messages of a publisher that the first message of its queue waits for.
 struct EarlierMessages {
     tag: Tag,
     /// Empty if the first message is next, and waits only for writes.
     numbers: Range<u64>,
 }
 
-/// The deliveries that wait in one line, and the progress of that wait.
+/// The deliveries that wait in one queue, and the progress of that wait.
 #[derive(Debug, Default)]
-struct OriginQueue {
-    waiting: SortedMap<PlaceInLine, Waiting>,
+struct DeliveryQueue {
+    waiting: SortedMap<PlaceInQueue, Waiting>,
     /// The time of its last complete delivery, or since which it has not been empty.
     advanced: Time,
     /// The last sign of progress.
@@ -167,7 +167,7 @@ struct OriginQueue {
     missing: Option<u64>,
 }
 
-impl OriginQueue {
+impl DeliveryQueue {
     fn first(&self) -> Option<&Waiting> {
         self.waiting.values().next()
     }
@@ -179,7 +179,7 @@ impl OriginQueue {
         })
     }
 
-    /// Notes any progress of the writes that the first delivery of this line waits for (its
+    /// Notes any progress of the writes that the first delivery of this queue waits for (its
     /// `past`). A wait ends after some time without progress, so progress prolongs it.
     ///
     /// `is_store_moving` is whether the replica has got any write, or a part of a snapshot, since
@@ -222,7 +222,7 @@ impl OriginQueue {
         self.progress = self.progress.max(last_notice.unwrap_or_default());
     }
 
-    /// Notes any progress of the publisher's earlier messages that the first message of this line
+    /// Notes any progress of the publisher's earlier messages that the first message of this queue
     /// waits for. A wait ends after some time without progress, so progress prolongs it.
     fn check_messages(
         &mut self,
@@ -269,7 +269,7 @@ pub(super) struct Sources<'a> {
 /// All deliveries of this peer that wait, and those that are due.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryOrder {
-    lines: SortedMap<LineId, OriginQueue>,
+    queues: SortedMap<QueueId, DeliveryQueue>,
     sequences: Sequences,
     notices: Notices,
     /// When the replica was last checked for slow transfers.
@@ -281,7 +281,7 @@ pub(super) struct DeliveryOrder {
     /// dropped soon.
     unchecked_bytes: usize,
     due: VecDeque<Due>,
-    /// Bytes of the deliveries in all lines.
+    /// Bytes of the deliveries in all queues.
     bytes: usize,
     /// Number of deliveries that were added so far.
     arrivals: u64,
@@ -296,7 +296,7 @@ pub(super) struct DeliveryOrder {
     /// Number of incomplete deliveries of each kind.
     incomplete: [u64; KINDS.len()],
     /// A defect that only tests plant, to show that the checkers find it.
-    pub flaw: OrderFlaw,
+    pub planted_flaw: OrderFlaw,
 }
 
 /// Inputs.
@@ -314,7 +314,7 @@ impl DeliveryOrder {
         past: VersionVector,
     ) {
         let waiting = Waiting { item: Item::Call(call), past, since: cx.now() };
-        self.add(cx, sources, LineId::Single(self.arrivals), waiting);
+        self.add(cx, sources, QueueId::Single(self.arrivals), waiting);
     }
 
     /// Adds a change of a member's tags. It waits for its past, and for that member's earlier
@@ -326,7 +326,7 @@ impl DeliveryOrder {
         tags: TaggedMember,
         past: VersionVector,
     ) {
-        let id = LineId::Tags(tags.member);
+        let id = QueueId::Tags(tags.member);
         self.add(cx, sources, id, Waiting { item: Item::Tags(tags), past, since: cx.now() });
     }
 
@@ -375,34 +375,34 @@ impl DeliveryOrder {
     }
 
     /// Passes a delivery on to the program at once if it lacks nothing. Otherwise it waits in the
-    /// line `id`, with the deliveries among which it keeps its order, such as one publisher's
+    /// queue `id`, with the deliveries among which it keeps its order, such as one publisher's
     /// messages.
-    fn add(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId, waiting: Waiting) {
+    fn add(&mut self, cx: &mut Context, sources: Sources<'_>, id: QueueId, waiting: Waiting) {
         self.arrivals += 1;
 
-        // This is the usual case, and needs no line.
-        if !self.lines.contains_key(&id) && self.may_deliver(cx, sources, id, &waiting) {
+        // This is the usual case, and needs no queue.
+        if !self.queues.contains_key(&id) && self.may_deliver(cx, sources, id, &waiting) {
             return self.release(cx, sources, waiting);
         }
 
         self.bytes += waiting.item.bytes();
-        let place = PlaceInLine { number: waiting.item.number(), arrival: self.arrivals };
-        let line = self
-            .lines
+        let place = PlaceInQueue { number: waiting.item.number(), arrival: self.arrivals };
+        let queue = self
+            .queues
             .entry(id)
-            .or_insert_with(|| OriginQueue { advanced: cx.now(), ..OriginQueue::default() });
+            .or_insert_with(|| DeliveryQueue { advanced: cx.now(), ..DeliveryQueue::default() });
 
         // A message that later ones have waited for is progress, which prolongs their wait.
         let fills_gap =
-            line.waiting.last_key_value().is_some_and(|(last, _)| place.number < last.number);
+            queue.waiting.last_key_value().is_some_and(|(last, _)| place.number < last.number);
         if fills_gap {
-            line.progress = cx.now();
+            queue.progress = cx.now();
         }
-        line.waiting.insert(place, waiting);
+        queue.waiting.insert(place, waiting);
 
         self.advance(cx, sources, id);
         self.limit_waiting_bytes(cx, sources);
-        if !self.lines.is_empty() {
+        if !self.queues.is_empty() {
             self.next_check.set_if_unset(cx.now() + CHECK_INTERVAL);
         }
     }
@@ -411,7 +411,7 @@ impl DeliveryOrder {
     fn limit_waiting_bytes(&mut self, cx: &mut Context, sources: Sources<'_>) {
         while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_WAITING_BYTES) {
             let oldest =
-                self.lines.iter().min_by_key(|(_, line)| line.first().map(|first| first.since));
+                self.queues.iter().min_by_key(|(_, queue)| queue.first().map(|first| first.since));
             let Some((&id, _)) = oldest else { break };
             self.release_first(cx, sources, id);
             self.advance(cx, sources, id);
@@ -460,7 +460,7 @@ impl DeliveryOrder {
         }
         self.notices.send(cx);
 
-        // New writes may complete the past of a delivery in any line.
+        // New writes may complete the past of a delivery in any queue.
         let revision = sources.replica.revision();
         if revision != self.revision_at_turn {
             self.revision_at_turn = revision;
@@ -478,18 +478,18 @@ impl DeliveryOrder {
         if self.next_check.next().is_none_or(|at| now < at) {
             return;
         }
-        self.check_lines(cx, sources);
+        self.check_queues(cx, sources);
         self.advance_all(cx, sources);
 
         self.next_check.cancel();
-        if !self.lines.is_empty() {
+        if !self.queues.is_empty() {
             self.next_check.set(now + CHECK_INTERVAL);
         }
     }
 
-    /// Checks periodically whether the data that deliveries wait for is arriving. If a line has
+    /// Checks periodically whether the data that deliveries wait for is arriving. If a queue has
     /// stalled, the missing data is requested from the neighbours, at most once in `REPAIR_AFTER`.
-    fn check_lines(&mut self, cx: &mut Context, sources: Sources<'_>) {
+    fn check_queues(&mut self, cx: &mut Context, sources: Sources<'_>) {
         let now = cx.now();
         let revision = sources.replica.revision();
         let has_new_writes = revision != self.revision_at_check;
@@ -499,23 +499,23 @@ impl DeliveryOrder {
 
         let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
         let mut needs_repair = false;
-        for (id, line) in &mut self.lines {
+        for (id, queue) in &mut self.queues {
             // A message also waits for its publisher's earlier ones. Which these are is known only
             // once a neighbour has named the number at which this peer starts.
-            let earlier = match (id, line.waiting.keys().next()) {
-                (LineId::Publisher(tag), Some(first)) => self
+            let earlier = match (id, queue.waiting.keys().next()) {
+                (QueueId::Publisher(tag), Some(first)) => self
                     .sequences
                     .next(tag)
                     .map(|next| EarlierMessages { tag: *tag, numbers: next..first.number }),
                 _ => None,
             };
-            line.check_writes(cx, sources, &mut self.notices, is_store_moving);
+            queue.check_writes(cx, sources, &mut self.notices, is_store_moving);
             if let Some(earlier) = &earlier {
-                line.check_messages(now, sources, &mut self.notices, earlier);
+                queue.check_messages(now, sources, &mut self.notices, earlier);
             }
 
-            let Some(first) = line.first() else { continue };
-            let is_stalled = now.since(line.progress.max(first.since)) >= REPAIR_AFTER;
+            let Some(first) = queue.first() else { continue };
+            let is_stalled = now.since(queue.progress.max(first.since)) >= REPAIR_AFTER;
             if may_repair && is_stalled {
                 needs_repair = true;
                 // That start may be what is missing, so it is requested again.
@@ -538,37 +538,37 @@ impl DeliveryOrder {
 
     /// Restarts all waits after this process was asleep, so that the sleep ends none of them.
     pub fn mark_awake(&mut self, now: Time) {
-        for line in self.lines.values_mut() {
-            line.progress = now;
+        for queue in self.queues.values_mut() {
+            queue.progress = now;
         }
     }
 
     /// Ends all waits, because this peer stops.
     pub fn stop(&mut self, cx: &mut Context, sources: Sources<'_>) {
-        while let Some(id) = self.lines.keys().next().copied() {
+        while let Some(id) = self.queues.keys().next().copied() {
             self.release_first(cx, sources, id);
         }
     }
 
     fn advance_all(&mut self, cx: &mut Context, sources: Sources<'_>) {
-        for id in self.lines.keys().copied().collect::<Vec<_>>() {
+        for id in self.queues.keys().copied().collect::<Vec<_>>() {
             self.advance(cx, sources, id);
         }
     }
 
-    /// Makes the first deliveries of a line due, as long as they lack nothing or have waited too
+    /// Makes the first deliveries of a queue due, as long as they lack nothing or have waited too
     /// long.
-    fn advance(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId) {
-        while let Some(line) = self.lines.get(&id)
-            && let Some(first) = line.first()
+    fn advance(&mut self, cx: &mut Context, sources: Sources<'_>, id: QueueId) {
+        while let Some(queue) = self.queues.get(&id)
+            && let Some(first) = queue.first()
             && (self.may_deliver(cx, sources, id, first)
-                || cx.now() >= end_of_wait(cx, first, line.progress))
+                || cx.now() >= end_of_wait(cx, first, queue.progress))
         {
             self.release_first(cx, sources, id);
         }
 
         // Messages that wait only for a history may go to the subscribers that do not want it.
-        if let LineId::Publisher(tag) = id {
+        if let QueueId::Publisher(tag) = id {
             self.deliver_new(cx, sources, tag);
         }
     }
@@ -578,16 +578,16 @@ impl DeliveryOrder {
         &self,
         cx: &Context,
         sources: Sources<'_>,
-        id: LineId,
+        id: QueueId,
         waiting: &Waiting,
     ) -> bool {
         let is_next = match (id, &waiting.item) {
-            (LineId::Publisher(tag), Item::Message(arrival, _)) => {
+            (QueueId::Publisher(tag), Item::Message(arrival, _)) => {
                 self.sequences.next(&tag).is_some_and(|next| arrival.gossip.number <= next)
             }
             _ => true,
         };
-        let is_in_turn = is_next || self.flaw == OrderFlaw::IgnoresNumbers;
+        let is_in_turn = is_next || self.planted_flaw == OrderFlaw::IgnoresNumbers;
         is_in_turn && self.has_past(cx, sources, &waiting.past)
     }
 
@@ -595,15 +595,15 @@ impl DeliveryOrder {
     fn has_past(&self, cx: &Context, sources: Sources<'_>, past: &VersionVector) -> bool {
         !cx.config.store.replicates
             || sources.replica.store().covers(past)
-            || self.flaw == OrderFlaw::IgnoresPast
+            || self.planted_flaw == OrderFlaw::IgnoresPast
     }
 
-    /// Ends the wait of the first delivery in a line, complete or not. An empty line is removed.
-    fn release_first(&mut self, cx: &mut Context, sources: Sources<'_>, id: LineId) {
-        let Some(line) = self.lines.get_mut(&id) else { return };
-        let first = line.waiting.pop_first();
-        line.missing = None;
-        let is_last = line.waiting.is_empty();
+    /// Ends the wait of the first delivery in a queue, complete or not. An empty queue is removed.
+    fn release_first(&mut self, cx: &mut Context, sources: Sources<'_>, id: QueueId) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        let first = queue.waiting.pop_first();
+        queue.missing = None;
+        let is_last = queue.waiting.is_empty();
 
         if let Some((_, waiting)) = first {
             self.bytes -= waiting.item.bytes();
@@ -615,22 +615,22 @@ impl DeliveryOrder {
             let has_waited = waiting.since < cx.now();
             if is_complete
                 && has_waited
-                && let Some(line) = self.lines.get_mut(&id)
+                && let Some(queue) = self.queues.get_mut(&id)
             {
-                line.progress = cx.now();
-                line.advanced = cx.now();
+                queue.progress = cx.now();
+                queue.advanced = cx.now();
             }
             self.release(cx, sources, waiting);
         }
 
         if is_last {
-            self.lines.remove(&id);
+            self.queues.remove(&id);
         }
-        debug_assert_eq!(self.bytes == 0, self.lines.is_empty());
+        debug_assert_eq!(self.bytes == 0, self.queues.is_empty());
     }
 
-    /// Ends the wait of a delivery, and queues it for the program. It counts as incomplete if the
-    /// replica still lacks writes that it depends on (its `past`).
+    /// Ends the wait of a delivery, and makes it due for the program. It counts as incomplete if
+    /// the replica still lacks writes that it depends on (its `past`).
     fn release(&mut self, cx: &mut Context, sources: Sources<'_>, waiting: Waiting) {
         let lacks_writes = !self.has_past(cx, sources, &waiting.past);
 
@@ -654,7 +654,7 @@ impl DeliveryOrder {
                     self.count_incomplete(cx, Kind::Request, Some(LACKS_WRITES));
                 }
                 // Only tests plant flaws, to show that the checkers find them.
-                let is_flagged = lacks_writes && self.flaw != OrderFlaw::HidesMark;
+                let is_flagged = lacks_writes && self.planted_flaw != OrderFlaw::HidesMark;
                 self.due.push_back(Due::Call { call, is_incomplete: is_flagged });
             }
             Item::Tags(tagged) => {

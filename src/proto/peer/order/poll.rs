@@ -59,7 +59,7 @@ pub(in crate::proto::peer) struct Poll<W> {
     /// The waiters of the poll that runs.
     waiters: Vec<W>,
     /// The waiters that need a later poll.
-    later: Vec<W>,
+    next_waiters: Vec<W>,
     /// The time up to which that later poll waits for the list of members.
     list_awaited: Option<Time>,
 }
@@ -73,7 +73,7 @@ impl<W> Default for Poll<W> {
             relay_at: None,
             findings: Findings::default(),
             waiters: Vec::new(),
-            later: Vec::new(),
+            next_waiters: Vec::new(),
             list_awaited: None,
         }
     }
@@ -95,22 +95,22 @@ impl<W> Poll<W> {
         if is_running && now.since(self.began) < FRESH {
             self.waiters.push(waiter);
         } else {
-            self.later.push(waiter);
+            self.next_waiters.push(waiter);
         }
     }
 
     /// The waiters, with the members whose answers are missing so far.
     pub fn waiters(&self) -> impl Iterator<Item = (&W, Vec<Addr>)> {
         let unanswered = || self.findings.silent.iter().chain(self.open.keys()).copied().collect();
-        let later = self.later.iter().map(|waiter| (waiter, Vec::new()));
+        let later = self.next_waiters.iter().map(|waiter| (waiter, Vec::new()));
         self.waiters.iter().map(move |waiter| (waiter, unanswered())).chain(later)
     }
 
     /// Removes the waiters that have gone. A poll that has begun goes on.
     pub fn retain(&mut self, is_kept: impl Fn(&W) -> bool) {
         self.waiters.retain(&is_kept);
-        self.later.retain(&is_kept);
-        if self.later.is_empty() {
+        self.next_waiters.retain(&is_kept);
+        if self.next_waiters.is_empty() {
             self.list_awaited = None;
         }
     }
@@ -193,7 +193,7 @@ impl<W> Poll<W> {
         self.unasked = Vec::new();
         self.findings = Findings::default();
         self.relay_at = None;
-        if self.later.is_empty() {
+        if self.next_waiters.is_empty() {
             return false;
         }
 
@@ -212,7 +212,7 @@ impl<W> Poll<W> {
         let others = cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
         self.unasked = others.collect();
         self.began = now;
-        self.waiters = std::mem::take(&mut self.later);
+        self.waiters = std::mem::take(&mut self.next_waiters);
         true
     }
 
