@@ -25,7 +25,8 @@ const SEEDS: usize = 3;
 const PEERS: usize = 8;
 /// Messages that each peer publishes, one a second.
 const MESSAGES: usize = 3;
-const OPTIONS: [&str; 4] = ["--gossip-interval", "1s", "--gossip-count", "3"];
+/// The options with which a peer publishes those messages.
+const GOSSIP_OPTIONS: [&str; 4] = ["--gossip-interval", "1s", "--gossip-count", "3"];
 /// Neighbours that a peer wants, the default of `--links`.
 const LINKS: usize = 3;
 /// The pause between two steps, which gives time to read.
@@ -34,18 +35,22 @@ const PAUSE: Duration = Duration::from_millis(500);
 const ROWS: usize = 3;
 
 fn main() -> ExitCode {
+    // The demo starts its seeds and peers by running this binary with their role as the first
+    // argument.
     let args: Vec<_> = std::env::args_os().skip(1).collect();
     match args.first().and_then(|first| first.to_str()) {
         Some("seed") => return cli::seed_main_from(args),
         Some("peer") => return cli::peer_main_from(args),
         _ => {}
     }
+
     let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(run_until_signal(options)),
         Err(error) => Err(format!("cannot start: {error}")),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -55,9 +60,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the demo. No process stays behind if it fails, because dropping the network ends them all.
+/// Runs the demo until its end or a signal. No process stays behind if it fails or is interrupted,
+/// because dropping the network ends them all.
 async fn run_until_signal(options: Options) -> Result<(), String> {
-    let no_signal = |error| format!("cannot handle signals: {error}");
     #[cfg(unix)]
     let (interrupt, terminate, hangup) = {
         use tokio::signal::unix::{SignalKind, signal};
@@ -72,9 +77,11 @@ async fn run_until_signal(options: Options) -> Result<(), String> {
         use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close};
         (ctrl_c(), ctrl_break(), ctrl_close())
     };
+    let no_signal = |error| format!("cannot handle signals: {error}");
     let mut interrupt = interrupt.map_err(no_signal)?;
     let mut terminate = terminate.map_err(no_signal)?;
     let mut hangup = hangup.map_err(no_signal)?;
+
     tokio::select! {
         // After the last step, Ctrl-C is the normal end and not an interruption.
         biased;
@@ -85,51 +92,121 @@ async fn run_until_signal(options: Options) -> Result<(), String> {
     }
 }
 
+/// The neighbours of each peer.
 type Overlay = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
 
+/// The result of a step, for the table at the end.
+struct SummaryRow {
+    what: &'static str,
+    result: String,
+}
+
+/// A log line in words.
+struct Description {
+    style: Style,
+    text: String,
+}
+
+/// The registration of a peer at a quorum of seeds.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Registration {
+    /// The time at which the quorum was reached.
+    at: i64,
+    /// The time from the start of the peer until then.
+    took: Duration,
+}
+
+/// A gossip message, as the log shows it.
+struct Message {
+    sent: i64,
+    publisher: SocketAddr,
+    /// The time of each delivery to another peer.
+    deliveries: Vec<i64>,
+}
+
+/// A row for a message that has reached all peers. Rows are sorted by their last delivery.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MessageRow {
+    last_delivery: i64,
+    publisher: SocketAddr,
+    text: String,
+}
+
+/// A link that was opened after the kill. Links are sorted by their time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NewLink {
+    at: i64,
+    /// The end that has logged the link first.
+    node: SocketAddr,
+    neighbour: SocketAddr,
+}
+
+/// The steps of the demo. A step starts or ends processes, follows their log until the expected
+/// lines are there, and prints those lines as rows.
+///
+/// A time of type `i64` is in microseconds since the Unix epoch, like that of a log line.
 struct Demo {
     options: Options,
     network: Network,
     screen: Screen,
     /// Number of log lines that have been handled.
     handled: usize,
-    summary: Vec<(&'static str, String)>,
+    summary: Vec<SummaryRow>,
 }
 
 impl Demo {
+    /// Runs all steps, ends the processes, and prints the summary.
     async fn run(options: Options) -> Result<(), String> {
-        let (network, renamed) = Network::new(SEEDS, PEERS)?;
+        let network = Network::new(SEEDS, PEERS)?;
         let mut demo =
             Self { options, network, screen: Screen::new(), handled: 0, summary: Vec::new() };
-        demo.screen.line(&format!(
-            "rumormill: {SEEDS} seeds and {PEERS} peers, each a process of its own on 127.0.0.1"
-        ));
-        let former =
-            if renamed { format!(" (the previous log is now {OLD_LOG})") } else { String::new() };
-        demo.screen.line(&format!(
-            "All of them log to {LOG}{former}.\nThe rows below are read from that log."
-        ));
-        demo.seeds().await?;
-        demo.first_peer().await?;
-        demo.other_peers().await?;
-        let overlay = demo.overlay().await?;
-        demo.gossip().await?;
-        let left = demo.death(&overlay).await?;
-        let killed = demo.network.peers.iter().find(|peer| !left.contains(peer)).copied();
-        let leaver = left.last().copied();
-        demo.leave(left).await?;
+        demo.print_introduction();
+
+        demo.start_seeds().await?;
+        demo.register_first_peer().await?;
+        demo.register_other_peers().await?;
+        let overlay = demo.show_overlay().await?;
+        demo.show_gossip().await?;
+
+        let survivors = demo.kill_hub(&overlay).await?;
+        let killed = demo.network.peers.iter().find(|peer| !survivors.contains(peer)).copied();
+        let leaver = survivors.last().copied();
+        if let Some(leaver) = leaver {
+            demo.show_leave(leaver).await?;
+        }
+
+        // With a dashboard the network stays up, and the two peers that have ended are started
+        // again.
         if demo.options.http.is_some() {
             demo.keep_running(killed.into_iter().chain(leaver).collect()).await?;
         }
+
         demo.network.kill_all();
         demo.print_summary();
         Ok(())
     }
 
-    /// Waits a moment, and returns the new lines of the log.
+    fn print_introduction(&mut self) {
+        self.screen.line(&format!(
+            "rumormill: {SEEDS} seeds and {PEERS} peers, each a process of its own on 127.0.0.1"
+        ));
+
+        let former = if self.network.has_renamed_log {
+            format!(" (the previous log is now {OLD_LOG})")
+        } else {
+            String::new()
+        };
+        self.screen.line(&format!(
+            "All of them log to {LOG}{former}.\nThe rows below are read from that log."
+        ));
+    }
+
+    /// Waits a moment, and returns the indices of the log lines that are not handled yet. `waiting`
+    /// names the awaited event, for the progress line and for errors.
     async fn new_lines(&mut self, waiting: &str) -> Result<std::ops::Range<usize>, String> {
         self.screen.progress(waiting);
         self.network.poll(waiting).await?;
+
         let new = self.handled..self.network.lines.len();
         self.handled = new.end;
         Ok(new)
@@ -142,6 +219,7 @@ impl Demo {
             self.network.poll(title).await?;
         }
         self.screen.title(title, explanation);
+
         // Lines from here on belong to this step.
         self.handled = self.network.lines.len();
         Ok(())
@@ -153,8 +231,9 @@ impl Demo {
         self.screen.line(&line);
     }
 
-    fn since_start(&self, line: &Line) -> String {
-        format!("{:.3} s", between(self.network.began, line.time).as_secs_f64())
+    /// Formats a time as seconds since the start of the demo.
+    fn since_start(&self, at: i64) -> String {
+        format!("{:.3} s", between(self.network.began, at).as_secs_f64())
     }
 
     fn names(&self, addrs: impl IntoIterator<Item = SocketAddr>) -> String {
@@ -167,19 +246,29 @@ impl Demo {
         self.screen.row(when, &node, style, what);
     }
 
-    async fn seeds(&mut self) -> Result<(), String> {
+    fn add_to_summary(&mut self, what: &'static str, result: String) {
+        self.summary.push(SummaryRow { what, result });
+    }
+
+    /// Step 1: starts the seeds, and shows their log until each is connected to all others.
+    async fn start_seeds(&mut self) -> Result<(), String> {
         self.screen.title(
             "1. Three seeds",
             "They keep the member list. A change needs the votes of two of the three.",
         );
+
+        // Only the first seed serves a dashboard.
         let dashboard = self.dashboard_options(self.options.http);
         for (index, seed) in self.network.seeds.clone().into_iter().enumerate() {
             self.network.start(seed, if index == 0 { &dashboard } else { &[] })?;
         }
+
+        // Each seed logs one line for each other seed.
         while self.network.events("seed connected").count() < SEEDS * (SEEDS - 1) {
             for i in self.new_lines("the seeds to connect").await? {
                 let line = &self.network.lines[i];
-                let (node, when) = (line.node, self.since_start(line));
+                let node = line.node;
+                let when = self.since_start(line.time);
                 if line.event == "listening" {
                     let text = format!(
                         "listens on {node}, process {}; quorum {} of {}",
@@ -209,22 +298,34 @@ impl Demo {
         seeds.len() == SEEDS
     }
 
-    /// The time at which a quorum had registered a peer, and the time since its start.
-    fn registered(&self, peer: SocketAddr) -> Option<(i64, Duration)> {
-        let mine = |event| self.network.events(event).filter(move |line| line.node == peer);
-        let began = mine("listening").next()?.time;
-        let quorum = mine("registered").find(|line| {
+    /// The registration of a peer, or `None` until it has logged that a quorum of seeds has
+    /// accepted it.
+    fn registration(&self, peer: SocketAddr) -> Option<Registration> {
+        let logged_by_peer =
+            |event| self.network.events(event).filter(move |line| line.node == peer);
+        let began = logged_by_peer("listening").next()?.time;
+
+        // The peer logs a line for each seed that accepts it. `count=2/2` is the second of the two
+        // that it needs.
+        let at_quorum = logged_by_peer("registered").find(|line| {
             line.get("count").split_once('/').is_some_and(|(count, quorum)| count == quorum)
         })?;
-        Some((quorum.time, between(began, quorum.time)))
+        Some(Registration { at: at_quorum.time, took: between(began, at_quorum.time) })
     }
 
-    /// Describes a log line about a peer's membership in words.
-    fn describe(&self, line: &Line) -> Option<(Style, String)> {
+    /// True once the peer has its quorum, and all seeds have committed its registration.
+    fn is_registered_everywhere(&self, peer: SocketAddr) -> bool {
+        self.registration(peer).is_some() && self.all_seeds_logged("registration committed", peer)
+    }
+
+    /// Describes a log line about a peer's membership in words, for the row of the node that has
+    /// logged it. Returns `None` for an event that the demo does not show.
+    fn describe(&self, line: &Line) -> Option<Description> {
         let peer = line.peer().map(|peer| self.network.name(peer)).unwrap_or_default();
         let votes = line.get("votes").replace('/', " of ");
         let reason = line.get("reason");
-        let words = match line.event.as_str() {
+
+        let (style, text) = match line.event.as_str() {
             "registration proposed" => (Style::Plain, format!("proposes to register {peer}")),
             "vote" if line.get("accept") == "true" => (
                 Style::Good,
@@ -272,92 +373,96 @@ impl Demo {
             "neighbour down" => (Style::Dim, format!("loses its link to {peer}")),
             _ => return None,
         };
-        Some(words)
+        Some(Description { style, text })
     }
 
-    async fn first_peer(&mut self) -> Result<(), String> {
+    /// Step 2: starts one peer, and shows each line of its registration.
+    async fn register_first_peer(&mut self) -> Result<(), String> {
         self.begin_step(
             "2. A first peer registers",
             "It sends its request to one seed, which proposes it to all. Each seed probes the\n\
              peer at the address that it claims, and votes.",
         )
         .await?;
+
+        // With `--http` this peer serves a dashboard too, at any free port.
         let Some(&peer) = self.network.peers.first() else { return Ok(()) };
-        let dashboard =
-            self.dashboard_options(self.options.http.map(|http| SocketAddr::new(http.ip(), 0)));
-        self.network.start(peer, &[&OPTIONS.map(str::to_owned)[..], &dashboard].concat())?;
+        let http = self.options.http.map(|http| SocketAddr::new(http.ip(), 0));
+        let mut options = GOSSIP_OPTIONS.map(str::to_owned).to_vec();
+        options.extend(self.dashboard_options(http));
+        self.network.start(peer, &options)?;
         self.print_dashboards();
-        while self.registered(peer).is_none()
-            || !self.all_seeds_logged("registration committed", peer)
-        {
+
+        while !self.is_registered_everywhere(peer) {
             for i in self.new_lines("P1 to be registered").await? {
                 let line = &self.network.lines[i];
-                let Some((style, text)) = self.describe(line) else { continue };
-                let (node, when) = (line.node, self.since_start(line));
-                self.row(&when, node, style, &text);
+                let Some(Description { style, text }) = self.describe(line) else { continue };
+                let when = self.since_start(line.time);
+                self.row(&when, line.node, style, &text);
             }
         }
         Ok(())
     }
 
-    async fn other_peers(&mut self) -> Result<(), String> {
+    /// Step 3: starts all other peers at once, and prints a row for each when all seeds have
+    /// registered it.
+    async fn register_other_peers(&mut self) -> Result<(), String> {
         self.begin_step("3. Seven more peers register at once", "Each row is one registration.")
             .await?;
         self.below(Style::Dim, "took     proposed by  yes from  committed at");
+
         let mut waiting: Vec<SocketAddr> = self.network.peers.iter().skip(1).copied().collect();
         for peer in &waiting {
-            self.network.start(*peer, &OPTIONS.map(str::to_owned))?;
+            self.network.start(*peer, &GOSSIP_OPTIONS.map(str::to_owned))?;
         }
+
         while !waiting.is_empty() {
             let done = PEERS - waiting.len();
             self.new_lines(&format!("registration: {done} of {PEERS}")).await?;
-            let (ready, rest): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|peer| {
-                self.registered(*peer).is_some()
-                    && self.all_seeds_logged("registration committed", *peer)
-            });
+            let (mut registered, rest): (Vec<_>, Vec<_>) =
+                waiting.into_iter().partition(|peer| self.is_registered_everywhere(*peer));
             waiting = rest;
-            let mut ready: Vec<_> =
-                ready.into_iter().map(|peer| (self.registered(peer), peer)).collect();
-            ready.sort();
-            for (_, peer) in ready {
-                self.registration_row(peer);
+
+            // The rows appear in the order in which the peers have reached their quorum.
+            registered.sort_by_key(|peer| (self.registration(*peer), *peer));
+            for peer in registered {
+                self.print_registration(peer);
             }
         }
-        let slowest =
-            self.network.peers.iter().filter_map(|peer| self.registered(*peer)).map(|r| r.1);
-        let slowest = slowest.max().unwrap_or_default();
+
+        let registrations = self.network.peers.iter().filter_map(|peer| self.registration(*peer));
+        let slowest = registrations.map(|registration| registration.took).max().unwrap_or_default();
         let text = format!("all {PEERS}, the slowest within {}", time(slowest));
-        self.summary.push(("registered at a quorum", text));
+        self.add_to_summary("registered at a quorum", text);
         Ok(())
     }
 
-    fn registration_row(&mut self, peer: SocketAddr) {
-        let Some((at, took)) = self.registered(peer) else { return };
-        let by = |event: &str, wanted: fn(&Line) -> bool| {
-            let lines = self.network.lines.iter();
-            let seeds = lines.filter(|line| line.is_about(event, peer) && wanted(line));
-            self.names(seeds.map(|line| line.node).collect::<BTreeSet<_>>())
-        };
-        let text = format!(
-            "{:<8} {:<12} {:<9} {}",
-            time(took),
-            by("registration proposed", |_| true),
-            by("vote", |line| line.get("accept") == "true"),
-            by("registration committed", |_| true)
-        );
-        let when = format!("{:.3} s", between(self.network.began, at).as_secs_f64());
+    /// Prints how long the registration of a peer took, and which seeds proposed, accepted and
+    /// committed it.
+    fn print_registration(&mut self, peer: SocketAddr) {
+        let Some(Registration { at, took }) = self.registration(peer) else { return };
+
+        let about_peer =
+            |event| self.network.events(event).filter(|line| line.peer() == Some(peer));
+        let proposers = self.authors(about_peer("registration proposed"));
+        let voters = self.authors(about_peer("vote").filter(|line| line.get("accept") == "true"));
+        let committers = self.authors(about_peer("registration committed"));
+
+        let text = format!("{:<8} {proposers:<12} {voters:<9} {committers}", time(took));
+        let when = self.since_start(at);
         self.row(&when, peer, Style::Good, &text);
     }
 
+    /// The names of the nodes that have logged these lines, each once.
+    fn authors<'a>(&self, lines: impl Iterator<Item = &'a Line>) -> String {
+        self.names(lines.map(|line| line.node).collect::<BTreeSet<_>>())
+    }
+
     /// Waits until these peers have enough links and both ends list each one. Returns the overlay.
-    async fn linked(&mut self, peers: &[SocketAddr]) -> Result<Overlay, String> {
+    async fn wait_for_links(&mut self, peers: &[SocketAddr]) -> Result<Overlay, String> {
         loop {
             let overlay = self.network.overlay(peers);
-            let is_linked = |(peer, links): (&SocketAddr, &BTreeSet<SocketAddr>)| {
-                let agreed = |other| overlay.get(other).is_some_and(|of| of.contains(peer));
-                links.len() >= LINKS && links.iter().all(agreed)
-            };
-            let ready = overlay.iter().filter(|entry| is_linked(*entry)).count();
+            let ready = overlay.keys().filter(|peer| is_linked(&overlay, peer)).count();
             if ready == peers.len() {
                 return Ok(overlay);
             }
@@ -365,7 +470,7 @@ impl Demo {
         }
     }
 
-    fn overlay_table(&mut self, overlay: &Overlay) {
+    fn print_overlay(&mut self, overlay: &Overlay) {
         self.below(Style::Dim, "links        with");
         for peer in self.network.peers.clone() {
             let Some(links) = overlay.get(&peer) else { continue };
@@ -376,34 +481,40 @@ impl Demo {
         }
     }
 
-    async fn overlay(&mut self) -> Result<Overlay, String> {
+    /// Step 4: waits until all peers are linked. Prints the overlay and returns it.
+    async fn show_overlay(&mut self) -> Result<Overlay, String> {
         self.begin_step(
             "4. The overlay",
             "Each peer has chosen three neighbours, and prefers older members. In a large\n\
              network this gives a few hubs with many links (a power law), and short paths.",
         )
         .await?;
+
         let peers = self.network.peers.clone();
-        let overlay = self.linked(&peers).await?;
-        self.overlay_table(&overlay);
+        let overlay = self.wait_for_links(&peers).await?;
+        self.print_overlay(&overlay);
         Ok(overlay)
     }
 
-    /// Each published message with its time, its publisher, and the times of all deliveries.
-    fn messages(&self) -> BTreeMap<&str, (i64, SocketAddr, Vec<i64>)> {
-        let mut messages: BTreeMap<&str, (i64, SocketAddr, Vec<i64>)> = BTreeMap::new();
+    /// All messages that have been published so far, by their text.
+    fn messages(&self) -> BTreeMap<&str, Message> {
+        let mut messages = BTreeMap::new();
         for line in self.network.events("gossip sent") {
-            messages.entry(line.get("message")).or_insert((line.time, line.node, Vec::new()));
+            let message = Message { sent: line.time, publisher: line.node, deliveries: Vec::new() };
+            messages.entry(line.get("message")).or_insert(message);
         }
+
         for line in self.network.events("gossip received") {
-            if let Some((_, _, deliveries)) = messages.get_mut(line.get("message")) {
-                deliveries.push(line.time);
+            if let Some(message) = messages.get_mut(line.get("message")) {
+                message.deliveries.push(line.time);
             }
         }
         messages
     }
 
-    async fn gossip(&mut self) -> Result<(), String> {
+    /// Step 5: waits until each message has reached all other peers. The peers publish by
+    /// themselves, from their start on. Only the first message of each peer gets a row.
+    async fn show_gossip(&mut self) -> Result<(), String> {
         self.begin_step(
             "5. Gossip",
             "Each peer publishes three messages, a second apart: <timestamp>:<IP>:<Msg#>.\n\
@@ -414,69 +525,94 @@ impl Demo {
             Style::Dim,
             &format!("{:<30}  {:<8}  last delivery after", "message", "reached"),
         );
-        let (others, all) = (PEERS - 1, PEERS * MESSAGES);
-        let expected = all * others;
+
+        let all = PEERS * MESSAGES;
+        let expected = all * (PEERS - 1);
         let mut shown = BTreeSet::new();
         loop {
-            let messages = self.messages();
-            let mut rows = Vec::new();
-            for (text, (sent, by, deliveries)) in &messages {
-                let last = deliveries.iter().max().copied().unwrap_or_default();
-                if deliveries.len() >= others && text.ends_with(":1") && !shown.contains(*text) {
-                    let took = time(between(*sent, last));
-                    let words = format!("{text:<30}  {others} of {others}    {took}");
-                    rows.push((last, *by, words, (*text).to_owned()));
-                }
-            }
-            let delivered: usize =
-                messages.values().map(|(_, _, deliveries)| deliveries.len()).sum();
+            self.print_first_messages(&mut shown);
+
             let sent = self.network.events("gossip sent").count();
-            rows.sort();
-            for (at, by, words, text) in rows {
-                let when = format!("{:.3} s", between(self.network.began, at).as_secs_f64());
-                self.row(&when, by, Style::Plain, &words);
-                shown.insert(text);
-            }
+            let delivered = self.count_deliveries();
             if sent == all && delivered >= expected {
                 break;
             }
+
             let share = delivered * 100 / expected;
             self.new_lines(&format!(
                 "gossip: {sent} of {all} messages published, {delivered} of {expected} deliveries ({share} %)"
             ))
             .await?;
         }
-        let mut times: Vec<Duration> = Vec::new();
-        let mut delivered = 0;
-        for (text, (sent, _, deliveries)) in self.messages() {
-            delivered += deliveries.len();
-            if !text.ends_with(":1") {
-                times.extend(deliveries.iter().map(|at| between(sent, *at)));
-            }
-        }
-        times.sort();
-        let median = times.get(times.len() / 2).copied().unwrap_or_default();
-        let slowest = times.last().copied().unwrap_or_default();
+
+        let delivered = self.count_deliveries();
         let text = format!(
             "{all} messages, {delivered} of {expected} deliveries ({} %), {} duplicates",
             delivered.min(expected) * 100 / expected,
             delivered - expected
         );
         self.below(Style::Good, &text);
-        self.summary.push(("gossip", text));
-        let text = format!("half within {}, all within {}", time(median), time(slowest));
-        self.summary.push(("gossip on the complete overlay", text));
+        self.add_to_summary("gossip", text);
+        self.summarise_latency();
         Ok(())
     }
 
-    async fn death(&mut self, overlay: &Overlay) -> Result<Vec<SocketAddr>, String> {
-        // The first peer may serve the dashboard.
-        let dashboard = self.network.peers.first().filter(|_| self.options.http.is_some()).copied();
-        let others = overlay.iter().filter(|(peer, _)| Some(**peer) != dashboard);
-        let hub = others.max_by_key(|(_, links)| links.len());
-        let Some((victim, links)) = hub.map(|(peer, links)| (*peer, links.clone())) else {
+    fn count_deliveries(&self) -> usize {
+        self.messages().values().map(|message| message.deliveries.len()).sum()
+    }
+
+    /// Prints a row for the first message of each peer, once it has reached all other peers.
+    /// `shown` has the messages that already have a row.
+    fn print_first_messages(&mut self, shown: &mut BTreeSet<String>) {
+        let others = PEERS - 1;
+        let mut rows = Vec::new();
+        for (payload, message) in self.messages() {
+            let has_reached_all = message.deliveries.len() >= others;
+            if !has_reached_all || !is_first_message(payload) || shown.contains(payload) {
+                continue;
+            }
+            shown.insert(payload.to_owned());
+
+            let last_delivery = message.deliveries.iter().max().copied().unwrap_or_default();
+            let took = time(between(message.sent, last_delivery));
+            let text = format!("{payload:<30}  {others} of {others}    {took}");
+            rows.push(MessageRow { last_delivery, publisher: message.publisher, text });
+        }
+
+        rows.sort();
+        for row in rows {
+            let when = self.since_start(row.last_delivery);
+            self.row(&when, row.publisher, Style::Plain, &row.text);
+        }
+    }
+
+    /// Adds the median and the longest time of a delivery to the summary.
+    fn summarise_latency(&mut self) {
+        // First messages are left out, because some peers join only after those were published.
+        let mut latencies: Vec<Duration> = Vec::new();
+        for (payload, message) in self.messages() {
+            if !is_first_message(payload) {
+                latencies.extend(message.deliveries.iter().map(|at| between(message.sent, *at)));
+            }
+        }
+        latencies.sort();
+
+        let median = latencies.get(latencies.len() / 2).copied().unwrap_or_default();
+        let slowest = latencies.last().copied().unwrap_or_default();
+        let text = format!("half within {}, all within {}", time(median), time(slowest));
+        self.add_to_summary("gossip on the complete overlay", text);
+    }
+
+    /// Steps 6 and 7: kills a peer with the most links, shows how it is voted out, and how the
+    /// overlay heals. Returns the peers that still run.
+    async fn kill_hub(&mut self, overlay: &Overlay) -> Result<Vec<SocketAddr>, String> {
+        // The first peer is spared if it serves a dashboard.
+        let spared = if self.options.http.is_some() { self.network.peers.first() } else { None };
+        let candidates = overlay.iter().filter(|(peer, _)| Some(*peer) != spared);
+        let Some((&victim, links)) = candidates.max_by_key(|(_, links)| links.len()) else {
             return Err("no peer has a link".to_owned());
         };
+
         let name = self.network.name(victim);
         self.begin_step(
             &format!(
@@ -488,92 +624,140 @@ impl Demo {
              seed probes the peer, and votes. Times are since the kill.",
         )
         .await?;
-        let so_far = self.network.lines.len();
-        let killed = self.network.kill(victim)?;
+
+        let lines_before_kill = self.network.lines.len();
+        let killed_at = self.network.kill(victim)?;
         self.row("0.0 ms", victim, Style::Bad, &format!("is dead; it had {} links", links.len()));
-        let mut count: BTreeMap<String, usize> = BTreeMap::new();
+
+        let counts = self.follow_removal(victim, killed_at).await?;
+        self.print_omitted(&counts);
+        self.summarise_removal(killed_at);
+
+        let survivors: Vec<_> =
+            self.network.peers.iter().copied().filter(|peer| *peer != victim).collect();
+        self.show_healing(&survivors, lines_before_kill, killed_at).await?;
+        Ok(survivors)
+    }
+
+    /// Prints the log lines about a killed peer until it is removed. Returns how many lines of each
+    /// kind there were, shown or not.
+    async fn follow_removal(
+        &mut self,
+        victim: SocketAddr,
+        killed_at: i64,
+    ) -> Result<BTreeMap<String, usize>, String> {
+        let name = self.network.name(victim);
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         loop {
             for i in self.new_lines(&format!("{name} to be removed")).await? {
+                // The report of a death has the form `Dead Node:...`, with the peer inside the
+                // event.
                 let line = &self.network.lines[i];
                 let kind = line.event.split(':').next().unwrap_or_default().to_owned();
                 let is_about_victim = line.peer() == Some(victim) || kind == "Dead Node";
-                let Some((style, text)) = self.describe(line).filter(|_| is_about_victim) else {
-                    continue;
-                };
-                let shown = count.entry(kind).or_default();
-                *shown += 1;
-                // The few lines of the seeds are all shown.
-                if *shown > ROWS && !self.network.seeds.contains(&line.node) {
+                if !is_about_victim {
                     continue;
                 }
-                let (node, when) = (line.node, time(between(killed, line.time)));
-                self.row(&when, node, style, &text);
+                let Some(Description { style, text }) = self.describe(line) else { continue };
+
+                // Peers get only the first rows of each kind. The few lines of the seeds are all
+                // shown.
+                let count = counts.entry(kind).or_default();
+                *count += 1;
+                if *count <= ROWS || self.network.seeds.contains(&line.node) {
+                    let when = time(between(killed_at, line.time));
+                    self.row(&when, line.node, style, &text);
+                }
             }
-            let reporters = self.network.events("peer-level consensus").count();
-            let confirmed = self.network.events("dead node confirmed").count();
-            if self.all_seeds_logged("dead-node committed", victim) && confirmed >= reporters {
-                break;
+
+            // The step ends when all seeds have committed the death, and the peers have logged a
+            // confirmation for each report.
+            let reports = self.network.events("peer-level consensus").count();
+            let confirmations = self.network.events("dead node confirmed").count();
+            if self.all_seeds_logged("dead-node committed", victim) && confirmations >= reports {
+                return Ok(counts);
             }
         }
-        let more = |kind: &str| count.get(kind).map_or(0, |all| all.saturating_sub(ROWS));
+    }
+
+    /// Prints how many lines of each kind were beyond [`ROWS`], and so got no row.
+    fn print_omitted(&mut self, counts: &BTreeMap<String, usize>) {
+        let omitted = |kind: &str| counts.get(kind).map_or(0, |count| count.saturating_sub(ROWS));
         let text = format!(
             "not shown: {} lost links, {} suspicions, {} suspect notices, {} reports",
-            more("neighbour down"),
-            more("suspected"),
-            more("suspect notice"),
-            more("Dead Node")
+            omitted("neighbour down"),
+            omitted("suspected"),
+            omitted("suspect notice"),
+            omitted("Dead Node")
         );
         self.below(Style::Dim, &text);
-        for (what, event, wanted) in [
+    }
+
+    /// Adds the time from the kill to each stage of the removal to the summary. A stage is reached
+    /// when the log has its event a certain number of times.
+    fn summarise_removal(&mut self, killed_at: i64) {
+        for (what, event, times) in [
             ("kill -9 to the first suspicion", "suspected", 1),
             ("kill -9 to consensus among peers", "peer-level consensus", 1),
             ("kill -9 to removal at all seeds", "dead-node committed", SEEDS),
         ] {
-            let at = self.network.events(event).nth(wanted - 1).map_or(killed, |line| line.time);
-            self.summary.push((what, time(between(killed, at))));
+            let at = self.network.events(event).nth(times - 1).map_or(killed_at, |line| line.time);
+            self.add_to_summary(what, time(between(killed_at, at)));
         }
-
-        let left: Vec<_> = self.network.peers.iter().copied().filter(|p| *p != victim).collect();
-        self.healed(&left, so_far, killed).await?;
-        Ok(left)
     }
 
-    async fn healed(
+    /// Step 7: waits until the survivors have enough links again. Prints the links that are new
+    /// since the kill, and the overlay.
+    async fn show_healing(
         &mut self,
-        left: &[SocketAddr],
-        so_far: usize,
-        killed: i64,
+        survivors: &[SocketAddr],
+        lines_before_kill: usize,
+        killed_at: i64,
     ) -> Result<(), String> {
         self.begin_step(
             "7. The overlay heals",
             "A peer opens a new link if it has lost one that it opened, or has fewer than three.",
         )
         .await?;
-        let overlay = self.linked(left).await?;
-        let mut pairs = BTreeMap::new();
-        for line in self.network.lines.iter().skip(so_far).filter(|l| l.event == "neighbour up") {
-            let Some(peer) = line.peer() else { continue };
-            pairs
-                .entry((line.node.min(peer), line.node.max(peer)))
-                .or_insert((line.time, line.node, peer));
+        let overlay = self.wait_for_links(survivors).await?;
+
+        let links = self.new_links(lines_before_kill);
+        for link in &links {
+            let text = format!("and {} have a new link", self.network.name(link.neighbour));
+            self.row(&time(between(killed_at, link.at)), link.node, Style::Good, &text);
         }
-        let mut rows: Vec<_> = pairs.into_values().collect();
-        rows.sort();
-        for (at, one, other) in &rows {
-            let text = format!("and {} have a new link", self.network.name(*other));
-            self.row(&time(between(killed, *at)), *one, Style::Good, &text);
-        }
-        self.overlay_table(&overlay);
-        let text = match rows.last() {
-            Some((at, ..)) => format!("{} ({} new links)", time(between(killed, *at)), rows.len()),
+        self.print_overlay(&overlay);
+
+        let text = match links.last() {
+            Some(last) => {
+                format!("{} ({} new links)", time(between(killed_at, last.at)), links.len())
+            }
             None => "no link had to be replaced".to_owned(),
         };
-        self.summary.push(("kill -9 to the overlay healed", text));
+        self.add_to_summary("kill -9 to the overlay healed", text);
         Ok(())
     }
 
-    async fn leave(&mut self, left: Vec<SocketAddr>) -> Result<(), String> {
-        let Some(leaver) = left.last().copied() else { return Ok(()) };
+    /// The links that the log shows from the line with this index on, the oldest first.
+    fn new_links(&self, first_line: usize) -> Vec<NewLink> {
+        // Both ends log a link. The first of the two lines counts.
+        let mut by_ends = BTreeMap::new();
+        for line in
+            self.network.lines.iter().skip(first_line).filter(|line| line.event == "neighbour up")
+        {
+            let Some(neighbour) = line.peer() else { continue };
+            let ends = (line.node.min(neighbour), line.node.max(neighbour));
+            by_ends.entry(ends).or_insert(NewLink { at: line.time, node: line.node, neighbour });
+        }
+
+        let mut links: Vec<_> = by_ends.into_values().collect();
+        links.sort();
+        links
+    }
+
+    /// Step 8: makes a peer leave, and shows the log until it has ended and all seeds have
+    /// committed its leave. Fails unless its exit code is 0.
+    async fn show_leave(&mut self, leaver: SocketAddr) -> Result<(), String> {
         let name = self.network.name(leaver);
         let how = if HAS_SIGNALS { "kill -TERM" } else { "End of input for process" };
         self.begin_step(
@@ -582,41 +766,56 @@ impl Demo {
              no peer suspects it. Times are since the signal.",
         )
         .await?;
-        let signalled = self.network.terminate(leaver)?;
-        let mut code = None;
-        loop {
+
+        let signalled_at = self.network.terminate(leaver)?;
+        let status = loop {
             for i in self.new_lines(&format!("{name} to leave")).await? {
                 let line = &self.network.lines[i];
-                let words = self.describe(line).filter(|_| line.peer() == Some(leaver));
-                let Some((style, text)) = words else { continue };
-                let (node, when) = (line.node, time(between(signalled, line.time)));
-                self.row(&when, node, style, &text);
+                if line.peer() == Some(leaver)
+                    && let Some(Description { style, text }) = self.describe(line)
+                {
+                    let when = time(between(signalled_at, line.time));
+                    self.row(&when, line.node, style, &text);
+                }
             }
-            code = code.or_else(|| self.network.ended(leaver));
-            if code.is_some() && self.all_seeds_logged("leave committed", leaver) {
-                break;
+
+            if let Some(status) = self.network.exit_status(leaver)
+                && self.all_seeds_logged("leave committed", leaver)
+            {
+                break status;
             }
-        }
-        match code.flatten() {
+        };
+
+        match status.code() {
             Some(0) => self.row("", leaver, Style::Good, "ends with exit code 0"),
             Some(code) => return Err(format!("{name} left with exit code {code}")),
             None => return Err(format!("{name} was killed while it left")),
         }
-        let commits = self.network.events("leave committed").filter(|l| l.peer() == Some(leaver));
-        let took = commits.map(|line| between(signalled, line.time)).max().unwrap_or_default();
-        let suspected =
-            self.network.events("suspected").filter(|l| l.peer() == Some(leaver)).count();
-        let text = format!("{}, exit code 0, suspected by {suspected}", time(took));
-        self.summary.push(("a clean leave at all seeds", text));
+
+        self.summarise_leave(leaver, signalled_at);
         Ok(())
+    }
+
+    /// Adds to the summary how long the last seed took to commit the leave, and how often the peer
+    /// was suspected.
+    fn summarise_leave(&mut self, leaver: SocketAddr, signalled_at: i64) {
+        let about_leaver =
+            |event| self.network.events(event).filter(|line| line.peer() == Some(leaver));
+        let commits = about_leaver("leave committed");
+        let took = commits.map(|line| between(signalled_at, line.time)).max().unwrap_or_default();
+        let suspected = about_leaver("suspected").count();
+
+        let text = format!("{}, exit code 0, suspected by {suspected}", time(took));
+        self.add_to_summary("a clean leave at all seeds", text);
     }
 
     fn print_summary(&mut self) {
         self.screen.title("Summary", "");
-        for (what, result) in std::mem::take(&mut self.summary) {
+        for SummaryRow { what, result } in std::mem::take(&mut self.summary) {
             let line = format!("  {what:<33}  {}", self.screen.paint(Style::Good, &result));
             self.screen.line(&line);
         }
+
         self.screen.line("");
         let lines = self.network.lines.len();
         self.screen.line(&format!("{LOG} has the whole log, {lines} lines. For details:"));
@@ -624,6 +823,20 @@ impl Demo {
             self.screen.line(&format!("  grep '{pattern}' {LOG}"));
         }
     }
+}
+
+/// True if a peer has enough neighbours, and each of them lists the peer too.
+fn is_linked(overlay: &Overlay, peer: &SocketAddr) -> bool {
+    let neighbours = &overlay[peer];
+    let are_mutual = neighbours
+        .iter()
+        .all(|neighbour| overlay.get(neighbour).is_some_and(|theirs| theirs.contains(peer)));
+    neighbours.len() >= LINKS && are_mutual
+}
+
+/// True for the first message of a peer. A payload has the form `<timestamp>:<IP>:<Msg#>`.
+fn is_first_message(payload: &str) -> bool {
+    payload.ends_with(":1")
 }
 
 /// The subject of a vote, as a noun.

@@ -6,7 +6,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::net::{SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// The log, in the current directory.
@@ -17,10 +17,12 @@ pub const OLD_LOG: &str = "outputfile.txt.before";
 const DEADLINE: Duration = Duration::from_secs(45);
 /// The interval at which the log is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Ports that no system assigns by itself by default, so that a free one stays free until its process starts. The demo cannot
-/// hold a port until then, because macOS and Windows would refuse it to that process.
+/// Ports that no system assigns by itself by default, so that a free one stays free until its
+/// process starts. The demo cannot hold a port until then, because macOS and Windows would refuse
+/// it to that process.
 const PORTS: Range<u16> = 10_000..30_000;
-/// Windows has no SIGTERM. There a peer reads commands from a pipe, and leaves when the demo closes it.
+/// Windows has no SIGTERM. There a peer reads commands from a pipe, and leaves when the demo closes
+/// it.
 pub const HAS_SIGNALS: bool = cfg!(unix);
 
 /// One line of the log.
@@ -29,32 +31,48 @@ pub struct Line {
     pub time: i64,
     pub node: SocketAddr,
     pub event: String,
-    keys: Vec<(String, String)>,
+    /// The `key=value` pairs of the line.
+    fields: Vec<Field>,
+}
+
+struct Field {
+    key: String,
+    value: String,
 }
 
 impl Line {
+    /// Parses `TIME LEVEL ROLE NODE EVENT KEY=VALUE...`. Returns `None` for a line of another form.
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.splitn(5, ' ');
         let time = chrono::DateTime::parse_from_rfc3339(parts.next()?).ok()?.timestamp_micros();
-        let (_level, _role) = (parts.next()?, parts.next()?);
+        let _level = parts.next()?;
+        let _role = parts.next()?;
         let node = parts.next()?.parse().ok()?;
-        let (mut event, mut keys) = (Vec::new(), Vec::new());
         let mut rest = parts.next()?;
+
+        // The name of the event may have several words. These are all words without `=`.
+        let mut event_words = Vec::new();
+        let mut fields = Vec::new();
         while !rest.is_empty() {
             let (word, after) = next_word(rest);
             match word.split_once('=') {
-                Some((key, value)) => keys.push((key.to_owned(), value.replace('"', ""))),
-                None => event.push(word),
+                Some((key, value)) => {
+                    fields.push(Field { key: key.to_owned(), value: value.replace('"', "") })
+                }
+                None => event_words.push(word),
             }
             rest = after;
         }
-        Some(Self { time, node, event: event.join(" "), keys })
+
+        Some(Self { time, node, event: event_words.join(" "), fields })
     }
 
+    /// The value of a field, or an empty text if the line lacks it.
     pub fn get(&self, key: &str) -> &str {
-        self.keys.iter().find(|(name, _)| name == key).map_or("", |(_, value)| value)
+        self.fields.iter().find(|field| field.key == key).map_or("", |field| &field.value)
     }
 
+    /// The peer that the line is about.
     pub fn peer(&self) -> Option<SocketAddr> {
         self.get("peer").parse().ok()
     }
@@ -66,13 +84,16 @@ impl Line {
 
 /// Splits a text at the next space outside quotes.
 fn next_word(text: &str) -> (&str, &str) {
-    let mut quoted = false;
-    let end = text.find(|c| {
-        quoted ^= c == '"';
-        c == ' ' && !quoted
-    });
-    end.and_then(|end| text.split_at_checked(end))
-        .map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
+    let mut is_quoted = false;
+    for (index, character) in text.char_indices() {
+        if character == '"' {
+            is_quoted = !is_quoted;
+        } else if character == ' ' && !is_quoted {
+            let (word, rest) = text.split_at(index);
+            return (word, rest.trim_start());
+        }
+    }
+    (text, "")
 }
 
 /// A process with its name in the demo.
@@ -83,106 +104,132 @@ struct Process {
     is_signalled: bool,
 }
 
-/// A temporary folder, which is removed in the end. The crate `tempfile` would change the features of
-/// a shared dependency, and `cargo build` would then compile the library again.
-struct TempFolder(PathBuf);
+/// A temporary folder, which is removed in the end. The crate `tempfile` would change the features
+/// of a shared dependency, and `cargo build` would then compile the library again.
+struct TempFolder {
+    path: PathBuf,
+}
 
 impl TempFolder {
     fn new() -> std::io::Result<Self> {
         let path =
             std::env::temp_dir().join(format!("rumormill-demo-{}-{}", std::process::id(), now()));
         fs::create_dir(&path)?;
-        Ok(Self(path))
+        Ok(Self { path })
     }
 }
 
 impl Drop for TempFolder {
     fn drop(&mut self) {
         // A folder that cannot be removed does no harm.
-        let _ = fs::remove_dir_all(&self.0);
+        let _ = fs::remove_dir_all(&self.path);
     }
 }
 
 /// The running processes, and the log lines read so far.
 pub struct Network {
+    /// The start of the demo, in microseconds since the Unix epoch.
     pub began: i64,
     pub lines: Vec<Line>,
     pub seeds: Vec<SocketAddr>,
     pub peers: Vec<SocketAddr>,
+    /// Whether there was an older log, which is now [`OLD_LOG`].
+    pub has_renamed_log: bool,
+    /// The folder for CONFIG, and for the standard error of each process.
     dir: TempFolder,
     processes: BTreeMap<SocketAddr, Process>,
+    /// Number of bytes of the log that have been read.
     read_to: u64,
-    rest: Vec<u8>,
+    /// The bytes that have been read after the last complete line.
+    unparsed: Vec<u8>,
     deadline: Instant,
 }
 
 impl Network {
-    /// Chooses ports and writes a CONFIG and a new log. Also returns true if there was an older
-    /// log.
-    pub fn new(seeds: usize, peers: usize) -> Result<(Self, bool), String> {
-        let renamed = match fs::rename(LOG, OLD_LOG) {
+    /// Prepares a network, and starts no process yet. Moves an older log aside, chooses the ports,
+    /// and writes the addresses of the seeds to a CONFIG.
+    pub fn new(seeds: usize, peers: usize) -> Result<Self, String> {
+        let has_renamed_log = match fs::rename(LOG, OLD_LOG) {
             Ok(()) => true,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
             Err(error) => return Err(format!("cannot rename {LOG} to {OLD_LOG}: {error}")),
         };
+
         let dir = TempFolder::new().map_err(|error| format!("no temporary folder: {error}"))?;
         let mut network = Self {
             began: now(),
             lines: Vec::new(),
             seeds: Vec::new(),
             peers: Vec::new(),
+            has_renamed_log,
             dir,
             processes: BTreeMap::new(),
             read_to: 0,
-            rest: Vec::new(),
+            unparsed: Vec::new(),
             deadline: Instant::now() + DEADLINE,
         };
+
+        // The seeds get the first addresses, and the peers the rest.
         network.seeds = free_addresses(seeds + peers)?;
         network.peers = network.seeds.split_off(seeds);
+
         let list: String = network.seeds.iter().map(|seed| format!("{seed}\n")).collect();
         fs::write(network.config(), list)
             .map_err(|error| format!("cannot write CONFIG: {error}"))?;
-        Ok((network, renamed))
+        Ok(network)
     }
 
     fn config(&self) -> PathBuf {
-        self.dir.0.join("config.txt")
+        self.dir.path.join("config.txt")
     }
 
     fn stderr_of(&self, name: &str) -> PathBuf {
-        self.dir.0.join(name)
+        self.dir.path.join(name)
     }
 
     /// Starts this program again as a seed or a peer.
     pub fn start(&mut self, addr: SocketAddr, options: &[String]) -> Result<(), String> {
         let name = self.name(addr);
         let role = if self.seeds.contains(&addr) { "seed" } else { "peer" };
-        let has_console = !HAS_SIGNALS && role == "peer";
-        let spawn = || {
-            Command::new(std::env::current_exe()?)
-                .args([role, &addr.ip().to_string(), &addr.port().to_string()])
-                .arg(self.config())
-                .args(["--ephemeral", "--log-file", LOG])
-                .args(options)
-                .args(has_console.then_some("--console"))
-                .stdin(if has_console { Stdio::piped() } else { Stdio::null() })
-                .stdout(Stdio::null())
-                .stderr(File::create(self.stderr_of(&name))?)
-                .spawn()
-        };
-        let child = spawn()
-            .map_err(|error: std::io::Error| format!("cannot start the {role} {name}: {error}"))?;
+        let child = self
+            .spawn(role, addr, options, &name)
+            .map_err(|error| format!("cannot start the {role} {name}: {error}"))?;
         self.processes.insert(addr, Process { name, child, is_signalled: false });
         Ok(())
     }
 
+    fn spawn(
+        &self,
+        role: &str,
+        addr: SocketAddr,
+        options: &[String],
+        name: &str,
+    ) -> std::io::Result<Child> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .args([role, &addr.ip().to_string(), &addr.port().to_string()])
+            .arg(self.config())
+            .args(["--ephemeral", "--log-file", LOG])
+            .args(options);
+
+        // Without signals, the demo makes a peer leave by closing the input of its console.
+        if !HAS_SIGNALS && role == "peer" {
+            command.arg("--console").stdin(Stdio::piped());
+        } else {
+            command.stdin(Stdio::null());
+        }
+
+        command.stdout(Stdio::null()).stderr(File::create(self.stderr_of(name))?).spawn()
+    }
+
     /// The name of a process, such as S1 or P1. Other addresses stay as they are.
     pub fn name(&self, addr: SocketAddr) -> String {
-        let index_in = |all: &[SocketAddr]| all.iter().position(|one| *one == addr);
-        match (index_in(&self.seeds), index_in(&self.peers)) {
-            (Some(index), _) => format!("S{}", index + 1),
-            (_, Some(index)) => format!("P{}", index + 1),
-            _ => addr.to_string(),
+        if let Some(index) = self.seeds.iter().position(|seed| *seed == addr) {
+            format!("S{}", index + 1)
+        } else if let Some(index) = self.peers.iter().position(|peer| *peer == addr) {
+            format!("P{}", index + 1)
+        } else {
+            addr.to_string()
         }
     }
 
@@ -205,6 +252,7 @@ impl Network {
     pub fn kill(&mut self, addr: SocketAddr) -> Result<i64, String> {
         let Some(process) = self.processes.get_mut(&addr) else { return Ok(now()) };
         process.is_signalled = true;
+
         let sent = now();
         process.child.kill().map_err(|error| format!("cannot kill {}: {error}", process.name))?;
         let _ = process.child.wait();
@@ -215,19 +263,20 @@ impl Network {
     pub fn terminate(&mut self, addr: SocketAddr) -> Result<i64, String> {
         let Some(process) = self.processes.get_mut(&addr) else { return Ok(now()) };
         process.is_signalled = true;
+
         let sent = now();
         if HAS_SIGNALS {
             kill("TERM", &[process.child.id()])?;
         } else {
+            // The peer leaves at the end of its input.
             process.child.stdin = None;
         }
         Ok(sent)
     }
 
-    /// The exit code of a process that has ended, or `None` while it runs.
-    pub fn ended(&mut self, addr: SocketAddr) -> Option<Option<i32>> {
-        let status = self.processes.get_mut(&addr)?.child.try_wait().ok()??;
-        Some(status.code())
+    /// The status of a process that has ended, or `None` while it runs.
+    pub fn exit_status(&mut self, addr: SocketAddr) -> Option<ExitStatus> {
+        self.processes.get_mut(&addr)?.child.try_wait().ok()?
     }
 
     /// Waits a moment and reads the new lines of the log. Returns an error if a process ended
@@ -236,10 +285,13 @@ impl Network {
     pub async fn poll(&mut self, waiting: &str) -> Result<(), String> {
         tokio::time::sleep(POLL_INTERVAL).await;
         self.read().map_err(|error| format!("cannot read {LOG}: {error}"))?;
-        let folder = self.dir.0.clone();
+
+        // A process that ends without a signal of the demo has failed. Its standard error is in the
+        // file with its name.
         for process in self.processes.values_mut().filter(|process| !process.is_signalled) {
             if let Ok(Some(status)) = process.child.try_wait() {
-                let error = fs::read_to_string(folder.join(&process.name)).unwrap_or_default();
+                let error =
+                    fs::read_to_string(self.dir.path.join(&process.name)).unwrap_or_default();
                 return Err(format!(
                     "{} ended by itself, {status}: {}",
                     process.name,
@@ -247,25 +299,33 @@ impl Network {
                 ));
             }
         }
+
         if Instant::now() > self.deadline {
             return Err(format!("gave up after {} s, waiting for {waiting}", DEADLINE.as_secs()));
         }
         Ok(())
     }
 
+    /// Appends the complete lines that the log has gained to `lines`. The log is missing until the
+    /// first process writes.
     fn read(&mut self) -> std::io::Result<()> {
         let mut file = match File::open(LOG) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
         file.seek(SeekFrom::Start(self.read_to))?;
-        self.read_to += file.read_to_end(&mut self.rest)? as u64;
-        let Some(end) = self.rest.iter().rposition(|byte| *byte == b'\n') else { return Ok(()) };
-        let whole: Vec<u8> = self.rest.drain(..=end).collect();
+        self.read_to += file.read_to_end(&mut self.unparsed)? as u64;
+
+        // The last line may still be incomplete. It stays for the next call.
+        let Some(end) = self.unparsed.iter().rposition(|byte| *byte == b'\n') else {
+            return Ok(());
+        };
+        let whole: Vec<u8> = self.unparsed.drain(..=end).collect();
         self.lines.extend(String::from_utf8_lossy(&whole).lines().filter_map(Line::parse));
         Ok(())
     }
 
+    /// The lines with this event, in the order of the log.
     pub fn events<'a>(&'a self, event: &'a str) -> impl Iterator<Item = &'a Line> {
         self.lines.iter().filter(move |line| line.event == event)
     }
@@ -274,10 +334,10 @@ impl Network {
     pub fn overlay(&self, among: &[SocketAddr]) -> BTreeMap<SocketAddr, BTreeSet<SocketAddr>> {
         let mut overlay: BTreeMap<_, BTreeSet<_>> =
             among.iter().map(|peer| (*peer, BTreeSet::new())).collect();
+
         for line in &self.lines {
-            let (Some(links), Some(peer)) = (overlay.get_mut(&line.node), line.peer()) else {
-                continue;
-            };
+            let Some(links) = overlay.get_mut(&line.node) else { continue };
+            let Some(peer) = line.peer() else { continue };
             match line.event.as_str() {
                 "neighbour up" => _ = links.insert(peer),
                 "neighbour down" => _ = links.remove(&peer),
@@ -287,19 +347,20 @@ impl Network {
         overlay
     }
 
-    /// Ends all processes at once. With signals none logs the end of another.
+    /// Kills all processes, and waits until they have ended.
     pub fn kill_all(&mut self) {
-        let pids: Vec<u32> = self
-            .processes
-            .values_mut()
-            .filter_map(|process| match process.child.try_wait() {
-                Ok(None) => Some(process.child.id()),
-                _ => None,
-            })
-            .collect();
-        if HAS_SIGNALS && !pids.is_empty() {
-            let _ = kill("STOP", &pids);
+        let mut running = Vec::new();
+        for process in self.processes.values_mut() {
+            if matches!(process.child.try_wait(), Ok(None)) {
+                running.push(process.child.id());
+            }
         }
+
+        // All processes are frozen first, so that none logs the end of another.
+        if HAS_SIGNALS && !running.is_empty() {
+            let _ = kill("STOP", &running);
+        }
+
         for process in self.processes.values_mut() {
             let _ = process.child.kill();
         }
@@ -319,16 +380,18 @@ impl Drop for Network {
 
 /// Finds free addresses in ascending order, so that names and addresses have the same order.
 fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, String> {
-    // Two demos may run side by side.
+    // Two demos may run side by side, so the id of the process selects the first port to try.
     let first = std::process::id() as usize % (PORTS.len() / count) * count;
     let ports = PORTS.cycle().skip(first).take(PORTS.len());
     let all = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+
     let mut free: Vec<_> = all.filter(|addr| TcpListener::bind(addr).is_ok()).take(count).collect();
     if free.len() < count {
         return Err(format!(
             "cannot listen on {count} of the ports {PORTS:?} at 127.0.0.1; check that programs may use loopback"
         ));
     }
+
     free.sort();
     Ok(free)
 }
@@ -344,11 +407,12 @@ fn kill(signal: &str, pids: &[u32]) -> Result<(), String> {
     }
 }
 
+/// The present time, in microseconds since the Unix epoch.
 pub fn now() -> i64 {
     chrono::Utc::now().timestamp_micros()
 }
 
-/// The time between two timestamps.
+/// The time between two timestamps, or zero if they are in the wrong order.
 pub fn between(earlier: i64, later: i64) -> Duration {
     Duration::from_micros(u64::try_from(later - earlier).unwrap_or_default())
 }
