@@ -1,7 +1,7 @@
 //! A cache whose keys are spread over its shards: `cargo run -p demo --example cache`.
 //!
-//! A shard is a member with the tag `shard`. A client sends each request straight to the owner of the key.
-//! The tests at the end run with `cargo test -p demo --example cache`.
+//! A shard is a member with the tag `shard`. A client sends each request straight to the owner of
+//! the key. The tests at the end run with `cargo test -p demo --example cache`.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -18,16 +18,18 @@ const SHARD: &str = "shard";
 async fn start_shard(setup: Setup) -> Result<Peer> {
     let peer = setup.peer().await?;
     tokio::spawn(serve(peer.requests().await?));
+
     // The tag comes last, so that no client sends a request before the shard takes it.
     peer.set_tag(SHARD, "yes").await?;
     Ok(peer)
 }
 
+/// Answers each request with the value of its key. The payload of a request is that key.
 async fn serve(mut requests: Requests) {
     let mut cache: HashMap<Bytes, Bytes> = HashMap::new();
     while let Some(request) = requests.next().await {
-        let value =
-            cache.entry(request.payload.clone()).or_insert_with_key(|key| compute(key)).clone();
+        let key = request.payload.clone();
+        let value = cache.entry(key).or_insert_with_key(|key| compute(key)).clone();
         if let Err(error) = request.reply(value).await {
             eprintln!("a reply was not sent: {error}");
         }
@@ -39,6 +41,7 @@ fn compute(key: &[u8]) -> Bytes {
     key.to_ascii_uppercase().into()
 }
 
+/// A member that reads from the shards, and holds no part of the cache itself.
 struct CacheClient {
     peer: Peer,
     members: Members,
@@ -51,19 +54,23 @@ impl CacheClient {
         Ok(Self { peer, members })
     }
 
+    /// Waits until this client knows at least `count` shards.
     async fn wait_for_shards(&mut self, count: usize) -> Result<()> {
+        // The key only decides the order of the shards, so any key serves for counting them.
         while self.shards_for("").len() < count {
             self.members.next().await.ok_or("the peer has stopped")?;
         }
         Ok(())
     }
 
-    /// All shards, the owner of the key first. This is rendezvous hashing: when a shard comes or goes, only its own
-    /// keys move. All clients need the same hash, so take a stable one if they are built separately.
+    /// All shards, the owner of the key first. This is rendezvous hashing: when a shard comes or
+    /// goes, only its own keys move. All clients need the same hash, so take a stable one if they
+    /// are built separately.
     fn shards_for(&self, key: &str) -> Vec<Addr> {
         let members = self.members.now();
         let shards = members.iter().filter(|(_, tags)| tags.contains_key(SHARD));
         let mut shards: Vec<Addr> = shards.map(|(address, _)| *address).collect();
+
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         shards.sort_by_key(|address| hasher.hash_one((address, key)));
         shards
@@ -71,8 +78,8 @@ impl CacheClient {
 
     /// Returns the value, and the shard that had it.
     ///
-    /// A shard that is cut off stays a member for some seconds. A read can be repeated without harm, so the next
-    /// shard is asked then.
+    /// A shard that is cut off stays a member for some seconds, and does not answer. A read can be
+    /// repeated without harm, so the request then goes to the next shard.
     async fn get(&self, key: &str) -> Result<(Bytes, Addr)> {
         for shard in self.shards_for(key) {
             match self.peer.request(shard, key.to_owned()).await {
@@ -90,13 +97,16 @@ pub async fn main() -> Result<()> {
     let mut client = CacheClient::start(Setup::at("127.0.0.1:0")).await?;
     let mut shards = Vec::new();
     for _ in 0..3 {
-        shards.push(start_shard(Setup::at("127.0.0.1:0").contacts([client.peer.address()])).await?);
+        let setup = Setup::at("127.0.0.1:0").contacts([client.peer.address()]);
+        shards.push(start_shard(setup).await?);
     }
     client.wait_for_shards(shards.len()).await?;
+
     for key in ["a", "b", "c"] {
         let (value, shard) = client.get(key).await?;
         println!("{key} is {value:?} at {shard}");
     }
+
     for shard in shards {
         shard.leave().await;
     }

@@ -11,6 +11,7 @@ use rumormill::{
     Addr, Network, OpenReplica, Peer, PeerConfig, Received, Seed, SeedConfig, Value, bind,
 };
 
+/// Starts a seed and a peer, writes a key, and watches a second peer join, publish and leave.
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     // In production the seeds are other processes, and their addresses are in the configuration.
@@ -19,20 +20,24 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let network = Network::new("example", [address]);
     let seed = Seed::start(listener, SeedConfig::new(address, network.clone()))?;
 
-    // A peer that keeps its store on disk.
+    // This peer keeps its store on disk. It would publish ten messages by itself, unless the count
+    // is 0.
     let listener = bind("127.0.0.1:0".parse()?).await?;
-    // Peers publish ten messages by themselves, unless the count is 0.
     let config = PeerConfig::new(listener.local_addr()?.into(), network.clone()).gossip_count(0);
-    let peer = Peer::start_durable(listener, config, OpenReplica::open(Path::new("data/embed"))?)?;
+    let replica = OpenReplica::open(Path::new("data/embed"))?;
+    let peer = Peer::start_durable(listener, config, replica)?;
     peer.ready().await?;
 
-    // The key-value store has the same content at every peer. This count has one writer, and is lost with its disk.
-    // Several members would lose each other's steps: `job.rs` counts with a lock and two copies.
+    // The key-value store has the same content at every peer. This count has one writer, and is
+    // lost with its disk. Several members would lose each other's steps: `job.rs` counts with a
+    // lock and two copies.
     let store = peer.store();
     let runs = match store.find("runs", None).await? {
         Some(found) => found.versions[0].value.json().as_u64().unwrap_or_default(),
         None => 0,
     };
+
+    // The stream of changes is opened before the write, so it reports that write.
     let mut changes = store.changes(None).await?;
     store.put("runs", Value::new(&(runs + 1).into())?, None).await?;
     if let Some(batch) = changes.next().await {
@@ -41,16 +46,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
-    // Events show which members join, leave and die.
-    let (mut events, mut messages) = (peer.member_events().await?, peer.messages().await?);
+    // The first peer subscribes before the second one starts, so it misses nothing of that peer.
+    let mut events = peer.member_events().await?;
+    let mut messages = peer.messages().await?;
     let listener = bind("127.0.0.1:0".parse()?).await?;
     let config = PeerConfig::new(listener.local_addr()?.into(), network).gossip_count(0);
     let other = Peer::start(listener, config)?;
     other.ready().await?;
+
     other.publish("hello from another peer").await?;
     if let Some(Received::Message(message)) = messages.next().await {
         println!("message  {}", message.gossip.payload.escape_ascii());
     }
+
+    // Events show which members join, leave and die.
     let status = other.status().await?;
     other.leave().await;
     while let Some(event) = events.next().await {

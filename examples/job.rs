@@ -1,7 +1,10 @@
 //! A job that one member runs at a time: `cargo run -p demo --example job -- SEED...`.
 //!
-//! Start the seeds of README first, and this program in three terminals. When the one that counts is stopped, another
-//! goes on with the next number. No number comes twice, because a round begins only once two members have its number. The test at the end runs with `cargo test -p demo --example job`.
+//! Start the seeds of README first, and this program in three terminals. When the program that
+//! counts is stopped, another one goes on with the next number. No number comes twice, because a
+//! round begins only once two members have its number.
+//!
+//! The tests at the end run with `cargo test -p demo --example job`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -20,15 +23,18 @@ const COPY_TIME: Duration = Duration::from_secs(5);
 /// Pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the job whenever this member holds the lock, until the peer stops. `report` gets the number of each round.
+/// Runs the job whenever this member holds the lock, until the peer stops. `report` gets the number
+/// of each round.
 async fn run(peer: PeerHandle, report: impl Fn(u64)) -> Result<()> {
     loop {
-        // This waits in line, for as long as another member holds the lock or the seeds are out of reach.
+        // This waits in line, for as long as another member holds the lock or the seeds are out of
+        // reach.
         let claim = match peer.claim(LOCK).await {
             Ok(claim) => claim,
             Err(ClaimError::Leaving) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
+
         // The work is dropped as soon as the lock is lost, before another member can get it.
         tokio::select! {
             biased;
@@ -38,28 +44,39 @@ async fn run(peer: PeerHandle, report: impl Fn(u64)) -> Result<()> {
     }
 }
 
+/// Runs one round after another, for as long as the caller polls it. A round that cannot be counted
+/// is left out.
 async fn work(claim: &Claim, report: impl Fn(u64)) {
     loop {
         match count_round(claim).await {
             Ok(round) => report(round),
-            // For example, the writes of the last holder have not arrived yet, or no other member runs.
+            // For example, the writes of the last holder have not arrived yet, or no other member
+            // runs.
             Err(error) => eprintln!("this round is left out: {error}"),
         }
-        // Waiting does not help if a machine has taken a write along for good. That write is not the number of a round
-        // that has begun, because those have two copies.
-        if let Some(missing) = claim.missing_writes().await.filter(|missing| missing.are_lost) {
+
+        // Waiting does not help if the only copy of a write is gone with its machine. That write is
+        // not the number of a round that has begun, because those numbers have two copies. So the
+        // job can go on without it.
+        if let Some(missing) = claim.missing_writes().await
+            && missing.are_lost
+        {
             eprintln!("going on without lost writes: {missing}");
             // This fails only if the lock is lost, which ends the work.
             let _ = claim.give_up_lost_writes().await;
         }
+
         sleep(INTERVAL).await;
     }
 }
 
+/// Raises the stored number of the last round, and returns the new number once two members have it.
 async fn count_round(claim: &Claim) -> std::result::Result<u64, StoreError> {
-    // The store of the claim has what the last holder wrote, and refuses writes once the lock is lost.
-    // Without the second copy, a holder that is cut off would run rounds that the next one never learns of.
+    // The store of the claim has what the last holder wrote, and refuses writes once the lock is
+    // lost. Without the second copy, a holder that is cut off would run rounds that the next one
+    // never learns of.
     let store = claim.store().copies(2, COPY_TIME);
+
     let round = store.get_as::<u64>(ROUNDS).await?.unwrap_or(0) + 1;
     store.put_as(ROUNDS, &round).await?;
     Ok(round)
@@ -72,6 +89,7 @@ async fn main() -> Result<()> {
         result = run(peer.handle(), |round| println!("round {round}")) => result,
         signal = tokio::signal::ctrl_c() => signal.map_err(Into::into),
     };
+
     // This passes the last writes on, and frees the lock at once.
     peer.leave().await;
     result
@@ -100,7 +118,8 @@ mod tests {
         for index in 0..3 {
             let peer = network.peer(index).peer().await?;
             peer.ready().await?;
-            let (reports, address) = (reports.clone(), peer.address());
+            let reports = reports.clone();
+            let address = peer.address();
             tokio::spawn(run(peer.handle(), move |round| _ = reports.send((address, round))));
         }
         Ok(rounds)

@@ -4,34 +4,42 @@
 use std::error::Error;
 use std::time::Duration;
 
-use rumormill::{Network, Peer, PeerConfig, Seed, SeedConfig, bind};
+use rumormill::{Addr, Network, Peer, PeerConfig, Seed, SeedConfig, bind};
+use tokio::sync::mpsc;
 
+/// Starts a seed and three peers that compete for one lock. Ends when each peer has been elected.
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let any = "127.0.0.1:0".parse()?;
-    let listener = bind(any).await?;
-    let network = Network::new("example", [listener.local_addr()?.into()]);
-    let seed = SeedConfig::new(listener.local_addr()?.into(), network.clone());
-    let _seed = Seed::start(listener, seed)?;
+    // The seeds decide who holds a lock. This network has only one.
+    let any_port = "127.0.0.1:0".parse()?;
+    let listener = bind(any_port).await?;
+    let seed_address = Addr::from(listener.local_addr()?);
+    let network = Network::new("example", [seed_address]);
+    let _seed = Seed::start(listener, SeedConfig::new(seed_address, network.clone()))?;
 
-    let (elected, mut elections) = tokio::sync::mpsc::channel(1);
+    let (elected, mut elections) = mpsc::channel(1);
     for _ in 0..3 {
-        let listener = bind(any).await?;
+        let listener = bind(any_port).await?;
         let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
-        let (peer, elected) = (Peer::start(listener, config)?, elected.clone());
-        tokio::spawn(async move {
-            // Only one peer at a time gets beyond this line.
-            let Ok(claim) = peer.claim("leader").await else { return };
-            println!("{} leads with token {}", peer.address(), claim.token());
-            let _ = elected.send(()).await;
-            // A leader has to stop its work when the claim is lost. This one crashes after 2 s.
-            let _ = tokio::time::timeout(Duration::from_secs(2), claim.lost()).await;
-            println!("{} crashes; the next one leads when its lease ends", peer.address());
-            peer.kill();
-        });
+        let peer = Peer::start(listener, config)?;
+        tokio::spawn(lead_and_crash(peer, elected.clone()));
     }
+
     for _ in 0..3 {
         elections.recv().await;
     }
     Ok(())
+}
+
+/// Waits until this peer holds the lock, reports that to `elected`, and lets the peer crash.
+async fn lead_and_crash(peer: Peer, elected: mpsc::Sender<()>) {
+    // Only one peer at a time gets beyond this line.
+    let Ok(claim) = peer.claim("leader").await else { return };
+    println!("{} leads with token {}", peer.address(), claim.token());
+    let _ = elected.send(()).await;
+
+    // A leader has to stop its work when the claim is lost. This one crashes after 2 s.
+    let _ = tokio::time::timeout(Duration::from_secs(2), claim.lost()).await;
+    println!("{} crashes; the next one leads when its lease ends", peer.address());
+    peer.kill();
 }
