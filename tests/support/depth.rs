@@ -1,4 +1,5 @@
-//! The two sizes of a test. `cargo deep` chooses the deep one, and `cargo test` the quick one (docs/testing.md).
+//! The two sizes of a test. `cargo deep` chooses the deep one, and `cargo test` the quick one
+//! (docs/testing.md).
 
 /// Whether `RUMORMILL_DEEP=1` is set.
 pub fn is_deep() -> bool {
@@ -10,8 +11,12 @@ pub fn quick_or_deep<T>(quick: T, deep: T) -> T {
     if is_deep() { deep } else { quick }
 }
 
-/// Reads a number from an environment variable. Panics if the value is not a number.
+/// Reads a number from an environment variable. An empty variable counts as missing. Panics if the
+/// value is not a number.
 pub fn from_env(name: &str) -> Option<u64> {
-    let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
+    let value = std::env::var(name).ok()?;
+    if value.is_empty() {
+        return None;
+    }
     Some(value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value:?}")))
 }

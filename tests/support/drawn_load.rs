@@ -1,7 +1,8 @@
 //! A load of messages that follows from one number, and the judge of what a subscriber gets.
 //!
-//! The simulator (`tests/sim/loads.rs`) and real processes (`benches/loads`) run the same loads. Most of them
-//! ask for more than the network carries, because faults show only once a receiver is behind.
+//! The simulator (`tests/sim/loads.rs`) and real processes (`benches/loads`) run the same loads.
+//! Most of them ask for more than the network carries, because faults show only once a receiver is
+//! behind.
 
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-/// Bytes that a peer keeps of one publisher, and the least that a message takes of them.
+/// Bytes that a peer keeps of one publisher in its message list.
 const FULL_LIST: usize = 16 << 20;
+/// The least number of those bytes that one message takes.
 const LEAST_SHARE: usize = 1 << 10;
 
 /// The messages of one peer.
@@ -18,20 +20,33 @@ const LEAST_SHARE: usize = 1 << 10;
 pub struct Publisher {
     pub peer: usize,
     pub count: u64,
-    /// The bytes of its payloads, which take turns.
+    /// The sizes of its payloads in bytes. Its messages use them in turn.
     pub sizes: Vec<usize>,
     /// Messages a second, or `None` for as fast as they are accepted.
     pub rate: Option<f64>,
 }
 
 impl Publisher {
+    /// Draws a publisher whose messages would fill `lists` message lists.
+    fn draw_heavy(rng: &mut SmallRng, peer: usize, lists: f64) -> Self {
+        let sizes: Vec<_> = (0..rng.random_range(1..=2)).map(|_| draw_size(rng)).collect();
+        let mean_size = sizes.iter().sum::<usize>() / sizes.len();
+        let messages_per_list = FULL_LIST / LEAST_SHARE.max(mean_size);
+        let count = (lists * messages_per_list as f64) as u64;
+
+        // One publisher in four spreads its messages over 2 to 20 s. The others have no limit.
+        let rate = rng.random_bool(0.25).then(|| count as f64 / rng.random_range(2.0..20.0));
+        Self { peer, count, sizes, rate }
+    }
+
     pub fn size_of(&self, index: u64) -> usize {
         self.sizes[index as usize % self.sizes.len()]
     }
 
     /// Number of its messages that are due at this time after the start.
     pub fn due_by(&self, time: Duration) -> u64 {
-        self.rate.map_or(self.count, |rate| self.count.min(1 + (rate * time.as_secs_f64()) as u64))
+        let Some(rate) = self.rate else { return self.count };
+        self.count.min(1 + (rate * time.as_secs_f64()) as u64)
     }
 }
 
@@ -52,6 +67,7 @@ pub struct Pause {
     pub length: Duration,
 }
 
+/// The work of one run, with the processors and links on which it runs.
 #[derive(Clone, Debug, Default)]
 pub struct Load {
     /// For each peer, the factor by which its processor is slower than a core of its own.
@@ -60,30 +76,36 @@ pub struct Load {
     /// The rate of each peer's link, if that has a limit.
     pub mbit: Option<f64>,
     pub round_trip: Duration,
-    /// The history of every second peer, if that is not the default.
+    /// The time for which every second peer keeps messages, if that is not the default.
     pub history: Option<Duration>,
     pub writer: Option<Writer>,
     pub pause: Option<Pause>,
 }
 
 impl Load {
+    /// Draws the load with this number. The same number always gives the same load.
+    ///
+    /// It has 3 to 8 peers, and all of them publish. The heavy publishers together send enough to
+    /// fill a message list 1.5 to 6 times. Each other peer sends 20 small messages.
     pub fn draw(number: u64) -> Self {
         let rng = &mut SmallRng::seed_from_u64(number ^ 0x6c6f_6164);
-        let peers = rng.random_range(3..=8);
-        let (noisy, first) = (rng.random_range(1..=peers), rng.random_range(0..peers));
-        let lists = rng.random_range(1.5..6.0) / noisy as f64;
-        let publisher = |place| {
-            let peer = (first + place) % peers;
-            if place >= noisy {
-                return Publisher { peer, count: 20, sizes: vec![100], rate: Some(2.0) };
-            }
-            let sizes: Vec<_> = (0..rng.random_range(1..=2)).map(|_| draw_size(rng)).collect();
-            let share = LEAST_SHARE.max(sizes.iter().sum::<usize>() / sizes.len());
-            let count = (lists * (FULL_LIST / share) as f64) as u64;
-            let rate = rng.random_bool(0.25).then(|| count as f64 / rng.random_range(2.0..20.0));
-            Publisher { peer, count, sizes, rate }
-        };
-        let publishers = (0..peers).map(publisher).collect();
+        let peers: usize = rng.random_range(3..=8);
+        let heavy_count = rng.random_range(1..=peers);
+        let first_heavy = rng.random_range(0..peers);
+        let lists_each = rng.random_range(1.5..6.0) / heavy_count as f64;
+
+        let mut publishers = Vec::new();
+        for place in 0..peers {
+            let peer = (first_heavy + place) % peers;
+            publishers.push(if place < heavy_count {
+                Publisher::draw_heavy(rng, peer, lists_each)
+            } else {
+                Publisher { peer, count: 20, sizes: vec![100], rate: Some(2.0) }
+            });
+        }
+
+        // A choice that is listed twice is twice as likely. Two loads in five have a writer, and as
+        // many have a pause.
         Self {
             slowness: (0..peers).map(|_| rng.random_range(1.0..2.0)).collect(),
             publishers,
@@ -114,29 +136,43 @@ impl Load {
         Self { slowness: vec![1.0; peers], publishers, ..Self::default() }
     }
 
+    /// Returns this load with a round trip of so many milliseconds.
+    fn with_round_trip(self, millis: u64) -> Self {
+        Self { round_trip: Duration::from_millis(millis), ..self }
+    }
+
+    /// Returns this load with each publisher limited to `rate` messages a second.
+    fn with_rate(mut self, rate: f64) -> Self {
+        for publisher in &mut self.publishers {
+            publisher.rate = Some(rate);
+        }
+        self
+    }
+
     /// Loads that are hard in one way each, with their names.
     pub fn named() -> Vec<(&'static str, Self)> {
-        let apart = |millis, load| Self { round_trip: Duration::from_millis(millis), ..load };
-        let steady = |rate, mut load: Self| {
-            load.publishers.iter_mut().for_each(|publisher| publisher.rate = Some(rate));
-            load
-        };
+        // Peers with slow processors keep the messages of half an hour.
         let history = Self {
             slowness: vec![10.0; 4],
             history: Some(Duration::from_secs(1_800)),
-            ..steady(500.0, Self::flood(4, 4, 15_000, 128))
+            ..Self::flood(4, 4, 15_000, 128).with_rate(500.0)
         };
+
+        // A few small messages share limited links with a client that rewrites large values without
+        // a pause.
         let writer = Writer { peer: 2, keys: 500, bytes: 60_000, interval: Duration::ZERO };
         let rewrites = Self {
             mbit: Some(100.0),
             writer: Some(writer),
-            ..steady(2.0, Self::flood(6, 6, 80, 100))
+            ..Self::flood(6, 6, 80, 100).with_rate(2.0)
         };
+
+        // The other loads are floods. In "one-of-four", one of four peers publishes.
         vec![
             ("one-of-four", Self::flood(4, 1, 180_000, 500)),
             ("three-of-four", Self::flood(4, 3, 60_000, 500)),
-            ("three-at-20-ms", apart(20, Self::flood(4, 3, 30_000, 500))),
-            ("one-at-80-ms", apart(80, Self::flood(4, 1, 100_000, 128))),
+            ("three-at-20-ms", Self::flood(4, 3, 30_000, 500).with_round_trip(20)),
+            ("one-at-80-ms", Self::flood(4, 1, 100_000, 128).with_round_trip(80)),
             ("history", history),
             ("rewrites", rewrites),
             ("one-of-eight", Self::flood(8, 1, 160_000, 500)),
@@ -171,15 +207,19 @@ pub struct Subscriber {
     pub received: u64,
     /// Number of messages that did not follow the one before.
     pub out_of_order: u64,
+    /// Number of messages that were delivered with the flag `incomplete`.
     pub flagged: u64,
 }
 
 impl Subscriber {
+    /// Counts the delivery of the message with this number from this publishing peer.
     pub fn receive(&mut self, peer: usize, number: u64, is_flagged: bool) {
         self.last.resize(self.last.len().max(peer + 1), None);
         let last = self.last[peer].replace(number);
+        let is_out_of_order = last.is_some_and(|last| number != last + 1);
+
         self.received += 1;
-        self.out_of_order += u64::from(last.is_some_and(|last| number != last + 1));
+        self.out_of_order += u64::from(is_out_of_order);
         self.flagged += u64::from(is_flagged);
     }
 }

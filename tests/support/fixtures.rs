@@ -33,15 +33,18 @@ pub fn recorded(version: u8) -> Vec<(&'static str, Vec<u8>)> {
 pub fn frames(file: &str) -> Vec<(&'static str, Vec<u8>)> {
     let found = FILES.iter().find(|(name, _)| *name == file);
     let (_, text) = found.unwrap_or_else(|| panic!("tests/support/fixtures.rs lacks {file}"));
-    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines
-        .map(|line| {
-            let (name, digits) = line.split_once(' ').expect("a name and bytes");
-            let digits: Vec<u8> = digits.bytes().filter(u8::is_ascii_hexdigit).collect();
-            let byte = |pair: &[u8]| {
-                u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).expect("digits")
-            };
-            (name, digits.chunks(2).map(byte).collect())
-        })
-        .collect()
+
+    let mut frames = Vec::new();
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (name, digits) = line.split_once(' ').expect("a name and bytes");
+        frames.push((name, from_hex(digits)));
+    }
+    frames
+}
+
+/// Decodes pairs of hexadecimal digits, and skips all other characters.
+fn from_hex(text: &str) -> Vec<u8> {
+    let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
+    let pairs = digits.chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
+    pairs.map(|pair| u8::from_str_radix(pair, 16).expect("digits")).collect()
 }

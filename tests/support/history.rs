@@ -17,6 +17,7 @@ pub type Entry = Option<(Incarnation, Status)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership(pub Entry);
 
+/// A request about one peer. `List` reads its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     Register(Incarnation),
@@ -25,6 +26,7 @@ pub enum Op {
     List,
 }
 
+/// The answer to an [`Op`]. `Is` answers a `List`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ret {
     Done,
@@ -36,26 +38,31 @@ impl SequentialSpec for Membership {
     type Op = Op;
     type Ret = Ret;
 
+    /// Carries out a request as a single registry would, and returns its answer.
     fn invoke(&mut self, op: &Op) -> Ret {
-        let after = match *op {
-            Op::List => return Ret::Is(self.0),
+        let Self(entry) = self;
+        let wanted = match *op {
+            Op::List => return Ret::Is(*entry),
             Op::Register(incarnation) => (incarnation, Status::Alive),
-            Op::Leave(incarnation) => match self.0 {
+            Op::Leave(incarnation) => match *entry {
+                // The peer is gone already, which is what the request wants.
                 Some((known, status)) if known >= incarnation && status != Status::Alive => {
-                    return Ret::Done; // it is gone, which is what was asked for
+                    return Ret::Done;
                 }
                 _ => (incarnation, Status::Left),
             },
             // A peer can die only in an incarnation in which it is or was a member.
-            Op::Dead(incarnation) => match self.0 {
+            Op::Dead(incarnation) => match *entry {
                 Some((known, _)) if known == incarnation => (incarnation, Status::Dead),
                 _ => return Ret::Refused,
             },
         };
-        if self.0 > Some(after) {
+
+        // A later state is greater, and the registry never goes back to an earlier one.
+        if *entry > Some(wanted) {
             return Ret::Refused;
         }
-        self.0 = Some(after);
+        *entry = Some(wanted);
         Ret::Done
     }
 }
@@ -67,8 +74,11 @@ pub type Requester = u64;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History {
     tester: LinearizabilityTester<Requester, Membership>,
+    /// The requests that have no answer yet.
     open: SortedSet<Requester>,
+    /// All requests so far, answered or not.
     begun: SortedSet<Requester>,
+    /// Whether a single registry could have given all answers so far.
     pub linearizable: bool,
 }
 

@@ -26,6 +26,7 @@ pub fn send(
 ) -> io::Result<Response> {
     let mut stream = TcpStream::connect_timeout(&to, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
+
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();
     let head = format!(
@@ -33,6 +34,8 @@ pub fn send(
     );
     // The server may answer and close the connection before it has read everything.
     let _ = stream.write_all(&[head.as_bytes(), body].concat());
+
+    // The request has `Connection: close`, so the answer ends with the connection.
     let mut answer = Vec::new();
     let is_closed = stream.read_to_end(&mut answer).is_ok();
     let (head, body) = split(&answer).unwrap_or_default();
@@ -44,6 +47,7 @@ pub fn send(
 fn split(answer: &[u8]) -> Option<(String, String)> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = String::from_utf8_lossy(&answer[..end]).to_lowercase();
+
     let body = &answer[end + 4..];
     let body =
         if head.contains("transfer-encoding: chunked") { join_chunks(body)? } else { body.into() };
@@ -54,12 +58,18 @@ fn split(answer: &[u8]) -> Option<(String, String)> {
 fn join_chunks(mut chunks: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
-        let end = chunks.windows(2).position(|two| two == b"\r\n")?;
-        let size = usize::from_str_radix(std::str::from_utf8(&chunks[..end]).ok()?, 16).ok()?;
+        // A chunk is its size in hexadecimal digits, a line end, its data, and another line end.
+        // The size 0 ends the body.
+        let size_end = chunks.windows(2).position(|two| two == b"\r\n")?;
+        let size =
+            usize::from_str_radix(std::str::from_utf8(&chunks[..size_end]).ok()?, 16).ok()?;
         if size == 0 {
             return Some(body);
         }
-        body.extend_from_slice(chunks.get(end + 2..end + 2 + size)?);
-        chunks = &chunks[end + 2 + size + 2..];
+
+        let data_start = size_end + 2;
+        let data_end = data_start + size;
+        body.extend_from_slice(chunks.get(data_start..data_end)?);
+        chunks = &chunks[data_end + 2..];
     }
 }

@@ -6,13 +6,16 @@ use std::process::Command;
 pub const SEED: &str = env!("CARGO_BIN_EXE_seed");
 pub const PEER: &str = env!("CARGO_BIN_EXE_peer");
 
-/// A command that inherits no option of `seed` or `peer`, and no ignored signal, from the shell that runs the tests.
+/// A command that inherits no option of `seed` or `peer`, and no ignored signal, from the shell
+/// that runs the tests.
 pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
     #[cfg(target_os = "linux")]
     {
         static SIGNALS: std::sync::Once = std::sync::Once::new();
         SIGNALS.call_once(catch_ignored_signals);
     }
+
+    // These variables set options of the programs.
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -25,31 +28,39 @@ pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
 
 /// Gives each signal that this process was started to ignore a handler that does nothing.
 ///
-/// `nohup` ignores SIGHUP, and a script ignores SIGINT and SIGQUIT for its background jobs. A child inherits that,
-/// and would outlive the signal of its test. A handler is not inherited, so the child gets the default action.
+/// `nohup` ignores SIGHUP, and a script ignores SIGINT and SIGQUIT for its background jobs. A child
+/// inherits that, and would outlive the signal of its test. A handler is not inherited, so the
+/// child gets the default action.
 #[cfg(target_os = "linux")]
 fn catch_ignored_signals() {
     use tokio::runtime::Builder;
     use tokio::signal::unix::{SignalKind, signal};
+
+    // The kernel shows the ignored signals as a mask, in which signal 1 is the lowest bit.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:\t"));
     let ignored = mask.map_or(0, |mask| u64::from_str_radix(mask, 16).unwrap());
+
     let runtime = Builder::new_current_thread().enable_io().build().unwrap();
     for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
-        if ignored & (1 << (kind.as_raw_value() - 1)) != 0 {
+        let is_ignored = ignored & (1 << (kind.as_raw_value() - 1)) != 0;
+        if is_ignored {
             let _context = runtime.enter();
             // Tokio never removes a handler.
             drop(signal(kind).unwrap());
         }
     }
+
     // The caller may be an async test, in which a plain drop panics.
     runtime.shutdown_background();
 }
 
-/// Lets this process open thousands of connections. The limit only rises, so no other test depends on when that happens.
+/// Lets this process open thousands of connections. The limit only rises, so no other test depends
+/// on when that happens.
 #[cfg(unix)]
 pub fn allow_many_files() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    let (now, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536).max(now), most).unwrap();
+    let (soft_limit, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    let wanted = hard_limit.min(65_536).max(soft_limit);
+    setrlimit(Resource::RLIMIT_NOFILE, wanted, hard_limit).unwrap();
 }

@@ -43,6 +43,7 @@ pub enum Need {
 }
 
 impl Need {
+    /// Whether this machine meets the need. A right is tested by using it once.
     fn is_met(self) -> bool {
         match self {
             Self::Root => succeeds("setpriv --reuid 10001 --regid 10001 --clear-groups true"),
@@ -69,6 +70,7 @@ impl Need {
     }
 }
 
+/// Runs a shell command without input or output, and returns whether its exit code is 0.
 fn succeeds(line: &str) -> bool {
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -85,7 +87,8 @@ fn is_on_path(name: &str) -> bool {
     })
 }
 
-/// Debian's packages are for its own Python, which may not be the first on `PATH`.
+/// A Python that can import this module. Debian's packages are for its own Python, which may not be
+/// the first on `PATH`.
 fn find_python(module: &str) -> Option<&'static str> {
     ["python3", "/usr/bin/python3"]
         .into_iter()
@@ -115,10 +118,14 @@ pub fn available(needs: &[Need], skipped: &str) -> bool {
     if missing.is_empty() {
         return true;
     }
+
+    // The test harness names each thread after its test.
     let thread = std::thread::current();
-    let (test, missing) = (thread.name().unwrap_or("a test"), missing.join(" and "));
+    let test = thread.name().unwrap_or("a test");
+    let missing = missing.join(" and ");
     let in_ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
     assert!(!in_ci, "{test} needs {missing}; with CI=true nothing is skipped");
+
     // The test harness hides what `eprintln!` prints in a test that passes, but not a direct write.
     let notice = format!("SKIPPED {skipped}: {test} needs {missing}\n");
     std::io::stderr().write_all(notice.as_bytes()).expect("stderr is open");
@@ -133,6 +140,7 @@ pub fn name_omitted_tests() {
         "windows" => "signals, file permissions, a Unix shell or Linux's sockets",
         _ => "Linux's proc file system or its sockets",
     };
+
     let notice =
         format!("SKIPPED the tests that need {omitted}; run them and `cargo deep` on Linux\n");
     NOTICE.call_once(|| std::io::stderr().write_all(notice.as_bytes()).expect("stderr is open"));

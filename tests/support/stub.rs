@@ -59,42 +59,58 @@ impl Stub {
         Self::start_with(network, addr, security, Behaviour::default()).await
     }
 
-    /// Starts a stub with special behaviour.
+    /// Starts a stub that listens at `addr`, and treats each incoming connection as `behaviour`
+    /// defines. It does not register.
     pub async fn start_with(
         network: &Network,
         addr: SocketAddr,
         security: Option<Security>,
         behaviour: Behaviour,
     ) -> Self {
+        // As with a real peer, the incarnation is the start time in milliseconds.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let incarnation = u64::try_from(now.as_millis()).unwrap();
         let listener = rumormill::node::bind(addr).await.unwrap();
         let addr = Addr::from(listener.local_addr().unwrap());
+
+        // The task and the stub share this flag, so `leave` changes the answer to later probes.
         let leaving = Arc::new(AtomicBool::new(false));
-        let (of, gone, who) = (network.clone(), leaving.clone(), security.clone());
-        let behaviour = Arc::new(behaviour);
-        let task = tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let leaving = gone.load(Ordering::Relaxed);
-                let welcome = Welcome {
-                    role: behaviour.role,
-                    from: addr,
-                    incarnation,
-                    leaving,
-                    clock: 0,
-                    identity: None,
-                };
-                tokio::spawn(answer(stream, of.clone(), who.clone(), welcome, behaviour.clone()));
+        let task = tokio::spawn({
+            let network = network.clone();
+            let leaving = leaving.clone();
+            let security = security.clone();
+            let behaviour = Arc::new(behaviour);
+            async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    let welcome = Welcome {
+                        role: behaviour.role,
+                        from: addr,
+                        incarnation,
+                        leaving: leaving.load(Ordering::Relaxed),
+                        clock: 0,
+                        identity: None,
+                    };
+                    tokio::spawn(answer(
+                        stream,
+                        network.clone(),
+                        security.clone(),
+                        welcome,
+                        behaviour.clone(),
+                    ));
+                }
             }
         });
+
         Self { addr, incarnation, network: network.clone(), security, leaving, task }
     }
 
     /// A member of an encrypted network: a registered stub with the network's key and an identity
     /// of its own.
     pub async fn member(network: &Network, key: &str, behaviour: Behaviour) -> Self {
-        let (any, security) = (([127, 0, 0, 1], 0).into(), fresh_security(network, key));
-        let stub = Self::start_with(network, any, Some(security), behaviour).await;
+        let any_port = ([127, 0, 0, 1], 0).into();
+        let security = fresh_security(network, key);
+        let stub = Self::start_with(network, any_port, Some(security), behaviour).await;
+
         let mut line = stub.call(network.seeds()[0]).await.unwrap();
         line.register(stub.incarnation).await.unwrap();
         stub
@@ -174,6 +190,8 @@ impl Behaviour {
     }
 }
 
+/// Serves one incoming connection: reads the hello, sends the answer of `behaviour`, and after a
+/// welcome hands the connection to it.
 async fn answer(
     stream: TcpStream,
     network: Network,
@@ -183,11 +201,13 @@ async fn answer(
 ) {
     let accepted = handshake::accept(stream, &network, security.as_ref()).await;
     let Ok((mut opened, hello)) = accepted else { return };
-    let me = security.as_ref().map(Security::identity);
+
+    let identity = security.as_ref().map(Security::identity);
     let answer = (behaviour.answer)(&hello, welcome);
-    let bytes = handshake::answer_bytes(me.as_ref(), &answer, opened.version).unwrap();
+    let bytes = handshake::answer_bytes(identity.as_ref(), &answer, opened.version).unwrap();
     let bytes = sealed(&mut opened.session, bytes);
     let written = opened.stream.write_all(&bytes).await;
+
     if written.is_ok() && matches!(answer, Answer::Welcome(_)) {
         (behaviour.talk)(hello, Line::of(opened)).await;
     }
@@ -196,8 +216,11 @@ async fn answer(
 /// An open connection.
 pub struct Line {
     stream: TcpStream,
+    /// Plain bytes that have arrived, and are not decoded yet.
     rest: BytesMut,
+    /// On an encrypted link: the session, and the bytes that are not decrypted yet.
     session: Option<Box<(Session, BytesMut)>>,
+    /// Number of requests so far. Each request carries its own number.
     requests: u64,
     version: ProtocolVersion,
 }
@@ -218,6 +241,7 @@ impl Line {
         Self { stream, rest, session, requests: 0, version }
     }
 
+    /// Sends one message.
     pub async fn say(&mut self, message: &Message) -> Result<(), Failure> {
         self.say_all(std::slice::from_ref(message)).await
     }
@@ -232,31 +256,38 @@ impl Line {
         self.stream.write_all(&bytes).await.map_err(|_| Failure::Gone)
     }
 
-    /// The next message that is not an update of members.
+    /// Receives the next message that is not an update of members. Fails when the connection ends.
     pub async fn hear(&mut self) -> Result<Message, Failure> {
         let mut frames = codec::frames();
         loop {
             while let Some(frame) = codec::next_frame(&mut frames, &mut self.rest).unwrap() {
                 let message = match codec::decode(&frame, self.version) {
-                    // The released `Message` has no form for it.
+                    // The released `Message` has no form for this frame.
                     Err(codec::DecodeError::Version(codec::VERSION_10)) => continue,
                     result => result.unwrap(),
                 };
-                match message {
-                    Message::ToPeer(
-                        ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. },
-                    ) => {}
-                    message => return Ok(message),
+                let is_update = matches!(
+                    message,
+                    Message::ToPeer(ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. })
+                );
+                if !is_update {
+                    return Ok(message);
                 }
             }
-            let Some((session, sealed)) = self.session.as_deref_mut() else {
-                read(&mut self.stream, &mut self.rest).await?;
-                continue;
-            };
-            while !session.opener.open(sealed, &mut self.rest).unwrap() {
-                read(&mut self.stream, sealed).await?;
-            }
+
+            self.receive_bytes().await?;
         }
+    }
+
+    /// Waits until `rest` has more bytes. On an encrypted link that takes a whole record.
+    async fn receive_bytes(&mut self) -> Result<(), Failure> {
+        let Some((session, sealed)) = self.session.as_deref_mut() else {
+            return read(&mut self.stream, &mut self.rest).await;
+        };
+        while !session.opener.open(sealed, &mut self.rest).unwrap() {
+            read(&mut self.stream, sealed).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the other side closes the connection.
@@ -277,16 +308,19 @@ impl Line {
     pub async fn register(&mut self, incarnation: u64) -> Result<(), Failure> {
         let request = self.next_request();
         self.say(&Message::ToSeed(ToSeed::Register { request, incarnation })).await?;
-        self.granted(request).await
+        self.wait_for_grant(request).await
     }
 
+    /// Requests to leave, and waits for the seed's confirmation.
     pub async fn leave(&mut self, incarnation: u64) -> Result<(), Failure> {
         let request = self.next_request();
         self.say(&Message::ToSeed(ToSeed::Leave { request, incarnation })).await?;
-        self.granted(request).await
+        self.wait_for_grant(request).await
     }
 
-    async fn granted(&mut self, wanted: u64) -> Result<(), Failure> {
+    /// Waits until the seed grants or denies the request with this number. Skips all other
+    /// messages.
+    async fn wait_for_grant(&mut self, wanted: u64) -> Result<(), Failure> {
         loop {
             match self.hear().await? {
                 Message::ToPeer(ToPeer::Granted { request, .. }) if request == wanted => {
@@ -303,8 +337,10 @@ impl Line {
     /// Requests all records of the seed.
     pub async fn list(&mut self) -> Result<Vec<(Addr, Record)>, Failure> {
         let wanted = self.next_request();
-        self.say(&Message::ToSeed(ToSeed::Refresh { request: wanted, digest: [0; 32], list: 1 }))
-            .await?;
+        let refresh = ToSeed::Refresh { request: wanted, digest: [0; 32], list: 1 };
+        self.say(&Message::ToSeed(refresh)).await?;
+
+        // The list may come in several parts. All but the last one have `more`.
         let mut all = Vec::new();
         loop {
             match self.hear().await? {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 /// compiles at the same time. It is the only upper bound on wall time (docs/testing.md).
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The value for a time limit of a process that must not run out. It is far beyond [`TIMEOUT`], so an
-/// event that a test sees was not caused by that limit.
+/// The value for a time limit of a process that must not run out. It is far beyond [`TIMEOUT`], so
+/// an event that a test sees was not caused by that limit.
 pub const NEVER: &str = "1h";
 
 /// The pause between two checks of a condition.
@@ -18,7 +18,8 @@ pub fn poll<T>(check: impl FnMut() -> Option<T>) -> Option<T> {
     poll_beyond(Duration::ZERO, check)
 }
 
-/// Like [`poll`], for an event that is only due after a fixed time limit of a process. [`TIMEOUT`] counts from then.
+/// Like [`poll`], for an event that is only due after a fixed time limit of a process. [`TIMEOUT`]
+/// counts from then.
 pub fn poll_beyond<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit + TIMEOUT;
     loop {
