@@ -1,8 +1,9 @@
-//! Three real stores with tiny bounds, so that a few writes make a client forget (invariants 7 and 9).
+//! Three real stores with tiny bounds, so that a few writes make a client forget (invariants 7 and
+//! 9).
 //!
-//! A run follows a script. The checker chooses the replica of each step, and which of the other replicas' writes
-//! it has received before, one by one or as a snapshot. The order of deliveries between two steps cannot matter to
-//! another replica, so only the chosen one gets any.
+//! A run follows a script. The checker chooses the replica of each step, and which of the other
+//! replicas' writes it has received before, one by one or as a snapshot. The order of deliveries
+//! between two steps cannot matter to another replica, so only the chosen one gets any.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -35,15 +36,18 @@ const NO_OLDER: &str = "9: no read is older than what its client has seen";
 const STAYS_GONE: &str = "9: no value comes back that its client has found gone";
 const FORGETS: &str = "the client forgets a write";
 
+/// A step of a script. `Get`, `Put` and `Delete` are requests of *the client*, which sends its
+/// metadata back with each.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    /// Requests of the client that sends its metadata back.
     Get(&'static str),
     Put(&'static str),
     Delete(&'static str),
-    /// A write of a client that has seen nothing, and a delete of one without metadata.
+    /// A write of another client, which has seen nothing.
     OtherPut(&'static str),
+    /// A delete of another client, which sends no metadata.
     OtherDelete(&'static str),
+    /// The replica begins a new run, with its data and a new name.
     Restart,
     /// Seals the runs that have ended.
     Seal,
@@ -65,27 +69,39 @@ const LONG: [&[Step]; 3] = [
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Action {
+    /// This replica will take the next step.
     Choose(usize),
-    /// The chosen replica receives this one of all writes.
+    /// The chosen replica receives the write with this index among all writes.
     Receive(usize),
+    /// The chosen replica merges a snapshot of this one.
     MergeFrom(usize),
+    /// The chosen replica takes the next step of the script.
     Do,
 }
 
+/// The replicas, and the model's own record of what the client has seen. Its `Debug` text is its
+/// identity.
 #[derive(Clone, Debug)]
 struct State {
     stores: Vec<StoreState>,
+    /// The index of the next step of the script.
     step: usize,
+    /// The replica that will take that step.
     chosen: Option<usize>,
     /// All writes, each with those that its client had really seen.
     writes: SortedMap<Dot, (Arc<Write>, SortedSet<Dot>)>,
+    /// The runs of replicas that have ended, each with its number of writes.
     ended: VersionVector,
+    /// The metadata of the client's last answer.
     metadata: Seen,
-    /// The versions that the client has read or written, the latest request's last.
+    /// The versions that each request of the client has read or written. The latest request is
+    /// last.
     used: Vec<Vec<Dot>>,
-    /// The writes that the client has seen, and the versions that it has found gone.
+    /// The writes that the client has seen.
     known: SortedSet<Dot>,
+    /// The versions that the client has found gone.
     gone: SortedSet<Dot>,
+    /// The properties that the run has broken.
     broken: SortedSet<&'static str>,
 }
 
@@ -97,136 +113,191 @@ impl State {
         hasher.finish()
     }
 
+    /// Notes a property as broken, unless it holds.
     fn check(&mut self, property: &'static str, holds: bool) {
-        self.broken.extend((!holds).then_some(property));
+        if !holds {
+            self.broken.insert(property);
+        }
     }
 
-    fn current(&self, at: usize, key: &str) -> Vec<Dot> {
-        self.stores[at].get(key).iter().map(|version| version.dot.clone()).collect()
+    /// The versions that a replica has of a key.
+    fn current(&self, replica: usize, key: &str) -> Vec<Dot> {
+        self.stores[replica].get(key).iter().map(|version| version.dot.clone()).collect()
     }
 
     /// The values that a replica has received and no longer has.
-    fn removed(&self, at: usize) -> impl Iterator<Item = &Arc<Write>> {
+    fn removed(&self, replica: usize) -> impl Iterator<Item = &Arc<Write>> {
         let values =
             self.writes.values().map(|(write, _)| write).filter(|write| write.value.is_some());
-        values.filter(move |it| {
-            self.stores[at].has(&it.dot) && !self.current(at, &it.key).contains(&it.dot)
+        values.filter(move |write| {
+            self.stores[replica].has(&write.dot)
+                && !self.current(replica, &write.key).contains(&write.dot)
         })
     }
 
-    fn made(&mut self, write: Arc<Write>, seen: SortedSet<Dot>) {
+    /// Records a new write, with the writes that its client had seen.
+    fn note_write(&mut self, write: Arc<Write>, seen: SortedSet<Dot>) {
         self.writes.insert(write.dot.clone(), (write, seen));
     }
 
-    /// Checks a replica that serves the client, and gives the client its new metadata.
-    fn answer(&mut self, at: usize, mut metadata: Seen, used: Vec<Dot>) {
-        let store = &self.stores[at];
-        let has_known = self.known.iter().all(|dot| store.has(dot));
-        let is_gone =
-            store.iter().flat_map(|(_, versions)| versions).all(|it| !self.gone.contains(&it.dot));
-        self.check(NO_OLDER, has_known);
-        self.check(STAYS_GONE, is_gone);
-        if let Some(barrier) = self.stores[at].barrier_for(NOW, &mut metadata) {
-            self.made(barrier, SortedSet::new());
+    /// Checks a replica that serves the client, and gives the client its new metadata. `used` has
+    /// the versions that the request has read or written.
+    fn answer(&mut self, replica: usize, mut metadata: Seen, used: Vec<Dot>) {
+        // The replica must have all that the client has seen, and nothing that the client has found
+        // gone.
+        let store = &self.stores[replica];
+        let has_all_known = self.known.iter().all(|dot| store.has(dot));
+        let has_any_gone = store
+            .iter()
+            .flat_map(|(_, versions)| versions)
+            .any(|version| self.gone.contains(&version.dot));
+        self.check(NO_OLDER, has_all_known);
+        self.check(STAYS_GONE, !has_any_gone);
+
+        // The store may shorten the metadata, and make a barrier for that.
+        if let Some(barrier) = self.stores[replica].barrier_for(NOW, &mut metadata) {
+            self.note_write(barrier, SortedSet::new());
         }
+
+        // With a version, the client has also seen all that its writer had seen.
         for dot in &used {
-            let behind = self.writes[dot].1.clone();
-            self.known.extend(behind.into_iter().chain([dot.clone()]));
+            let (_, seen_by_writer) = &self.writes[dot];
+            self.known.extend(seen_by_writer.iter().chain([dot]).cloned());
         }
         self.used.push(used);
         self.metadata = metadata;
     }
 
-    /// The versions that the metadata has room for: those of the last requests, as a whole.
+    /// The versions that the client's metadata has room for. These are the versions of its last
+    /// requests, and a request counts only if all its versions fit.
     fn lately_used(&self, bounds: Bounds) -> SortedSet<Dot> {
+        // Each seal in the metadata takes the room of one write.
         let seals = self.metadata.clock.iter().filter(|(name, _)| is_seal_name(name)).count();
+
         let mut lately = SortedSet::new();
         for request in self.used.iter().rev() {
-            let mut more = lately.clone();
-            more.extend(request.iter().cloned());
-            if more.len() + seals > bounds.writes {
+            let mut with_request = lately.clone();
+            with_request.extend(request.iter().cloned());
+            if with_request.len() + seals > bounds.writes {
                 break;
             }
-            lately = more;
+            lately = with_request;
         }
         lately
     }
 
-    /// Does a step of the script. None if the replica cannot serve the client yet.
-    fn act(&mut self, at: usize, step: Step, bounds: Bounds) -> Option<()> {
-        let (value, metadata) = (Value::new(&1.into()).unwrap(), self.metadata.clone());
-        let store = &mut self.stores[at];
+    /// Does a step of the script at a replica. Returns `None` if the step is impossible there: the
+    /// replica cannot serve the client yet, or has nothing to delete or to seal.
+    fn act(&mut self, replica: usize, step: Step, bounds: Bounds) -> Option<()> {
+        let value = Value::new(&1.into()).unwrap();
+        let store = &mut self.stores[replica];
+
         match step {
-            Get(_) | Put(_) | Delete(_) if !store.is_as_far_as(&metadata) => return None,
-            Get(key) => {
-                let after = store.seen_with(key, Some(&metadata));
-                self.answer(at, after, self.current(at, key));
-                let gone: Vec<Dot> = self
-                    .removed(at)
-                    .filter(|it| &*it.key == key)
-                    .map(|it| it.dot.clone())
-                    .collect();
-                self.gone.extend(gone);
+            // A replica serves the client only when it has all that the metadata names.
+            Get(_) | Put(_) | Delete(_) if !store.is_as_far_as(&self.metadata) => return None,
+            Get(key) => self.read(replica, key),
+            Put(key) => {
+                let (write, metadata) = store.put(NOW, key, value, Some(&self.metadata));
+                self.check_replaced(replica, key, bounds);
+                self.answer_write(replica, write, metadata);
             }
-            Put(key) | Delete(key) => {
-                let made = match step {
-                    Put(_) => Some(store.put(NOW, key, value, Some(&metadata))),
-                    _ => store.delete(NOW, key, Some(&metadata)),
-                };
-                let (left, lately) = (self.current(at, key), self.lately_used(bounds));
-                self.check(REPLACES, !left.iter().any(|dot| lately.contains(dot)));
-                if let Some((write, after)) = made {
-                    self.made(write.clone(), self.known.clone());
-                    self.answer(at, after, vec![write.dot.clone()]);
-                    self.gone.extend(write.replaces.iter().cloned());
+            Delete(key) => {
+                let deleted = store.delete(NOW, key, Some(&self.metadata));
+                self.check_replaced(replica, key, bounds);
+                if let Some((write, metadata)) = deleted {
+                    self.answer_write(replica, write, metadata);
                 }
             }
             OtherPut(key) => {
                 let (write, _) = store.put(NOW, key, value, Some(&Seen::default()));
-                self.made(write, SortedSet::new());
+                self.note_write(write, SortedSet::new());
             }
             OtherDelete(key) => {
-                let all = self.writes.keys().filter(|dot| store.has(dot)).cloned().collect();
+                // A client without metadata counts as having seen all that the replica has.
+                let seen = self.writes.keys().filter(|dot| store.has(dot)).cloned().collect();
                 let (write, _) = store.delete(NOW, key, None)?;
-                self.made(write, all);
+                self.note_write(write, seen);
             }
-            Restart => {
-                self.ended.raise(store.name(), store.count(store.name()));
-                let seals = self.writes.values().map(|(write, _)| write.clone());
-                let seals: Vec<_> = seals.filter(|it| it.is_seal() && store.has(&it.dot)).collect();
-                let versions: Vec<_> =
-                    store.iter().map(|(key, of)| (key.clone(), of.to_vec())).collect();
-                let (name, context) = (format!("10.0.0.{at}:1@2").into(), store.context().clone());
-                *store = StoreState::recovered(name, context, store.lamport(), seals, versions)
-                    .with_bounds(bounds);
-            }
+            Restart => self.restart(replica, bounds),
             Seal => {
                 let seal = store.seal(NOW, &self.ended)?;
-                self.made(seal, SortedSet::new());
+                self.note_write(seal, SortedSet::new());
             }
             Barrier => {
                 let barrier = store.barrier(NOW);
-                self.made(barrier, SortedSet::new());
+                self.note_write(barrier, SortedSet::new());
             }
         }
         Some(())
     }
 
+    /// Lets the client read a key. It thereby also finds gone the values that the replica has
+    /// removed from that key.
+    fn read(&mut self, replica: usize, key: &str) {
+        let metadata = self.stores[replica].seen_with(key, Some(&self.metadata));
+        self.answer(replica, metadata, self.current(replica, key));
+
+        let removed = self.removed(replica).filter(|write| &*write.key == key);
+        let gone: Vec<Dot> = removed.map(|write| write.dot.clone()).collect();
+        self.gone.extend(gone);
+    }
+
+    /// Checks that the client's put or delete has left no version of the key that the client has
+    /// lately used.
+    fn check_replaced(&mut self, replica: usize, key: &str, bounds: Bounds) {
+        let remaining = self.current(replica, key);
+        let lately_used = self.lately_used(bounds);
+        self.check(REPLACES, !remaining.iter().any(|dot| lately_used.contains(dot)));
+    }
+
+    /// Records a write of the client, and answers it. The versions that it replaces are gone for
+    /// the client.
+    fn answer_write(&mut self, replica: usize, write: Arc<Write>, metadata: Seen) {
+        self.note_write(write.clone(), self.known.clone());
+        self.answer(replica, metadata, vec![write.dot.clone()]);
+        self.gone.extend(write.replaces.iter().cloned());
+    }
+
+    /// Ends the run of a replica, and recovers its data under the name of the next run.
+    fn restart(&mut self, replica: usize, bounds: Bounds) {
+        let store = &mut self.stores[replica];
+        self.ended.raise(store.name(), store.count(store.name()));
+
+        // This is what a disk would have kept.
+        let writes = self.writes.values().map(|(write, _)| write.clone());
+        let seals: Vec<_> =
+            writes.filter(|write| write.is_seal() && store.has(&write.dot)).collect();
+        let versions: Vec<_> =
+            store.iter().map(|(key, versions)| (key.clone(), versions.to_vec())).collect();
+        let context = store.context().clone();
+
+        let name = format!("10.0.0.{replica}:1@2").into();
+        *store = StoreState::recovered(name, context, store.lamport(), seals, versions)
+            .with_bounds(bounds);
+    }
+
     /// Checks the data of a replica after a change.
-    fn judge(&mut self, at: usize) {
-        let store = &self.stores[at];
-        let is_seen = |removed: &Arc<Write>| {
-            let mut writes =
-                self.writes.values().filter(|(it, _)| it.key == removed.key && store.has(&it.dot));
-            writes.any(|(_, seen)| seen.contains(&removed.dot))
-        };
-        let only_seen = self.removed(at).all(is_seen);
-        let is_level =
-            |other: &&StoreState| self.writes.keys().all(|dot| other.has(dot) == store.has(dot));
-        let is_equal =
-            self.stores.iter().filter(is_level).all(|other| other.iter().eq(store.iter()));
+    fn judge(&mut self, replica: usize) {
+        let only_seen = self.removed(replica).all(|removed| self.has_write_after(replica, removed));
         self.check(ONLY_SEEN, only_seen);
+
+        // Each replica with the same writes must have the same data.
+        let store = &self.stores[replica];
+        let mut with_same_writes = self
+            .stores
+            .iter()
+            .filter(|other| self.writes.keys().all(|dot| other.has(dot) == store.has(dot)));
+        let is_equal = with_same_writes.all(|other| other.iter().eq(store.iter()));
         self.check(EQUAL, is_equal);
+    }
+
+    /// Whether a replica has a write of the same key whose client had seen the `earlier` one.
+    fn has_write_after(&self, replica: usize, earlier: &Write) -> bool {
+        self.writes.values().any(|(write, seen)| {
+            write.key == earlier.key
+                && self.stores[replica].has(&write.dot)
+                && seen.contains(&earlier.dot)
+        })
     }
 }
 
@@ -242,13 +313,15 @@ impl PartialEq for State {
     }
 }
 
+/// The settings of the model.
 struct Stores {
     script: &'static [Step],
     bounds: Bounds,
 }
 
 impl Stores {
-    /// A store counts as large with two writers. Metadata is always long, and its floor has room for one entry.
+    /// A model whose metadata has room for `writes` writes. A store counts as large with two
+    /// writers. Metadata is always long, and its floor has room for one entry.
     fn new(script: &'static [Step], writes: usize, flaw: StoreFlaw) -> Self {
         Self { script, bounds: Bounds { entries: 1, short: 0, floor: 20, writes, flaw } }
     }
@@ -259,55 +332,77 @@ impl Model for Stores {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let store =
-            |at| StoreState::new(format!("10.0.0.{at}:1@1").into()).with_bounds(self.bounds);
-        let (writes, ended, metadata, used, known, gone, broken) = Default::default();
-        // The replicas are alike at first.
-        let (stores, chosen) = ((0..REPLICAS).map(store).collect(), Some(0));
-        vec![State { stores, step: 0, chosen, writes, ended, metadata, used, known, gone, broken }]
+        let new_store = |replica| {
+            StoreState::new(format!("10.0.0.{replica}:1@1").into()).with_bounds(self.bounds)
+        };
+        vec![State {
+            stores: (0..REPLICAS).map(new_store).collect(),
+            step: 0,
+            // The replicas are alike at first, so the first step needs no choice.
+            chosen: Some(0),
+            writes: SortedMap::new(),
+            ended: VersionVector::default(),
+            metadata: Seen::default(),
+            used: Vec::new(),
+            known: SortedSet::new(),
+            gone: SortedSet::new(),
+            broken: SortedSet::new(),
+        }]
     }
 
+    /// The possible next events. For each step of the script the checker chooses a replica, lets it
+    /// receive any writes that it lacks, and then does the step.
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let Some(at) = state.chosen else {
-            return actions.extend(
-                (0..REPLICAS).map(Action::Choose).filter(|_| state.step < self.script.len()),
-            );
+        let Some(replica) = state.chosen else {
+            if state.step < self.script.len() {
+                actions.extend((0..REPLICAS).map(Action::Choose));
+            }
+            return;
         };
-        let store = &state.stores[at];
+
+        let store = &state.stores[replica];
         let lacking = state.writes.keys().enumerate().filter(|(_, dot)| !store.has(dot));
         actions.extend(lacking.map(|(index, _)| Action::Receive(index)));
-        // A snapshot matters to the heads and the deletes, which only a later step can show.
+
+        // A snapshot matters to the heads and the deletes, which only a later step can show. So it
+        // is offered in the middle of a long script.
         if LONG.contains(&self.script) && state.step == self.script.len() / 2 {
-            actions.extend(
-                (0..REPLICAS)
-                    .filter(|from| !store.covers(state.stores[*from].context()))
-                    .map(Action::MergeFrom),
-            );
+            let ahead = (0..REPLICAS).filter(|other| !store.covers(state.stores[*other].context()));
+            actions.extend(ahead.map(Action::MergeFrom));
         }
+
         actions.push(Action::Do);
     }
 
+    /// The state after an event at the chosen replica, whose data is then checked. Returns `None`
+    /// if the event is impossible in this state.
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        let (mut state, at) = (before.clone(), before.chosen.unwrap_or(0));
+        let mut state = before.clone();
+        let replica = before.chosen.unwrap_or(0);
+
         match action {
-            Action::Choose(at) => state.chosen = Some(at),
+            Action::Choose(chosen) => state.chosen = Some(chosen),
             Action::Receive(index) => {
+                // A write that the replica cannot apply yet is no step. The checker offers it again
+                // later.
                 let (write, _) = before.writes.values().nth(index)?;
-                let ReceiveResult::Applied(_) = state.stores[at].receive(write.clone()).unwrap()
-                else {
+                let result = state.stores[replica].receive(write.clone()).unwrap();
+                if !matches!(result, ReceiveResult::Applied(_)) {
                     return None;
-                };
+                }
             }
-            Action::MergeFrom(from) => {
-                let snapshot = before.stores[from].snapshot(before.stores[at].context());
-                state.stores[at].merge(snapshot).unwrap();
+            Action::MergeFrom(other) => {
+                let snapshot = before.stores[other].snapshot(before.stores[replica].context());
+                state.stores[replica].merge(snapshot).unwrap();
             }
             Action::Do => {
-                state.act(at, self.script[state.step], self.bounds)?;
-                (state.step, state.chosen) = (state.step + 1, None);
+                state.act(replica, self.script[state.step], self.bounds)?;
+                state.step += 1;
+                state.chosen = None;
             }
         }
-        state.judge(at);
+
+        state.judge(replica);
         Some(state)
     }
 
@@ -339,23 +434,31 @@ fn long_scripts_with_restarts_and_seals_break_no_promise() {
     explore(&LONG, if has_depth() { usize::MAX } else { SAMPLED_STEPS });
 }
 
-/// Visits the states of each script, with at most `steps` steps. Returns whether the client has forgotten a value in one.
+/// Visits the states of each script, with at most `steps` steps, and panics if one breaks a
+/// property. Returns whether the client has forgotten a value in one.
 fn explore(scripts: &[&'static [Step]], steps: usize) -> bool {
-    let (mut states, mut has_forgotten) = (0, false);
+    let mut states = 0;
+    let mut has_forgotten = false;
     for &script in scripts {
+        // The metadata has room for one write. A seal takes the room of another.
         let writes = if script.iter().any(|step| matches!(step, Seal)) { 2 } else { 1 };
         let checker = Stores::new(script, writes, StoreFlaw::None).checker();
+
         // A sample is the same in each run only on one thread.
         let threads = if steps == usize::MAX { THREADS } else { 1 };
         let checker = checker.threads(threads).target_state_count(steps).spawn_dfs().join();
+
+        // `FORGETS` is expected. Each other discovery is a counterexample.
         let mut found = checker.discoveries();
         has_forgotten |= found.remove(FORGETS).is_some();
         let found: Vec<_> =
             found.into_iter().map(|(name, path)| (name, path.into_actions())).collect();
         assert!(found.is_empty(), "{script:?}: {found:?}");
+
         println!("store: {} states of {script:?}", checker.unique_state_count());
         states += checker.unique_state_count();
     }
+
     assert!(states > 10_000, "only {states} states");
     has_forgotten
 }
