@@ -3,7 +3,9 @@
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 
 use super::runner::{breaks, holds};
-use super::scenario::{Fault, Line, Scenario, Step, faults, is_exhaustive, line, then};
+use super::scenario::{
+    Fault, Line, Scenario, Step, faults, is_exhaustive, line, registered, then, unregistered,
+};
 use super::seed_model::{IN_ORDER, ONE_HOLDER, UNBLOCKED};
 
 /// A peer claims the name at these seeds, and confirms that at each of them.
@@ -19,7 +21,7 @@ fn claims(peer: usize, seeds: &[usize], list: u64) -> Vec<Line> {
 fn rivals() -> Scenario {
     Scenario {
         name: "two peers want a name",
-        peers: [Some((7, true)), Some((5, true))],
+        peers: [registered(7), registered(5)],
         script: [claims(0, &[0, 2], 1), claims(1, &[0, 1], 1)].concat(),
         may_crash: &[0],
         slow_probes: false,
@@ -46,7 +48,8 @@ fn a_name_has_one_holder_despite_any_crash() {
     holds(with_a_lost_disk(), 50_000);
 }
 
-/// The first peer claims the name of the only seed, and the second one of both seeds of the next list.
+/// The first peer claims the name of the only seed, and the second one of both seeds of the next
+/// list.
 #[test]
 fn a_name_has_one_holder_while_the_seed_list_changes() {
     let growth = Scenario {
@@ -89,7 +92,7 @@ fn checker_finds_holder_without_confirmation() {
 #[test]
 fn a_new_process_at_the_holders_address_is_no_second_holder() {
     let (name, faults) = ("two processes at one address", faults(1, &[(Fault::Crash, 1)]));
-    let peers = [Some((7, true)), Some((7, false))];
+    let peers = [registered(7), unregistered(7)];
     let scenario = Scenario { name, peers, faults, same_address: true, ..rivals() };
     holds(scenario.clone(), 100);
     breaks(Scenario { claim_flaw: ClaimFlaw::TrustsAddress, ..scenario }, &[ONE_HOLDER]);
@@ -109,7 +112,8 @@ fn waiters_get_their_turn_in_order() {
     breaks(Scenario { claim_flaw: ClaimFlaw::JumpsTheLine, ..scenario }, &[IN_ORDER]);
 }
 
-/// The first peer reaches only seed 0, which may restart before or after the withdrawal is on its disk.
+/// The first peer reaches only seed 0, which may restart before or after the withdrawal is on its
+/// disk.
 #[test]
 fn a_candidate_blocks_only_its_own_seed_and_only_until_it_withdraws() {
     let candidate = [

@@ -4,13 +4,13 @@ use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::membership::change::BootstrapStage;
 
 use super::runner::{breaks, holds};
-use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line};
+use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line, unregistered};
 use super::seed_model::{KEPT, LINEARIZABLE};
 use super::world::World;
 
 fn registration() -> Scenario {
     Scenario {
-        peers: [Some((7, false)), None],
+        peers: [unregistered(7), None],
         script: vec![line(Step::Register { peer: 0, incarnation: 7, seed: 0 })],
         slow_probes: false,
         ..Scenario::default()
@@ -54,7 +54,8 @@ fn a_granted_registration_survives_the_loss_of_a_disk() {
 }
 
 /// Makes a new network: all disks are empty, and two seeds have begun to found it. The third one
-/// starts at any later time. With all three free from the start there are more than 7 million states.
+/// starts at any later time. With all three free from the start there are more than 7 million
+/// states.
 fn begin_founding(world: &mut World, scenario: &Scenario, [first, second]: [usize; 2]) {
     for seed in 0..SEEDS {
         world.process(seed).crash(0);

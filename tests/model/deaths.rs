@@ -2,18 +2,14 @@
 //! back.
 
 use super::runner::holds;
-use super::scenario::{SHUFFLED, Scenario, Step, faults, line, then};
+use super::scenario::{SHUFFLED, Scenario, Step, faults, line, registered, then};
 
 const fn report(seed: usize) -> Step {
     Step::Report { accused: 0, incarnation: 7, seed }
 }
 
 fn members() -> Scenario {
-    Scenario {
-        peers: [Some((7, true)), Some((5, true))],
-        slow_probes: false,
-        ..Scenario::default()
-    }
+    Scenario { peers: [registered(7), registered(5)], slow_probes: false, ..Scenario::default() }
 }
 
 #[test]

@@ -6,36 +6,48 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::machine::claims::StoredClaim;
 use rumormill::proto::machine::commands::{KeptLists, SeedChange};
 use rumormill::proto::membership::change::BootstrapStage;
 use rumormill::proto::membership::registry::{Record, Registry, Status};
 
-/// The disk of one seed.
+/// Changes that become durable together.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Batch {
+    pub number: u64,
+    pub changes: Vec<SeedChange>,
+}
+
+/// The disk of one seed. All fields but `unsynced` are the data that a starting process would read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
-    /// The data that a starting process would read.
     pub standing: BootstrapStage,
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
     pub claims: SortedMap<Arc<str>, StoredClaim>,
     /// Batches that are not durable yet.
-    pub unsynced: VecDeque<(u64, Vec<SeedChange>)>,
+    pub unsynced: VecDeque<Batch>,
 }
 
 impl Disk {
-    /// Makes the first batch durable. Returns its number and its changes.
-    pub fn sync(&mut self) -> Option<(u64, Vec<SeedChange>)> {
-        let (batch, changes) = self.unsynced.pop_front()?;
-        changes.iter().for_each(|change| self.keep(change));
-        Some((batch, changes))
+    /// Makes the oldest pending batch durable, and returns it.
+    pub fn sync(&mut self) -> Option<Batch> {
+        let batch = self.unsynced.pop_front()?;
+        for change in &batch.changes {
+            self.keep(change);
+        }
+        Some(batch)
     }
 
+    /// Applies one change to the durable data.
     fn keep(&mut self, change: &SeedChange) {
+        // The seed lists take what concerns them from any change. The `match` handles the other
+        // fields.
         self.lists.keep(change);
+
         match change {
             SeedChange::Standing(standing) => self.standing = *standing,
             SeedChange::Founders(marks) => self.founders.extend(marks),
@@ -56,26 +68,30 @@ impl Disk {
             SeedChange::Record(peer, record) => {
                 self.registry.merge(*peer, record.clone());
             }
-            SeedChange::Forget(peer, incarnation) => {
-                let gone = |(other, record): &(&Addr, &Record)| {
-                    *other == peer
-                        && record.incarnation == *incarnation
-                        && record.status != Status::Alive
-                };
-                let mut left = Registry::new();
-                for (other, record) in self.registry.iter().filter(|entry| !gone(entry)) {
-                    left.merge(*other, record.clone());
-                }
-                self.registry = left;
-            }
+            SeedChange::Forget(peer, incarnation) => self.forget(*peer, *incarnation),
         }
     }
 
-    /// Ends the process. The first `survive` batches are on disk.
-    pub fn crash(&mut self, survive: usize) {
-        for (_, changes) in std::mem::take(&mut self.unsynced).into_iter().take(survive) {
-            changes.iter().for_each(|change| self.keep(change));
+    /// Drops the record of a peer, if it shows that this incarnation has left or died.
+    fn forget(&mut self, peer: Addr, incarnation: Incarnation) {
+        let mut remaining = Registry::new();
+        for (addr, record) in self.registry.iter() {
+            let is_named = *addr == peer && record.incarnation == incarnation;
+            let is_forgotten = is_named && record.status != Status::Alive;
+            if !is_forgotten {
+                remaining.merge(*addr, record.clone());
+            }
         }
+        self.registry = remaining;
+    }
+
+    /// Ends the process. The first `survive` pending batches reach the disk, and the others are
+    /// lost.
+    pub fn crash(&mut self, survive: usize) {
+        for _ in 0..survive {
+            self.sync();
+        }
+        self.unsynced.clear();
     }
 
     /// The records on disk.

@@ -1,7 +1,9 @@
 //! Registration: once, at two seeds at once, and repeated at the same seed.
 
 use super::runner::holds;
-use super::scenario::{ANY_ORDER, Fault, SHUFFLED, Scenario, Step, faults, line, then};
+use super::scenario::{
+    ANY_ORDER, Fault, SHUFFLED, Scenario, Step, faults, line, then, unregistered,
+};
 
 fn register(seed: usize) -> Step {
     Step::Register { peer: 0, incarnation: 7, seed }
@@ -10,7 +12,7 @@ fn register(seed: usize) -> Step {
 fn registration() -> Scenario {
     Scenario {
         name: "registration",
-        peers: [Some((7, false)), None],
+        peers: [unregistered(7), None],
         script: vec![line(register(0))],
         ..Scenario::default()
     }

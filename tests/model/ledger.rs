@@ -38,11 +38,21 @@ impl ProbeResult {
     }
 }
 
-/// An accept after the voter's own probe: the change, the seed list, and the seed.
-type Accept = (ChangeKind, usize, Incarnation, u64, usize);
+/// A seed's vote for a change of a peer's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Accept {
+    pub kind: ChangeKind,
+    pub peer: usize,
+    pub incarnation: Incarnation,
+    /// The number of the seed list under which the seed has voted.
+    pub list: u64,
+    pub seed: usize,
+}
 
+/// The model's own record of a run, which does not depend on the seeds' memory or disks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ledger {
+    /// The accepts that the voter's own probe has justified.
     accepts: SortedSet<Accept>,
     /// The latest granted state of each peer.
     granted: [Entry; PEERS],
@@ -60,54 +70,52 @@ impl Ledger {
         self.histories = granted.map(History::new);
     }
 
-    /// Adds an accept of a seed. `sight` is the result of its latest probe. If that does not
-    /// justify the accept, the accept does not count, because the seed has not checked the peer
-    /// itself.
-    pub fn accepts(
-        &mut self,
-        (seed, list): (usize, u64),
-        kind: ChangeKind,
-        peer: usize,
-        incarnation: Incarnation,
-        probe_result: Option<&ProbeResult>,
-    ) {
-        if probe_result.is_some_and(|probe_result| {
-            probe_result.peer == peer && probe_result.supports(kind, incarnation)
-        }) {
-            self.accepts.insert((kind, peer, incarnation, list, seed));
+    /// Adds an accept of a seed. `probe_result` is the result of the probe that has led to it. If
+    /// that does not justify the accept, the accept does not count, because the seed has not
+    /// checked the peer itself.
+    pub fn note_accept(&mut self, accept: Accept, probe_result: Option<&ProbeResult>) {
+        let Some(probe) = probe_result else { return };
+        if probe.peer == accept.peer && probe.supports(accept.kind, accept.incarnation) {
+            self.accepts.insert(accept);
         }
     }
 
-    /// Returns whether a seed has accepted this record by its own judgement.
-    pub fn voted_for(&self, peer: usize, record: &Record) -> impl Fn(usize) -> bool {
+    /// Whether a seed has accepted this record of a peer by its own judgement.
+    pub fn has_accepted(&self, seed: usize, peer: usize, record: &Record) -> bool {
         let kind = match record.status {
             Status::Alive => ChangeKind::Join,
             Status::Left => ChangeKind::Leave,
             Status::Dead => ChangeKind::Dead,
         };
-        let (incarnation, list) = (record.incarnation, record.list);
-        move |seed| self.accepts.contains(&(kind, peer, incarnation, list, seed))
+        let accept =
+            Accept { kind, peer, incarnation: record.incarnation, list: record.list, seed };
+        self.accepts.contains(&accept)
     }
 
     pub fn granted(&self, peer: usize) -> Entry {
         self.granted[peer]
     }
 
-    pub fn asks(&mut self, place: usize, step: &Step) {
+    /// Begins the request of this line of the script in its peer's history, if it is a registration
+    /// or a leave.
+    pub fn note_request(&mut self, line: usize, step: &Step) {
         let (peer, op) = match *step {
             Step::Register { peer, incarnation, .. } => (peer, Op::Register(incarnation)),
             Step::Leave { peer, incarnation, .. } => (peer, Op::Leave(incarnation)),
             _ => return,
         };
-        self.histories[peer].ask(request_of(place), op);
+        self.histories[peer].ask(request_of(line), op);
     }
 
-    pub fn proposes_death(&mut self, peer: usize, incarnation: Incarnation) {
+    /// Begins the request for a death in a peer's history. Only the first proposal for an
+    /// incarnation counts.
+    pub fn note_proposed_death(&mut self, peer: usize, incarnation: Incarnation) {
         self.histories[peer].ask(DEATHS_FROM + incarnation, Op::Dead(incarnation));
     }
 
     /// Notes that a request of the script was granted.
-    pub fn grants(&mut self, scenario: &Scenario, request: u64) {
+    pub fn note_grant(&mut self, scenario: &Scenario, request: u64) {
+        // Requests count from 1, and lines from 0.
         let place = request.checked_sub(1).and_then(|place| usize::try_from(place).ok());
         let line = place.and_then(|place| scenario.script.get(place));
         let (peer, entry) = match line.map(|line| line.step) {
@@ -115,14 +123,16 @@ impl Ledger {
             Some(Step::Leave { peer, incarnation, .. }) => (peer, (incarnation, Status::Left)),
             _ => panic!("request {request} is granted, which nobody made"),
         };
+
+        // Answers may arrive in any order, so the later state stays.
         self.granted[peer] = self.granted[peer].max(Some(entry));
         self.histories[peer].answer(request, Ret::Done);
     }
 }
 
 /// The number of the request that a line of the script makes.
-pub fn request_of(place: usize) -> u64 {
-    place as u64 + 1
+pub fn request_of(line: usize) -> u64 {
+    line as u64 + 1
 }
 
 /// The state of a peer in the records of a seed.

@@ -17,7 +17,7 @@ use rumormill::proto::message::{Envelope, Message, Purpose, Role, ToPeer, ToSeed
 use super::ledger::{LISTS_FROM, entry, request_of};
 use super::scenario::{LISTS, SEEDS, Scenario, Step};
 use super::seed_process::{network, peer_addr, seed_addr};
-use super::world::{Claimed, PeerProcess, Reading, World, quorum};
+use super::world::{PeerProcess, Reading, World, quorum};
 use crate::support::history::{Entry, Op, Ret};
 
 /// The digest of no registry, so that the answer is always a list.
@@ -31,159 +31,169 @@ pub const READER: Conn = Conn::MAX;
 
 impl World {
     /// Sends a message of a peer to a seed. Opens a connection first if there is none.
-    pub fn say(
+    pub fn send_to_seed(
         &mut self,
         scenario: &Scenario,
-        place: usize,
+        seed: usize,
         peer: usize,
         message: impl Into<Envelope>,
     ) {
-        if self.processes[place].machine.is_none() {
+        if !self.is_running(seed) {
             return;
         }
-        let conn = match self.processes[place].clients[peer] {
+
+        let conn = match self.processes[seed].clients[peer] {
             Some(conn) => conn,
             None => {
-                let conn = self.process(place).next_incoming(SEEDS + peer);
-                self.process(place).clients[peer] = Some(conn);
-                self.call(scenario, place, peer, conn);
+                let conn = self.process(seed).next_incoming(SEEDS + peer);
+                self.process(seed).clients[peer] = Some(conn);
+                self.call(scenario, seed, peer, conn);
                 conn
             }
         };
-        self.give(scenario, place, Input::Received { conn, message: message.into() });
+        self.give(scenario, seed, Input::Received { conn, message: message.into() });
     }
 
     /// Opens the connection of a peer to a seed.
-    fn call(&mut self, scenario: &Scenario, place: usize, peer: usize, conn: Conn) {
+    fn call(&mut self, scenario: &Scenario, seed: usize, peer: usize, conn: Conn) {
         let from = peer_addr(if scenario.same_address { 0 } else { peer });
         let hello = network(scenario.configs[0]).hello(Role::Peer, from, 1, Purpose::Membership);
-        self.give(scenario, place, Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
+        self.give(scenario, seed, Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
     }
 
-    /// Takes a step of the script.
+    /// Takes the step in this line of the script. Most steps send one message of a peer to a seed.
+    /// The last three change a peer's process, which the seeds learn only by a probe.
     pub fn perform(&mut self, scenario: &Scenario, line: usize) {
-        self.said |= 1 << line;
+        self.performed |= 1 << line;
         let step = scenario.script[line].step;
         let request = request_of(line);
+
         match step {
             Step::Register { peer, incarnation, seed } => {
-                Arc::make_mut(&mut self.ledger).asks(line, &step);
-                self.say(
-                    scenario,
-                    seed,
-                    peer,
-                    Message::ToSeed(ToSeed::Register { request, incarnation }),
-                );
+                Arc::make_mut(&mut self.ledger).note_request(line, &step);
+                let message = Message::ToSeed(ToSeed::Register { request, incarnation });
+                self.send_to_seed(scenario, seed, peer, message);
             }
             Step::Leave { peer, incarnation, seed } => {
-                Arc::make_mut(&mut self.ledger).asks(line, &step);
-                self.say(
-                    scenario,
-                    seed,
-                    peer,
-                    Message::ToSeed(ToSeed::Leave { request, incarnation }),
-                );
+                Arc::make_mut(&mut self.ledger).note_request(line, &step);
+                let message = Message::ToSeed(ToSeed::Leave { request, incarnation });
+                self.send_to_seed(scenario, seed, peer, message);
             }
             Step::Report { accused, incarnation, seed } => {
-                let (peer, text) = (peer_addr(accused), String::new());
-                let message = Message::ToSeed(ToSeed::DeadNode { peer, incarnation, text });
-                self.say(scenario, seed, 1 - accused, message);
+                let other_peer = 1 - accused;
+                let report =
+                    ToSeed::DeadNode { peer: peer_addr(accused), incarnation, text: String::new() };
+                self.send_to_seed(scenario, seed, other_peer, Message::ToSeed(report));
             }
             Step::Configure { seed, seeds } => {
-                let read = ConfiguredSeeds {
+                // `written` is the modification time of CONFIG. A later line stands for a newer
+                // file.
+                let config = ConfiguredSeeds {
                     seeds: seeds.iter().copied().map(seed_addr).collect(),
                     written: 1 + line as u64,
                 };
-                self.give(scenario, seed, Input::Command(SeedCommand::Configure(read).into()));
+                self.give(scenario, seed, Input::Command(SeedCommand::Configure(config).into()));
             }
             Step::Teach { peer, seed } => {
-                self.say(scenario, seed, peer, ListNews::Forgotten(scenario.remembered_lists()));
+                let message = ListNews::Forgotten(scenario.remembered_lists());
+                self.send_to_seed(scenario, seed, peer, message);
             }
-            Step::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
-            Step::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),
+            Step::Claim { peer, seed, list } => {
+                self.request_vote(scenario, peer, seed, list, false)
+            }
+            Step::Confirm { peer, seed, list } => {
+                self.request_vote(scenario, peer, seed, list, true)
+            }
             Step::Read { peer, seed } => {
-                let read = self.lines.read(peer);
-                self.say(scenario, seed, peer, Envelope::ToVoter { list: 1, message: read });
+                let message = self.lines.read(peer);
+                self.send_to_seed(scenario, seed, peer, Envelope::ToVoter { list: 1, message });
             }
             Step::Wait { peer, seed } => {
-                let wait = self.lines.wait(peer, scenario.claim_flaw);
-                self.say(scenario, seed, peer, Envelope::ToVoter { list: 1, message: wait });
+                let message = self.lines.wait(peer, scenario.claim_flaw);
+                self.send_to_seed(scenario, seed, peer, Envelope::ToVoter { list: 1, message });
             }
             Step::Withdraw { peer, seed } => {
-                let (name, token) = ("leader".into(), FencingToken(1 + peer as u64));
-                self.say(
-                    scenario,
-                    seed,
-                    peer,
-                    Envelope::ToVoter {
-                        list: 1,
-                        message: ToVoter::Release { name, token, held: false },
-                    },
-                );
+                let message =
+                    ToVoter::Release { name: "leader".into(), token: token_of(peer), held: false };
+                self.send_to_seed(scenario, seed, peer, Envelope::ToVoter { list: 1, message });
             }
             Step::Dies { peer } => self.peers[peer] = None,
             Step::Starts { peer, incarnation } => {
                 self.peers[peer] = Some(PeerProcess { incarnation, leaving: false });
             }
             Step::Departs { peer } => {
-                if let Some(life) = &mut self.peers[peer] {
-                    life.leaving = true;
+                if let Some(process) = &mut self.peers[peer] {
+                    process.leaving = true;
                 }
             }
         }
     }
 
-    /// A peer requests the name from a seed. The answer repeats `sent`, which has the seed, the list and
-    /// the round.
-    fn claim(
+    /// Sends a peer's request for the lock to a seed, under the seed list with this number.
+    /// `confirms` is true for the second round, after a quorum has voted.
+    fn request_vote(
         &mut self,
         scenario: &Scenario,
-        (peer, seed): (usize, usize),
+        peer: usize,
+        seed: usize,
         list: u64,
         confirms: bool,
     ) {
-        self.lines.requested(peer, seed);
+        self.lines.note_request(peer, seed);
+
+        // The answer repeats `sent`. So its three decimal digits carry the list, the seed and the
+        // round to `note_vote`.
+        let sent = Time::from_micros(100 * list + 10 * seed as u64 + u64::from(confirms));
         let request = VoteRequest {
             name: "leader".into(),
-            token: FencingToken(1 + peer as u64),
+            token: token_of(peer),
             lease: LEASE,
-            sent: Time::from_micros(100 * list + 10 * seed as u64 + u64::from(confirms)),
+            sent,
             waits: false,
             holds: false,
         };
-        self.say(
-            scenario,
-            seed,
-            peer,
-            Envelope::ToVoter { list, message: ToVoter::Request(request) },
-        );
+        let message = ToVoter::Request(request);
+        self.send_to_seed(scenario, seed, peer, Envelope::ToVoter { list, message });
     }
 
-    /// Notes that a seed has granted a peer the name.
-    fn granted(&mut self, token: u64, sent: u64) {
-        let [peer, list, seed] =
-            [token - 1, sent / 100 - 1, sent / 10 % 10].map(|it| usize::try_from(it).unwrap());
-        let claimed = &mut self.claimed[peer][list];
-        let seeds =
-            if sent.is_multiple_of(10) { &mut claimed.granted } else { &mut claimed.confirmed };
-        *seeds |= 1 << seed;
+    /// Notes that a seed has granted a peer the lock. `token` and `sent` are those of
+    /// [`Self::request_vote`].
+    fn note_vote(&mut self, token: u64, sent: u64) {
+        let peer = usize::try_from(token - 1).unwrap();
+        let list_index = usize::try_from(sent / 100 - 1).unwrap();
+        let seed = sent / 10 % 10;
+        let is_first_round = sent.is_multiple_of(10);
+
+        let claimed = &mut self.claimed[peer][list_index];
+        if is_first_round {
+            claimed.granted |= 1 << seed;
+        } else {
+            claimed.confirmed |= 1 << seed;
+        }
     }
 
-    /// Whether a peer has the votes of a quorum of this list, and whether it holds the name with them.
-    pub fn holds(&self, scenario: &Scenario, peer: usize, list: u64) -> (bool, bool) {
-        let Some(seeds) = self.list(list) else { return (false, false) };
-        let Claimed { granted, confirmed } = self.claimed[peer][list as usize - 1];
-        let has_quorum = |votes: u8| votes.count_ones() as usize >= seeds.quorum();
-        let is_granted = has_quorum(granted);
-        (is_granted, if scenario.unconfirmed_holders { is_granted } else { has_quorum(confirmed) })
+    /// Whether these seeds, as bits, are as many as a quorum of the seed list with this number.
+    fn is_quorum_of(&self, list: u64, seeds: u8) -> bool {
+        self.list(list).is_some_and(|list| seeds.count_ones() as usize >= list.quorum())
     }
 
-    /// Whether a peer holds the name.
+    /// Whether a peer has the votes of a quorum of this seed list, confirmed or not.
+    pub fn has_votes(&self, peer: usize, list: u64) -> bool {
+        self.is_quorum_of(list, self.claimed[peer][list as usize - 1].granted)
+    }
+
+    /// Whether a peer holds the lock: a quorum of some seed list has confirmed its votes.
     pub fn is_holder(&self, scenario: &Scenario, peer: usize) -> bool {
-        (1..=LISTS as u64).any(|list| self.holds(scenario, peer, list).1)
+        (1..=LISTS as u64).any(|list| {
+            // With the planted bug, the first round is enough.
+            let claimed = self.claimed[peer][list as usize - 1];
+            let votes =
+                if scenario.unconfirmed_holders { claimed.granted } else { claimed.confirmed };
+            self.is_quorum_of(list, votes)
+        })
     }
 
-    /// The reader requests the lists of two seeds at the same moment.
+    /// The reader requests the lists of two seeds at the same moment. That ends its present read.
     pub fn ask_both_for_lists(&mut self, scenario: &Scenario, seeds: [usize; 2]) {
         let number = self.reading.number;
         for seed in seeds {
@@ -192,62 +202,74 @@ impl World {
         self.reading = Reading { number: number + 1, ..Reading::default() };
     }
 
-    /// The reader requests the list of one more seed.
+    /// The reader requests the member list of one more seed, to read the state of the first peer.
     pub fn ask_for_list(&mut self, scenario: &Scenario, seed: usize) {
+        // All requests of one read have the same number, so they are one operation in the history.
         let request = LISTS_FROM + u64::from(self.reading.number);
         Arc::make_mut(&mut self.ledger).histories[0].ask(request, Op::List);
         self.reading.asked |= 1 << seed;
-        if self.processes[seed].machine.is_some() {
-            // The reader disconnects afterwards. Otherwise each state would exist once for each
-            // order of requests.
+
+        // The reader connects as the second peer, and disconnects afterwards. Otherwise each state
+        // would exist once for each order of requests.
+        if self.is_running(seed) {
             let conn = READER;
-            let question = ToSeed::Refresh { request, digest: NO_DIGEST, list: 1 };
+            let refresh = ToSeed::Refresh { request, digest: NO_DIGEST, list: 1 };
+            let message = Envelope::Base(Message::ToSeed(refresh));
             self.call(scenario, seed, 1, conn);
-            self.give(
-                scenario,
-                seed,
-                Input::Received { conn, message: Envelope::Base(Message::ToSeed(question)) },
-            );
+            self.give(scenario, seed, Input::Received { conn, message });
             self.give(scenario, seed, Input::Closed { conn });
         }
-        if scenario.slow_lists && (self.reading.agreed || self.reading.asked == (1 << SEEDS) - 1) {
+
+        // A slow read ends when a quorum agrees, or no seed is left.
+        let has_asked_all = self.reading.asked == (1 << SEEDS) - 1;
+        if scenario.slow_lists && (self.reading.agreed || has_asked_all) {
             self.reading = Reading { number: self.reading.number + 1, ..Reading::default() };
         }
     }
 
-    /// Handles a message of a seed to a peer. Returns false if that is only an update.
-    pub fn hear_answer(&mut self, scenario: &Scenario, message: Envelope) -> bool {
+    /// Handles a message of a seed to a peer or to the reader: notes a vote for the lock, a granted
+    /// request, or a member list. Returns false if the message is only an update of members.
+    pub fn receive_from_seed(&mut self, scenario: &Scenario, message: Envelope) -> bool {
         if let Envelope::ToClaimant(
             ToClaimant::Vote { token, sent, vote: ClaimVote::Granted, .. }
             | ToClaimant::VoteWith { token, sent, .. },
         ) = message
         {
-            self.granted(token.0, sent.micros());
+            self.note_vote(token.0, sent.micros());
         }
-        let Envelope::Base(message) = message else { return true };
+
+        let Envelope::Base(Message::ToPeer(message)) = message else { return true };
         match message {
-            Message::ToPeer(ToPeer::Granted { request, .. }) if request > 0 => {
-                Arc::make_mut(&mut self.ledger).grants(scenario, request);
+            // Request 0 is a registration before the run begins.
+            ToPeer::Granted { request, .. } if request > 0 => {
+                Arc::make_mut(&mut self.ledger).note_grant(scenario, request);
             }
-            Message::ToPeer(ToPeer::List { request, records, more: false })
-                if request >= LISTS_FROM =>
-            {
-                self.reading.answers.push(entry(&records, peer_addr(0)));
-                let agreeing = |one: &Entry| {
-                    self.reading.answers.iter().filter(|other| *other == one).count() >= quorum()
-                };
-                // The lists differ, so a change is under way. The reader requests another one.
-                if let Some(agreed) = self.reading.answers.iter().copied().find(agreeing) {
-                    let ledger = Arc::make_mut(&mut self.ledger);
-                    ledger.histories[0].answer(request, Ret::Is(agreed));
-                    self.reading.agreed = true;
-                }
+            // Only the reader's requests have these numbers.
+            ToPeer::List { request, records, more: false } if request >= LISTS_FROM => {
+                self.note_list(request, entry(&records, peer_addr(0)));
             }
-            Message::ToPeer(ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. }) => {
-                return false;
-            }
+            ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. } => return false,
             _ => {}
         }
         true
     }
+
+    /// Adds one seed's answer to the present read. The read gets its result once a quorum of the
+    /// answers is equal.
+    fn note_list(&mut self, request: u64, answer: Entry) {
+        self.reading.answers.push(answer);
+
+        // If the lists differ, a change is under way. The reader then requests another one.
+        let answers = &self.reading.answers;
+        let count_of = |one: &Entry| answers.iter().filter(|other| *other == one).count();
+        let Some(&agreed) = answers.iter().find(|one| count_of(one) >= quorum()) else { return };
+
+        Arc::make_mut(&mut self.ledger).histories[0].answer(request, Ret::Is(agreed));
+        self.reading.agreed = true;
+    }
+}
+
+/// The fencing token with which a peer requests the lock. It identifies the peer in the answers.
+fn token_of(peer: usize) -> FencingToken {
+    FencingToken(1 + peer as u64)
 }

@@ -5,14 +5,14 @@ use rumormill::proto::base::planted::Flaw;
 
 use super::deaths::two_incarnations;
 use super::runner::{breaks, holds};
-use super::scenario::{Fault, Scenario, Step, faults, line};
+use super::scenario::{Fault, Scenario, Step, faults, line, registered, unregistered};
 use super::seed_model::{HEALED, KEPT, LINEARIZABLE, LIVING, SAME, VOTED};
 
 #[test]
 fn checker_finds_seed_that_accepts_everything() {
     let accused = Scenario {
         name: "false accusation",
-        peers: [Some((7, true)), Some((5, true))],
+        peers: [registered(7), registered(5)],
         script: vec![
             line(Step::Report { accused: 0, incarnation: 7, seed: 0 }),
             line(Step::Register { peer: 1, incarnation: 6, seed: 1 }),
@@ -29,7 +29,7 @@ fn checker_finds_seed_that_accepts_everything() {
 fn checker_finds_quorum_of_only_reachable_seeds() {
     let cut = Scenario {
         name: "cut off",
-        peers: [Some((7, false)), None],
+        peers: [unregistered(7), None],
         script: vec![line(Step::Register { peer: 0, incarnation: 7, seed: 0 })],
         slow_probes: false,
         faults: faults(2, &[(Fault::Cut, 2)]),

@@ -1,9 +1,10 @@
-//! Changes of the seed list while a peer registers and a seed crashes, and seeds that have forgotten one.
+//! Changes of the seed list while a peer registers and a seed crashes, and seeds that have
+//! forgotten one.
 
 use rumormill::proto::base::planted::Flaw;
 
 use super::runner::{breaks, holds};
-use super::scenario::{Fault, Scenario, Step, faults, line};
+use super::scenario::{Fault, Scenario, Step, faults, line, registered, unregistered};
 use super::seed_model::{HEALED, KEPT, LISTED, VOTED};
 
 /// A peer registers at the first seed.
@@ -15,7 +16,7 @@ const TAKE_OUT: Step = Step::Configure { seed: 1, seeds: &[1] };
 fn growth() -> Scenario {
     Scenario {
         name: "one seed more",
-        peers: [Some((7, true)), None],
+        peers: [registered(7), None],
         configs: [&[0], &[0, 1], &[]],
         slow_probes: false,
         faults: faults(2, &[(Fault::Tick, 2)]),
@@ -36,7 +37,7 @@ fn shrinkage() -> Scenario {
 /// Adds the registration of a peer to a scenario.
 fn registering(scenario: Scenario) -> Scenario {
     let script = [&scenario.script[..], &[line(REGISTER)]].concat();
-    Scenario { peers: [Some((7, false)), None], script, ..scenario }
+    Scenario { peers: [unregistered(7), None], script, ..scenario }
 }
 
 /// Adds timers and one crash of a seed, at any moment.
@@ -67,7 +68,7 @@ fn a_seed_is_added_despite_a_crash_between_two_writes() {
 fn forgetting(name: &'static str, remembered: &'static [&'static [usize]]) -> Scenario {
     let script = vec![line(Step::Teach { peer: 0, seed: 1 })];
     let faults = faults(1, &[(Fault::Crash, 1)]);
-    let peers = [Some((7, false)), None];
+    let peers = [unregistered(7), None];
     Scenario { name, remembered, script, peers, faults, slow_probes: false, ..Scenario::default() }
 }
 

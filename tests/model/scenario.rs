@@ -89,6 +89,7 @@ pub enum Fault {
     DiskLost,
 }
 
+/// Number of the kinds of [`Fault`].
 pub const FAULTS: usize = 8;
 
 /// All faults of messages.
@@ -113,6 +114,23 @@ pub fn faults(all: u8, kinds: &[(Fault, u8)]) -> Faults {
     Faults { each, all }
 }
 
+/// A peer that runs at the beginning of a scenario.
+#[derive(Clone, Copy, Debug)]
+pub struct InitialPeer {
+    pub incarnation: Incarnation,
+    pub is_registered: bool,
+}
+
+/// A peer that is a member from the beginning, in this incarnation.
+pub const fn registered(incarnation: Incarnation) -> Option<InitialPeer> {
+    Some(InitialPeer { incarnation, is_registered: true })
+}
+
+/// A peer that runs in this incarnation from the beginning, and is no member yet.
+pub const fn unregistered(incarnation: Incarnation) -> Option<InitialPeer> {
+    Some(InitialPeer { incarnation, is_registered: false })
+}
+
 /// The settings of one model.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -121,13 +139,14 @@ pub struct Scenario {
     pub claim_flaw: ClaimFlaw,
     /// Whether the second peer is another process at the address of the first one.
     pub same_address: bool,
-    /// The incarnation of each peer at the beginning, and whether it is registered.
-    pub peers: [Option<(Incarnation, bool)>; PEERS],
+    /// Each peer that runs at the beginning.
+    pub peers: [Option<InitialPeer>; PEERS],
     pub script: Vec<Line>,
     /// The seeds in the CONFIG of each seed. Those with the same CONFIG as the first seed found the
     /// network. Others start at any later time. A seed without a CONFIG does not exist.
     pub configs: [&'static [usize]; SEEDS],
-    /// The seeds of each list that was in force before the seeds lost their data. Peers remember them.
+    /// The seeds of each list that was in force before the seeds lost their data. Peers remember
+    /// them.
     pub remembered: &'static [&'static [usize]],
     /// Number of lists of the first peer that readers request one after another, each from a quorum
     /// of seeds.
@@ -188,12 +207,14 @@ pub fn has_depth() -> bool {
 }
 
 impl Scenario {
-    /// Returns this scenario with the additional faults of the depth.
+    /// Returns this scenario with the additional faults of the [`depth`].
     pub fn deepened(mut self) -> Self {
         let more = depth().saturating_sub(1);
         for bound in self.faults.each.iter_mut().filter(|bound| **bound > 0) {
             *bound += more;
         }
+
+        // A scenario without faults stays without. Each other one may also lose messages.
         if self.faults.all > 0 && more > 0 {
             self.faults.all += more;
             let lost = &mut self.faults.each[Fault::Lose as usize];
@@ -202,10 +223,13 @@ impl Scenario {
         self
     }
 
-    /// The lists that peers remember.
+    /// The seed lists that peers remember, with numbers from 1.
     pub fn remembered_lists(&self) -> Vec<SeedList> {
-        let list = |(number, seeds)| SeedList { number, ..network(seeds).list().clone() };
-        (1..).zip(self.remembered.iter().copied()).map(list).collect()
+        let mut lists = Vec::new();
+        for (number, seeds) in (1..).zip(self.remembered) {
+            lists.push(SeedList { number, ..network(seeds).list().clone() });
+        }
+        lists
     }
 
     /// Returns this scenario with a planted bug.
@@ -226,6 +250,7 @@ impl std::fmt::Display for Faults {
             Fault::Crash,
             Fault::DiskLost,
         ];
+
         write!(f, "at most {} faults", self.all)?;
         for kind in kinds.into_iter().filter(|kind| self.each[*kind as usize] > 0) {
             write!(f, ", {kind:?} {}", self.each[kind as usize])?;

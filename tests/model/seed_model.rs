@@ -1,8 +1,6 @@
 //! The model for the checker: the possible next events of a state, and the properties of each
 //! state.
 
-use std::sync::Arc;
-
 use rumormill::proto::machine::interface::Input;
 use rumormill::proto::machine::{Conn, OpenError};
 use stateright::{Model, Property};
@@ -29,9 +27,9 @@ pub enum Action {
     Overtake { to: usize, from: usize },
     /// A connection breaks with the messages on it, and is opened again.
     Lose { to: usize, from: usize },
-    /// A connection breaks.
+    /// A connection breaks. The seed `dialled` has opened it.
     Cut { dialled: usize, called: usize },
-    /// A broken connection is opened again.
+    /// The seed `dialled` opens a broken connection again.
     Redial { dialled: usize, called: usize },
     /// A probe ends.
     Probe { seed: usize, conn: Conn },
@@ -87,62 +85,83 @@ impl SeedModel {
         Self { scenario, start }
     }
 
+    /// Whether the scenario's bounds allow one more fault of this kind.
     fn may_fail(&self, world: &World, fault: Fault) -> bool {
         let bounds = &self.scenario.faults;
-        world.spent[fault as usize] < bounds.each[fault as usize]
-            && world.spent.iter().sum::<u8>() < bounds.all
+        let is_kind_allowed = world.spent[fault as usize] < bounds.each[fault as usize];
+        let is_any_allowed = world.spent.iter().sum::<u8>() < bounds.all;
+        is_kind_allowed && is_any_allowed
     }
 
-    fn lines(&self, world: &World, actions: &mut Vec<Action>) {
-        for (place, line) in self.scenario.script.iter().enumerate() {
-            let said = |place: &usize| world.said & (1 << place) != 0;
-            let hears = match line.step {
-                Step::Register { seed, .. }
-                | Step::Leave { seed, .. }
-                | Step::Report { seed, .. } => world.processes[seed].machine.is_some(),
-                Step::Wait { peer, seed } => {
-                    world.processes[seed].machine.is_some() && world.lines.has_read_quorum(peer)
-                }
-                Step::Configure { seed, .. }
-                | Step::Teach { seed, .. }
-                | Step::Claim { seed, .. }
-                | Step::Read { seed, .. }
-                | Step::Withdraw { seed, .. } => world.processes[seed].machine.is_some(),
-                Step::Confirm { peer, seed, list } => {
-                    world.processes[seed].machine.is_some()
-                        && world.holds(&self.scenario, peer, list).0
-                }
-                Step::Dies { .. } | Step::Starts { .. } | Step::Departs { .. } => true,
-            };
-            if !said(&place) && hears && line.after.iter().all(said) {
-                actions.push(Action::Line(place, line.step));
-            }
-        }
-        if world.reading.number < self.scenario.lists {
-            let asked = |seed: usize| world.reading.asked & (1 << seed) != 0;
-            let seeds = (0..SEEDS).filter(|seed| !asked(*seed));
-            let up = |seed: &usize| world.processes[*seed].machine.is_some();
-            if self.scenario.slow_lists {
-                actions.extend(seeds.filter(up).map(|seed| Action::List { seed }));
-            } else {
-                let pairs = [[0, 1], [0, 2], [1, 2]].into_iter();
-                actions.extend(pairs.filter(|pair| pair.iter().all(up)).map(Action::Lists));
+    /// Adds the lines of the script that may happen next. Each happens once, after those that it
+    /// waits for.
+    fn add_script_actions(&self, world: &World, actions: &mut Vec<Action>) {
+        let has_happened = |index: usize| world.performed & (1 << index) != 0;
+        for (index, line) in self.scenario.script.iter().enumerate() {
+            let is_due =
+                !has_happened(index) && line.after.iter().all(|earlier| has_happened(*earlier));
+            if is_due && self.is_possible(world, line.step) {
+                actions.push(Action::Line(index, line.step));
             }
         }
     }
 
-    fn network(&self, world: &World, actions: &mut Vec<Action>) {
+    /// Whether the seed of a step runs, and its peer has the answers that the step builds on.
+    fn is_possible(&self, world: &World, step: Step) -> bool {
+        match step {
+            Step::Register { seed, .. }
+            | Step::Leave { seed, .. }
+            | Step::Report { seed, .. }
+            | Step::Configure { seed, .. }
+            | Step::Teach { seed, .. }
+            | Step::Claim { seed, .. }
+            | Step::Read { seed, .. }
+            | Step::Withdraw { seed, .. } => world.is_running(seed),
+            Step::Wait { peer, seed } => {
+                world.is_running(seed) && world.lines.has_read_quorum(peer)
+            }
+            Step::Confirm { peer, seed, list } => {
+                world.is_running(seed) && world.has_votes(peer, list)
+            }
+            Step::Dies { .. } | Step::Starts { .. } | Step::Departs { .. } => true,
+        }
+    }
+
+    /// Adds the requests for member lists that the reader may send, if the scenario has reads left.
+    fn add_reader_actions(&self, world: &World, actions: &mut Vec<Action>) {
+        if world.reading.number >= self.scenario.lists {
+            return;
+        }
+
+        if self.scenario.slow_lists {
+            for seed in 0..SEEDS {
+                let was_asked = world.reading.asked & (1 << seed) != 0;
+                if !was_asked && world.is_running(seed) {
+                    actions.push(Action::List { seed });
+                }
+            }
+        } else {
+            for pair in [[0, 1], [0, 2], [1, 2]] {
+                if pair.iter().all(|seed| world.is_running(*seed)) {
+                    actions.push(Action::Lists(pair));
+                }
+            }
+        }
+    }
+
+    /// Adds the possible events of each connection between two seeds, faults included. The seed
+    /// `to` opens a connection, and receives its messages.
+    fn add_link_actions(world: &World, actions: &mut Vec<Action>) {
         for to in 0..SEEDS {
             for from in (0..SEEDS).filter(|from| *from != to) {
+                // A missing connection can be opened again if both seeds run.
                 let Some(link) = world.links.get(&(to, from)) else {
-                    let (dialled, called) = (to, from);
-                    if world.processes[to].machine.is_some()
-                        && world.processes[from].machine.is_some()
-                    {
-                        actions.push(Action::Redial { dialled, called });
+                    if world.is_running(to) && world.is_running(from) {
+                        actions.push(Action::Redial { dialled: to, called: from });
                     }
                     continue;
                 };
+
                 if !link.queue.is_empty() {
                     actions.push(Action::Deliver { to, from });
                     actions.push(Action::DeliverTwice { to, from });
@@ -156,17 +175,19 @@ impl SeedModel {
         }
     }
 
-    fn seeds(&self, world: &World, actions: &mut Vec<Action>) {
-        // The invariants hold only while at most a minority of the disks is lost. A disk counts as
-        // lost until its seed votes again.
-        let lost = world.processes.iter().filter(|process| !process.is_relied_on()).count();
+    /// Adds the possible events at each seed, faults included: its start, the end of a probe or a
+    /// write, a crash, and its next timer.
+    fn add_seed_actions(&self, world: &World, actions: &mut Vec<Action>) {
         for (seed, process) in world.processes.iter().enumerate() {
+            // A seed that is down can only start. One without a CONFIG does not exist.
             if process.machine.is_none() {
                 if !process.is_retired && !self.scenario.configs[seed].is_empty() {
                     actions.push(Action::Start { seed });
                 }
                 continue;
             }
+
+            // A probe ends with the peer's real state. That of a living peer may also be lost.
             for (conn, peer) in &process.probes {
                 actions.push(Action::Probe { seed, conn: *conn });
                 if world.peers[*peer].is_some() {
@@ -176,19 +197,71 @@ impl SeedModel {
             if !process.disk.unsynced.is_empty() {
                 actions.push(Action::Sync { seed });
             }
-            if !self.scenario.may_crash.contains(&seed) {
-                actions.push(Action::Tick { seed });
-                continue;
+
+            // Any first part of the pending writes may survive a crash.
+            if self.scenario.may_crash.contains(&seed) {
+                for survive in 0..=process.disk.unsynced.len() {
+                    actions.push(Action::Crash { seed, survive });
+                }
+                if may_lose_disk(world, process) {
+                    actions.push(Action::LoseDisk { seed });
+                }
             }
-            for survive in 0..=process.disk.unsynced.len() {
-                actions.push(Action::Crash { seed, survive });
-            }
-            if lost + usize::from(process.is_relied_on()) <= (SEEDS - 1) / 2 {
-                actions.push(Action::LoseDisk { seed });
-            }
+
             actions.push(Action::Tick { seed });
         }
     }
+
+    /// Whether the run has achieved something: a peer has the lock or its turn, or all seeds agree
+    /// on a change.
+    fn has_decided(&self, world: &World) -> bool {
+        if (0..PEERS)
+            .any(|peer| world.is_holder(&self.scenario, peer) || world.lines.has_turn(peer))
+        {
+            return true;
+        }
+
+        // All seeds of the latest list run and vote, with the same registry and with that list on
+        // disk.
+        let Some(list) = world.latest_list() else { return false };
+        let seeds = list.seeds.iter().filter_map(|seed| seed_at(*seed));
+        let processes: Vec<&SeedProcess> = seeds.map(|seed| &*world.processes[seed]).collect();
+        let all_agree = processes.iter().all(|process| {
+            let has_same_registry =
+                process.registry().is_some() && process.registry() == processes[0].registry();
+            has_same_registry && process.is_relied_on() && process.has_list(list.number)
+        });
+        if !all_agree {
+            return false;
+        }
+
+        // The change is a new seed list if the scenario is about one, and otherwise a new record.
+        if self.changes_seed_list() {
+            list.number > 1
+        } else {
+            (0..SEEDS).any(|seed| {
+                world.processes[seed].registry() != self.start.processes[seed].registry()
+            })
+        }
+    }
+
+    /// Whether the scenario leads to another seed list: by a different CONFIG, a list that peers
+    /// remember, or an operator's step.
+    fn changes_seed_list(&self) -> bool {
+        let Scenario { configs, script, .. } = &self.scenario;
+        let has_other_config =
+            configs.iter().any(|config| !config.is_empty() && *config != configs[0]);
+        let is_reconfigured = script.iter().any(|line| matches!(line.step, Step::Configure { .. }));
+        has_other_config || checks::can_come_back(&self.scenario) || is_reconfigured
+    }
+}
+
+/// Whether this seed may lose its disk. The invariants hold only while at most a minority of the
+/// disks is lost. A disk counts as lost until its seed votes again.
+fn may_lose_disk(world: &World, process: &SeedProcess) -> bool {
+    let lost_before = world.processes.iter().filter(|process| !process.is_relied_on()).count();
+    let lost_after = lost_before + usize::from(process.is_relied_on());
+    lost_after <= (SEEDS - 1) / 2
 }
 
 impl Model for SeedModel {
@@ -200,24 +273,30 @@ impl Model for SeedModel {
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        self.lines(world, actions);
-        self.network(world, actions);
-        self.seeds(world, actions);
+        self.add_script_actions(world, actions);
+        self.add_reader_actions(world, actions);
+        Self::add_link_actions(world, actions);
+        self.add_seed_actions(world, actions);
+
         actions.retain(|action| action.fault().is_none_or(|fault| self.may_fail(world, fault)));
     }
 
+    /// The state after an event, or `None` if the event turns out to be impossible. A fault counts
+    /// against the scenario's bounds.
     fn next_state(&self, before: &World, action: Action) -> Option<World> {
         let mut world = before.clone();
         if let Some(fault) = action.fault() {
             world.spent[fault as usize] += 1;
         }
+
         let scenario = &self.scenario;
         match action {
-            Action::Line(place, _) => world.perform(scenario, place),
+            Action::Line(index, _) => world.perform(scenario, index),
             Action::List { seed } => world.ask_for_list(scenario, seed),
             Action::Lists(seeds) => world.ask_both_for_lists(scenario, seeds),
             Action::Deliver { to, from } => world.deliver(scenario, (to, from), 0),
             Action::DeliverTwice { to, from } => {
+                // A copy of the first message goes to the end of the queue.
                 if let Some(link) = world.links.get_mut(&(to, from)) {
                     let again = link.queue.front().cloned();
                     link.queue.extend(again);
@@ -232,21 +311,20 @@ impl Model for SeedModel {
             Action::Cut { dialled, called } => world.break_link(scenario, (dialled, called)),
             Action::Redial { dialled, called } => {
                 world.redial(scenario, (dialled, called));
-                // If the seed has removed the other one from its list, it does not dial again, and
-                // only time has passed.
-                world.links.get(&(dialled, called))?;
+                // If the seed has removed the other one from its list, it does not dial again. Then
+                // only time has passed, which is no step.
+                if !world.links.contains_key(&(dialled, called)) {
+                    return None;
+                }
             }
             Action::Probe { seed, conn } => {
                 let peer = *world.processes[seed].probes.get(&conn)?;
-                let input = world.dial_back(conn, peer);
+                let input = world.probe_answer(conn, peer);
                 world.give(scenario, seed, input);
             }
             Action::Blind { seed, conn } => {
-                world.give(
-                    scenario,
-                    seed,
-                    Input::OpenFailed { conn, error: OpenError::TimedOut.into() },
-                );
+                let input = Input::OpenFailed { conn, error: OpenError::TimedOut.into() };
+                world.give(scenario, seed, input);
             }
             Action::Sync { seed } => {
                 let input = world.process(seed).sync()?;
@@ -264,10 +342,14 @@ impl Model for SeedModel {
             Action::Start { seed } => world.start(scenario, seed),
             Action::Tick { seed } => world.tick(scenario, seed),
         }
+
+        // States are compared by the fingerprints of their processes, which `seal` renews.
         world.seal();
         Some(world)
     }
 
+    /// The properties that must hold in each state, and [`DECIDED`], which must hold in at least
+    /// one. The name of each states it.
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(VOTED, |_, world| checks::each_record_was_voted_for(world)),
@@ -296,44 +378,7 @@ impl Model for SeedModel {
             }),
             Property::always(UNBLOCKED, |_: &SeedModel, world: &World| !world.lines.is_blocked),
             // A model in which nothing is ever decided would also pass all other checks.
-            Property::sometimes(DECIDED, |model: &SeedModel, world: &World| {
-                if (0..PEERS).any(|peer| {
-                    world.is_holder(&model.scenario, peer) || world.lines.has_turn(peer)
-                }) {
-                    return true;
-                }
-                // All seeds run with the same registry and the same list, and the script has
-                // changed something.
-                let Some(list) = world.latest_list() else { return false };
-                let number = list.number;
-                let changes = model
-                    .scenario
-                    .configs
-                    .iter()
-                    .any(|of| !of.is_empty() && *of != model.scenario.configs[0])
-                    || checks::can_come_back(&model.scenario)
-                    || model
-                        .scenario
-                        .script
-                        .iter()
-                        .any(|line| matches!(line.step, Step::Configure { .. }));
-                let processes = list.seeds.iter().filter_map(|seed| seed_at(*seed));
-                let processes: Vec<&Arc<SeedProcess>> =
-                    processes.map(|seed| &world.processes[seed]).collect();
-                processes.iter().all(|process| process.registry().is_some())
-                    && processes.iter().all(|process| process.registry() == processes[0].registry())
-                    && processes
-                        .iter()
-                        .all(|process| process.is_relied_on() && process.has_list(number))
-                    && if changes {
-                        number > 1
-                    } else {
-                        (0..SEEDS).any(|seed| {
-                            world.processes[seed].registry()
-                                != model.start.processes[seed].registry()
-                        })
-                    }
-            }),
+            Property::sometimes(DECIDED, SeedModel::has_decided),
         ]
     }
 }

@@ -1,7 +1,7 @@
 //! One seed in the model: its process, its clock, its disk and its connections.
 //!
-//! Each process has a clock of its own, which moves only when a timer fires. So two orders of the same
-//! inputs end in the same state. After each step a fingerprint is taken over all of it, which
+//! Each process has a clock of its own, which moves only when a timer fires. So two orders of the
+//! same inputs end in the same state. After each step a fingerprint is taken over all of it, which
 //! stands for the process in the hash of the whole state. The fingerprint leaves out only the
 //! generator of the pauses before a redial.
 
@@ -56,8 +56,16 @@ pub fn network(seeds: &[usize]) -> Network {
 }
 
 /// A record that became durable.
-type DurableRecord = (Addr, Incarnation, Status, u64, Vec<u16>);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DurableRecord {
+    peer: Addr,
+    incarnation: Incarnation,
+    status: Status,
+    at: u64,
+    voters: Vec<u16>,
+}
 
+/// One seed, running or not. Two of them are equal if their fingerprints are.
 #[derive(Clone, Debug)]
 pub struct SeedProcess {
     config: SeedConfig,
@@ -73,15 +81,17 @@ pub struct SeedProcess {
     /// Number of connections so far from each seed, and then from each peer.
     incoming: [Conn; CALLERS],
     /// Every record that became durable since the disk was new.
-    pub heard: SortedSet<DurableRecord>,
+    pub durable_records: SortedSet<DurableRecord>,
     /// Whether the process is no seed any more, and has stopped for good.
     pub is_retired: bool,
+    /// The hash of the state, or 0 from a change until the next [`Self::seal`].
     fingerprint: u64,
 }
 
 impl SeedProcess {
-    pub fn new(place: usize, config: &[usize], (flaw, claim_flaw): (Flaw, ClaimFlaw)) -> Self {
-        let config = SeedConfig::new(seed_addr(place), network(config));
+    /// A seed that is down and has an empty disk. `config` has the seeds in its CONFIG.
+    pub fn new(seed: usize, config: &[usize], flaw: Flaw, claim_flaw: ClaimFlaw) -> Self {
+        let config = SeedConfig::new(seed_addr(seed), network(config));
         Self {
             config: config.with_flaw(flaw),
             claim_flaw,
@@ -91,7 +101,7 @@ impl SeedProcess {
             probes: SortedMap::new(),
             clients: [None; PEERS],
             incoming: [0; CALLERS],
-            heard: SortedSet::new(),
+            durable_records: SortedSet::new(),
             is_retired: false,
             fingerprint: 0,
         }
@@ -100,16 +110,14 @@ impl SeedProcess {
     /// Makes a new process with the data on the disk. It does not start yet.
     pub fn boot(&mut self) {
         self.now = self.now + RESTART;
-        let machine = SeedMachine::new(self.config.clone(), 1);
+
         let founders = self.disk.founders.iter().copied();
-        let records = self.disk.records();
-        self.machine = Some(
-            machine
-                .recovered(self.disk.standing, founders, records)
-                .with_lists(self.disk.lists.clone())
-                .with_claims(self.disk.claims.values().cloned())
-                .with_claim_flaw(self.claim_flaw),
-        );
+        let machine = SeedMachine::new(self.config.clone(), 1)
+            .recovered(self.disk.standing, founders, self.disk.records())
+            .with_lists(self.disk.lists.clone())
+            .with_claims(self.disk.claims.values().cloned())
+            .with_claim_flaw(self.claim_flaw);
+        self.machine = Some(machine);
     }
 
     /// Ends the process.
@@ -123,7 +131,7 @@ impl SeedProcess {
     /// Replaces the disk by an empty one.
     pub fn lose_disk(&mut self) {
         self.disk = Disk::default();
-        self.heard.clear();
+        self.durable_records.clear();
     }
 
     /// An odd number for an incoming connection. It does not depend on the calls of others, so that
@@ -133,21 +141,30 @@ impl SeedProcess {
         2 * (self.incoming[caller] * CALLERS as Conn + caller as Conn) + 1
     }
 
-    /// Makes the first pending write durable.
+    /// Makes the oldest pending write durable. Returns the input that reports this to the machine.
     pub fn sync(&mut self) -> Option<Input> {
-        let (batch, changes) = self.disk.sync()?;
-        self.hear(&changes);
-        Some(Input::Persisted { batch })
+        let batch = self.disk.sync()?;
+        self.note_durable(&batch.changes);
+        Some(Input::Persisted { batch: batch.number })
     }
 
-    fn hear(&mut self, changes: &[SeedChange]) {
+    /// Updates `durable_records` with changes that have reached the disk.
+    fn note_durable(&mut self, changes: &[SeedChange]) {
         for change in changes {
-            if *change == SeedChange::Retire {
-                self.heard.clear();
-            }
-            if let SeedChange::Record(peer, record) = change {
-                let Facts { incarnation, status, at, voters, .. } = Facts::clone(record);
-                self.heard.insert((*peer, incarnation, status, at, voters.to_vec()));
+            match change {
+                SeedChange::Retire => self.durable_records.clear(),
+                SeedChange::Record(peer, record) => {
+                    let Facts { incarnation, status, at, voters, .. } = Facts::clone(record);
+                    let voters = voters.to_vec();
+                    self.durable_records.insert(DurableRecord {
+                        peer: *peer,
+                        incarnation,
+                        status,
+                        at,
+                        voters,
+                    });
+                }
+                _ => {}
             }
         }
     }
@@ -155,8 +172,8 @@ impl SeedProcess {
     /// Ends the process. The first `survive` pending writes are on disk.
     pub fn crash(&mut self, survive: usize) {
         let surviving: Vec<_> = self.disk.unsynced.iter().take(survive).cloned().collect();
-        for (_, changes) in surviving {
-            self.hear(&changes);
+        for batch in surviving {
+            self.note_durable(&batch.changes);
         }
         self.disk.crash(survive);
         self.halt();
@@ -183,21 +200,26 @@ impl SeedProcess {
         self.machine.is_some() && self.probes.is_empty() && self.disk.unsynced.is_empty()
     }
 
-    /// Gives access for a change. [`Seat::seal`] has to follow before states are compared.
+    /// Gives access for a change. [`Self::seal`] has to follow before states are compared.
     pub fn open(&mut self) -> &mut Self {
         self.fingerprint = 0;
         self
     }
 
-    /// Takes the fingerprint.
+    /// Takes the fingerprint, if the process has changed.
     pub fn seal(&mut self) {
-        if self.fingerprint == 0 {
-            // The hasher of stateright, with fixed keys. Hashing is a large part of a model's cost.
-            let mut hash = RandomState::with_seeds(1, 2, 3, 4).build_hasher();
-            (&self.machine, self.now, &self.disk, &self.probes).hash(&mut hash);
-            (&self.clients, self.incoming, &self.heard, self.is_retired).hash(&mut hash);
-            self.fingerprint = hash.finish().max(1);
+        if self.is_sealed() {
+            return;
         }
+
+        // This is the hasher of stateright, with fixed keys. Hashing is a large part of a model's
+        // cost.
+        let mut hash = RandomState::with_seeds(1, 2, 3, 4).build_hasher();
+        (&self.machine, self.now, &self.disk, &self.probes).hash(&mut hash);
+        (&self.clients, self.incoming, &self.durable_records, self.is_retired).hash(&mut hash);
+
+        // 0 stands for a process without a fingerprint.
+        self.fingerprint = hash.finish().max(1);
     }
 
     pub fn is_sealed(&self) -> bool {

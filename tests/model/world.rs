@@ -1,5 +1,5 @@
-//! One state of the model, and the consequences of an input: three processes, the connections between
-//! them, and the peers.
+//! One state of the model, and the consequences of an input: three processes, the connections
+//! between them, and the peers.
 //!
 //! A connection between two seeds opens in one step, and delivers messages in order. A message of a
 //! peer reaches its seed at once, because a line of the script may happen at any time. The answer
@@ -23,24 +23,41 @@ use rumormill::proto::message::{
 };
 use rumormill::proto::seed::SeedMachine;
 
-use super::ledger::{Ledger, ProbeResult};
+use super::disk::Batch;
+use super::ledger::{Accept, Ledger, ProbeResult};
 use super::lines::Lines;
 use super::peers::READER;
-use super::scenario::{FAULTS, LISTS, PEERS, SEEDS, Scenario};
+use super::scenario::{FAULTS, InitialPeer, LISTS, PEERS, SEEDS, Scenario};
 use super::seed_process::{Input, SeedProcess, peer_addr, peer_at, seed_at};
 use crate::support::history::Entry;
 
 type Effect = EffectOf<SeedMachine>;
 
-/// A connection between two seeds: the one that opened it, and the other one. A seed sends only
-/// over connections that others have opened. So messages go to the first of the two.
+/// A connection between two seeds, as `(opener, acceptor)`: the seed that has opened it, and the
+/// other one. A seed sends only over connections that others have opened. So messages go from the
+/// acceptor to the opener.
 pub type LinkName = (usize, usize);
 
+/// An open connection between two seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Link {
-    /// Its number at the seed that opened it, and at the other one.
-    pub conns: (Conn, Conn),
+    /// Its number at the seed that has opened it.
+    opener_conn: Conn,
+    /// Its number at the other seed.
+    acceptor_conn: Conn,
+    /// The messages on their way to the opener.
     pub queue: VecDeque<Envelope>,
+}
+
+impl Link {
+    /// The input by which the other end learns that `seed` has closed this connection.
+    fn closed_by(&self, (opener, acceptor): LinkName, seed: usize) -> SeedInput {
+        if seed == opener {
+            SeedInput { seed: acceptor, input: Input::Closed { conn: self.acceptor_conn } }
+        } else {
+            SeedInput { seed: opener, input: Input::Closed { conn: self.opener_conn } }
+        }
+    }
 }
 
 /// The process of a peer.
@@ -50,48 +67,64 @@ pub struct PeerProcess {
     pub leaving: bool,
 }
 
-/// The seeds that have granted a peer the name, as bits.
+/// The seeds that have granted a peer the lock, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Claimed {
     pub granted: u8,
-    /// Those that have granted it again, after a quorum had.
+    /// The seeds that have granted it again, after a quorum had.
     pub confirmed: u8,
 }
 
-/// The lists that a reader requests from one seed after another.
+/// One read of the first peer's state. The *reader* is a client that requests the member list from
+/// one seed after another, until a quorum of the answers is equal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Reading {
+    /// Number of reads before this one.
     pub number: u8,
     /// Seeds to which the reader has sent its request, as bits.
     pub asked: u8,
     pub answers: Vec<Entry>,
+    /// Whether a quorum of the answers is equal.
     pub agreed: bool,
 }
 
+/// One state of the model. Seeds and peers are identified by their index.
+///
+/// The checker copies it for each step. The large parts are shared between the copies until one
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     pub processes: [Arc<SeedProcess>; SEEDS],
     pub links: SortedMap<LinkName, Link>,
+    /// The process of each peer, if one runs.
     pub peers: [Option<PeerProcess>; PEERS],
     /// Lines of the script that have happened, as bits.
-    pub said: u32,
+    pub performed: u32,
     pub reading: Reading,
-    /// By peer and by seed list.
+    /// The votes for the lock, by peer and by seed list.
     pub claimed: [[Claimed; LISTS]; PEERS],
     pub lines: Lines,
     pub ledger: Arc<Ledger>,
+    /// Number of faults of each kind that have happened.
     pub spent: [u8; FAULTS],
 }
 
-/// Whether an input had an effect outside the seed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HadEffect(pub bool);
+/// An input, with the seed that gets it.
+struct SeedInput {
+    seed: usize,
+    input: Input,
+}
+
+/// Inputs that follow at once from an earlier one, within the same step of the model.
+type Pending = VecDeque<SeedInput>;
 
 /// Maximum number of timers in one tick. It ends with the first one that has an effect.
 const IDLE_TIMERS: usize = 12;
 
-/// Drops the ping before each denial. It only measures a round trip, and the model has no distances.
+/// Drops the ping before each denial. It only measures a round trip, and the model has no
+/// distances.
 fn drop_pings_of_denials(effects: &mut Vec<Effect>) {
+    // The list is walked backwards, so each denial comes before its ping.
     let mut is_before_denial = false;
     effects.reverse();
     effects.retain(|effect| {
@@ -104,53 +137,74 @@ fn drop_pings_of_denials(effects: &mut Vec<Effect>) {
 }
 
 impl World {
-    /// Three seeds that have founded the network, with the members of the scenario.
+    /// The first state of a scenario: its seeds have founded the network, and its members are
+    /// registered.
     pub fn new(scenario: &Scenario) -> Self {
-        let life = |(incarnation, _)| PeerProcess { incarnation, leaving: false };
-        let mut world = Self {
-            processes: [0, 1, 2].map(|place| {
-                Arc::new(SeedProcess::new(
-                    place,
-                    scenario.configs[place],
-                    (scenario.flaw, scenario.claim_flaw),
-                ))
-            }),
-            links: SortedMap::new(),
-            peers: scenario.peers.map(|peer| peer.map(life)),
-            said: 0,
-            reading: Reading::default(),
-            claimed: [[Claimed::default(); LISTS]; PEERS],
-            lines: Lines::default(),
-            ledger: Arc::new(Ledger::new([None; PEERS])),
-            spent: [0; FAULTS],
-        };
-        for place in (0..SEEDS).filter(|place| scenario.configs[*place] == scenario.configs[0]) {
-            world.start(scenario, place);
+        let mut world = Self::before_start(scenario);
+
+        // The seeds with the CONFIG of the first one found the network. The others start within the
+        // run.
+        for seed in (0..SEEDS).filter(|seed| scenario.configs[*seed] == scenario.configs[0]) {
+            world.start(scenario, seed);
         }
         world.settle(scenario);
-        let mut granted = [None; PEERS];
-        for (peer, member) in scenario.peers.iter().enumerate() {
-            if let Some((incarnation, true)) = *member {
-                let request = 0;
-                world.say(
-                    scenario,
-                    0,
-                    peer,
-                    Message::ToSeed(ToSeed::Register { request, incarnation }),
-                );
-                world.settle(scenario);
-                granted[peer] = world.listed(0, peer);
-                assert!(granted[peer].is_some(), "peer {peer} is registered at the beginning");
-            }
-        }
+
+        // The ledger judges only what happens after these registrations.
+        let granted = world.register_members(scenario);
         Arc::make_mut(&mut world.ledger).begin(granted);
+
         (scenario.before)(&mut world, scenario);
         world.seal();
         world
     }
 
-    pub fn process(&mut self, place: usize) -> &mut SeedProcess {
-        Arc::make_mut(&mut self.processes[place]).open()
+    /// A state in which the peers of the scenario run, and no seed has started.
+    fn before_start(scenario: &Scenario) -> Self {
+        let new_seed = |seed: usize| {
+            Arc::new(SeedProcess::new(
+                seed,
+                scenario.configs[seed],
+                scenario.flaw,
+                scenario.claim_flaw,
+            ))
+        };
+        let new_peer =
+            |peer: InitialPeer| PeerProcess { incarnation: peer.incarnation, leaving: false };
+        Self {
+            processes: [0, 1, 2].map(new_seed),
+            links: SortedMap::new(),
+            peers: scenario.peers.map(|peer| peer.map(new_peer)),
+            performed: 0,
+            reading: Reading::default(),
+            claimed: [[Claimed::default(); LISTS]; PEERS],
+            lines: Lines::default(),
+            ledger: Arc::new(Ledger::new([None; PEERS])),
+            spent: [0; FAULTS],
+        }
+    }
+
+    /// Registers the peers that are members from the beginning, at the first seed. Returns the
+    /// state of each peer in that seed's registry.
+    fn register_members(&mut self, scenario: &Scenario) -> [Entry; PEERS] {
+        let mut granted = [None; PEERS];
+        for (peer, initial) in scenario.peers.iter().enumerate() {
+            let Some(InitialPeer { incarnation, is_registered: true }) = *initial else { continue };
+
+            // No line of the script has the request number 0, so the ledger ignores the answer.
+            let register = ToSeed::Register { request: 0, incarnation };
+            self.send_to_seed(scenario, 0, peer, Message::ToSeed(register));
+            self.settle(scenario);
+
+            granted[peer] = self.listed(0, peer);
+            assert!(granted[peer].is_some(), "peer {peer} is registered at the beginning");
+        }
+        granted
+    }
+
+    /// Gives access to a seed for a change. [`Self::seal`] has to follow before states are
+    /// compared.
+    pub fn process(&mut self, seed: usize) -> &mut SeedProcess {
+        Arc::make_mut(&mut self.processes[seed]).open()
     }
 
     /// Takes the fingerprints of the processes that have changed.
@@ -160,328 +214,402 @@ impl World {
         }
     }
 
+    pub fn is_running(&self, seed: usize) -> bool {
+        self.processes[seed].machine.is_some()
+    }
+
     /// The state of a peer in a seed's registry; none if the seed is down.
     pub fn listed(&self, seed: usize, peer: usize) -> Entry {
         let record = self.processes[seed].registry()?.get(&peer_addr(peer))?;
         Some((record.incarnation, record.status))
     }
 
-    /// Hands a seed an input, and carries out all that follows from it at once.
-    pub fn give(&mut self, scenario: &Scenario, seed: usize, input: Input) -> HadEffect {
-        let mut noticed = HadEffect(false);
-        let mut todo = VecDeque::from([(seed, input)]);
-        while let Some((place, input)) = todo.pop_front() {
-            let process = self.process(place);
-            let probe_result = match &input {
-                Input::Opened { conn, welcome, .. } => {
-                    let answer = Ok(welcome.clone());
-                    process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
-                }
-                Input::OpenFailed { conn, error } => {
-                    let answer = Err(error.clone().into_error());
-                    process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
-                }
-                _ => None,
-            };
-            let now = process.now;
+    /// Hands a seed an input, and carries out all that follows from it at once. Messages to other
+    /// seeds are only queued. Returns whether the input had an effect outside the seed.
+    pub fn give(&mut self, scenario: &Scenario, seed: usize, input: Input) -> bool {
+        let mut had_effect = false;
+        let mut pending = Pending::from([SeedInput { seed, input }]);
+        while let Some(SeedInput { seed, input }) = pending.pop_front() {
+            // If the input ends a probe, the ledger compares the votes that follow with its result.
+            let process = self.process(seed);
+            let probe_result = end_probe(process, &input);
+
+            // A seed that is down loses the input.
             let Some(machine) = &mut process.machine else { continue };
             let mut effects = Vec::new();
-            machine.handle(now, input, &mut effects);
+            machine.handle(process.now, input, &mut effects);
             drop_pings_of_denials(&mut effects);
+
             for effect in effects {
-                noticed.0 |= self.apply(scenario, place, effect, probe_result.as_ref(), &mut todo);
+                had_effect |=
+                    self.apply(scenario, seed, effect, probe_result.as_ref(), &mut pending);
             }
-            if !scenario.slow_disks
-                && let Some(input) = self.process(place).sync()
-            {
-                todo.push_back((place, input));
+
+            // With slow disks, the checker chooses when a write becomes durable.
+            if !scenario.slow_disks {
+                self.sync_at_once(seed, &mut pending);
             }
         }
-        noticed
+        had_effect
     }
 
-    /// Carries out an effect of a seed. Returns false if it stays without consequences.
+    /// Carries out an effect of a seed, and adds the inputs that it causes to `pending`. Returns
+    /// false if it stays without consequences.
     fn apply(
         &mut self,
         scenario: &Scenario,
-        place: usize,
+        seed: usize,
         effect: Effect,
         probe_result: Option<&ProbeResult>,
-        todo: &mut VecDeque<(usize, Input)>,
+        pending: &mut Pending,
     ) -> bool {
         match effect {
-            Effect::Open { conn, to, hello, .. } => match (seed_at(to), peer_at(to)) {
-                (Some(other), _) => return self.connect(place, other, conn, hello, todo),
-                (None, Some(peer)) => {
-                    self.process(place).probes.insert(conn, peer);
-                    if !scenario.slow_probes {
-                        todo.push_back((place, self.dial_back(conn, peer)));
-                    }
+            Effect::Open { conn, to, hello, .. } => {
+                if let Some(acceptor) = seed_at(to) {
+                    return self.connect((seed, acceptor), conn, hello, pending);
                 }
-                (None, None) => panic!("seed {place} dials {to}, which is nobody"),
-            },
+                let Some(peer) = peer_at(to) else {
+                    panic!("seed {seed} dials {to}, which is nobody")
+                };
+                self.begin_probe(scenario, seed, conn, peer, pending);
+            }
             Effect::Answer { conn, answer } => {
-                self.answered(place, conn, answer, todo);
+                self.answer_hello(seed, conn, answer, pending);
                 return false;
             }
-            // Only a peer that is reported dead is pinged. Its connection has ended, or is as blind as the probe.
+            // Only a peer that is reported dead is pinged. Its connection has ended, or loses
+            // packets as the probe did. So the model closes it.
             Effect::Send { conn, message: Envelope::Base(Message::Ping(_)) } => {
-                self.hang_up(place, conn, todo);
-                todo.push_front((place, Input::Closed { conn }));
+                self.close(seed, conn, pending);
+                pending.push_front(SeedInput { seed, input: Input::Closed { conn } });
             }
-            Effect::Send { conn, message } => return self.send(scenario, place, conn, message),
+            Effect::Send { conn, message } => return self.send(scenario, seed, conn, message),
             Effect::SendMany { conns, message } => {
-                let sent: Vec<bool> = conns
-                    .into_iter()
-                    .map(|conn| self.send(scenario, place, conn, message.clone()))
-                    .collect();
-                return sent.contains(&true);
-            }
-            Effect::Close { conn } => self.hang_up(place, conn, todo),
-            Effect::Persist { batch, changes } => {
-                let unsynced = &mut self.process(place).disk.unsynced;
-                let nothing = changes.is_empty() && unsynced.is_empty();
-                // The model has no store, so the pasts of holders do not matter.
-                let base = changes.into_iter().filter_map(|write| match write {
-                    SeedWrite::Base(change) => Some(change),
-                    SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => None,
-                });
-                unsynced.push_back((batch, base.collect()));
-                if nothing {
-                    todo.extend(self.process(place).sync().map(|input| (place, input)));
+                let mut had_effect = false;
+                for conn in conns {
+                    had_effect |= self.send(scenario, seed, conn, message.clone());
                 }
+                return had_effect;
             }
-            Effect::Log(event) => self.hear_log(place, &event, probe_result),
+            Effect::Close { conn } => self.close(seed, conn, pending),
+            Effect::Persist { batch, changes } => self.persist(seed, batch, changes, pending),
+            Effect::Log(event) => self.note_event(seed, &event, probe_result),
             Effect::Reply(never) => match never {},
+            // The seed stops by itself only when it is no seed any more.
             Effect::Stopped => {
-                self.process(place).halt();
-                self.process(place).is_retired = true;
-                todo.extend(self.hung_up_by(place));
+                self.process(seed).halt();
+                self.process(seed).is_retired = true;
+                pending.extend(self.remove_links_of(seed));
             }
         }
         true
     }
 
-    fn hear_log(&mut self, place: usize, event: &Event, probe_result: Option<&ProbeResult>) {
+    /// Adds a batch to the pending writes of a seed's disk.
+    fn persist(&mut self, seed: usize, batch: u64, writes: Vec<SeedWrite>, pending: &mut Pending) {
+        let unsynced = &mut self.process(seed).disk.unsynced;
+        let has_nothing_to_write = writes.is_empty() && unsynced.is_empty();
+
+        // The model has no store, so the pasts of holders do not matter.
+        let changes = writes.into_iter().filter_map(|write| match write {
+            SeedWrite::Base(change) => Some(change),
+            SeedWrite::LastHolders(..) | SeedWrite::HoldersMissed(_) => None,
+        });
+        unsynced.push_back(Batch { number: batch, changes: changes.collect() });
+
+        // An empty batch only waits for earlier ones. Without any, it is done at once even on a
+        // slow disk.
+        if has_nothing_to_write {
+            self.sync_at_once(seed, pending);
+        }
+    }
+
+    /// Makes the oldest pending write of a seed durable, if there is one.
+    fn sync_at_once(&mut self, seed: usize, pending: &mut Pending) {
+        if let Some(input) = self.process(seed).sync() {
+            pending.push_back(SeedInput { seed, input });
+        }
+    }
+
+    /// Enters a log event of a seed into the ledger, if it is an accepting vote or the proposal of
+    /// a death.
+    fn note_event(&mut self, seed: usize, event: &Event, probe_result: Option<&ProbeResult>) {
+        // `Aside` only lowers the log level of the event inside it.
         let event = if let Event::Aside(event) = event { &**event } else { event };
-        match event {
+        match *event {
             Event::Vote { on, peer, accept: true, incarnation, .. } => {
-                let machine = self.processes[place].machine.as_ref();
+                let Some(peer) = peer_at(peer) else { return };
+                let machine = self.processes[seed].machine.as_ref();
                 let list = machine.map_or(0, |machine| machine.seed_list().number);
-                if let Some(peer) = peer_at(*peer) {
-                    let ledger = Arc::make_mut(&mut self.ledger);
-                    ledger.accepts((place, list), *on, peer, *incarnation, probe_result);
-                }
+                let accept = Accept { kind: on, peer, incarnation, list, seed };
+                Arc::make_mut(&mut self.ledger).note_accept(accept, probe_result);
             }
             Event::DeadNodeProposed { peer, incarnation, .. } => {
-                if let Some(peer) = peer_at(*peer) {
-                    Arc::make_mut(&mut self.ledger).proposes_death(peer, *incarnation);
-                }
+                let Some(peer) = peer_at(peer) else { return };
+                Arc::make_mut(&mut self.ledger).note_proposed_death(peer, incarnation);
             }
             _ => {}
         }
     }
 
-    /// The answer to a probe: that of the peer's process, or of the kernel if there is no process.
-    pub fn dial_back(&self, conn: Conn, peer: usize) -> Input {
-        match self.peers[peer] {
-            Some(PeerProcess { incarnation, leaving }) => {
-                let (role, from) = (Role::Peer, peer_addr(peer));
-                Input::Opened {
-                    conn,
-                    welcome: Welcome { role, from, incarnation, leaving, clock: 0, identity: None },
-                    version: HIGHEST,
-                }
-            }
-            None => Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
+    /// Begins a seed's probe of a peer. With slow probes, the checker chooses when it ends.
+    fn begin_probe(
+        &mut self,
+        scenario: &Scenario,
+        seed: usize,
+        conn: Conn,
+        peer: usize,
+        pending: &mut Pending,
+    ) {
+        self.process(seed).probes.insert(conn, peer);
+        if !scenario.slow_probes {
+            pending.push_back(SeedInput { seed, input: self.probe_answer(conn, peer) });
         }
     }
 
+    /// The answer to a probe: that of the peer's process, or of the kernel if there is no process.
+    pub fn probe_answer(&self, conn: Conn, peer: usize) -> Input {
+        let Some(PeerProcess { incarnation, leaving }) = self.peers[peer] else {
+            return Input::OpenFailed { conn, error: OpenError::Unreachable.into() };
+        };
+
+        let from = peer_addr(peer);
+        let welcome =
+            Welcome { role: Role::Peer, from, incarnation, leaving, clock: 0, identity: None };
+        Input::Opened { conn, welcome, version: HIGHEST }
+    }
+
+    /// Opens a connection between two seeds, and passes the hello on. Returns false if the acceptor
+    /// is down.
     fn connect(
         &mut self,
-        place: usize,
-        other: usize,
-        conn: Conn,
+        (opener, acceptor): LinkName,
+        opener_conn: Conn,
         hello: Greeting,
-        todo: &mut VecDeque<(usize, Input)>,
+        pending: &mut Pending,
     ) -> bool {
-        if self.processes[other].machine.is_none() {
-            todo.push_back((
-                place,
-                Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
-            ));
+        if !self.is_running(acceptor) {
+            let input =
+                Input::OpenFailed { conn: opener_conn, error: OpenError::Unreachable.into() };
+            pending.push_back(SeedInput { seed: opener, input });
             return false;
         }
-        let theirs = self.process(other).next_incoming(place);
-        let link = Link { conns: (conn, theirs), queue: VecDeque::new() };
-        self.links.insert((place, other), link);
-        todo.push_back((other, Input::Incoming { conn: theirs, hello, version: HIGHEST }));
+
+        let acceptor_conn = self.process(acceptor).next_incoming(opener);
+        let link = Link { opener_conn, acceptor_conn, queue: VecDeque::new() };
+        self.links.insert((opener, acceptor), link);
+
+        let input = Input::Incoming { conn: acceptor_conn, hello, version: HIGHEST };
+        pending.push_back(SeedInput { seed: acceptor, input });
         true
     }
 
-    /// Handles a seed's answer to a hello. Peers are always admitted.
-    fn answered(
-        &mut self,
-        place: usize,
-        conn: Conn,
-        answer: Response,
-        todo: &mut VecDeque<(usize, Input)>,
-    ) {
-        let is_it = |(name, link): &(&LinkName, &Link)| name.1 == place && link.conns.1 == conn;
-        let found = self.links.iter().find(is_it).map(|(name, link)| (*name, link.conns.0));
-        match (found, answer) {
-            (Some(((dialled, _), conn)), Response::Base(Answer::Welcome(welcome))) => {
-                todo.push_back((dialled, Input::Opened { conn, welcome, version: HIGHEST }));
+    /// Passes a seed's answer to a hello on to the seed that has opened the connection. Peers must
+    /// always be admitted.
+    fn answer_hello(&mut self, seed: usize, conn: Conn, answer: Response, pending: &mut Pending) {
+        let answer = match answer {
+            Response::Base(answer) => answer,
+            Response::Stranger(_) => panic!("seed {seed} answers as a peer without seeds"),
+        };
+
+        // A connection without a link is that of a peer. The model's peers do not wait for the
+        // answer.
+        let Some(name) = self.accepted_link(seed, conn) else {
+            if let Answer::Refused(refusal) = answer {
+                panic!("seed {seed} refuses a peer: {refusal:?}");
             }
-            (Some((name, conn)), Response::Base(Answer::Refused(refusal))) => {
+            return;
+        };
+
+        let (opener, _) = name;
+        let conn = self.links[&name].opener_conn;
+        let input = match answer {
+            Answer::Welcome(welcome) => Input::Opened { conn, welcome, version: HIGHEST },
+            Answer::Refused(refusal) => {
                 self.links.remove(&name);
-                let error = OpenError::Refused(refusal);
-                todo.push_back((name.0, Input::OpenFailed { conn, error: error.into() }));
+                Input::OpenFailed { conn, error: OpenError::Refused(refusal).into() }
             }
-            (None, Response::Base(Answer::Welcome(_))) => {}
-            (_, Response::Stranger(_)) => panic!("seed {place} answers as a peer without seeds"),
-            (None, Response::Base(Answer::Refused(refusal))) => {
-                panic!("seed {place} refuses a peer: {refusal:?}")
-            }
-        }
+        };
+        pending.push_back(SeedInput { seed: opener, input });
     }
 
-    fn send(&mut self, scenario: &Scenario, place: usize, conn: Conn, message: Envelope) -> bool {
-        let to_seed =
-            |((_, called), link): &(&LinkName, &mut Link)| *called == place && link.conns.1 == conn;
-        if let Some((_, link)) = self.links.iter_mut().find(to_seed) {
+    /// The link that another seed has opened to this one, and that has this number here.
+    fn accepted_link(&self, seed: usize, conn: Conn) -> Option<LinkName> {
+        let mut links = self.links.iter();
+        let (name, _) =
+            links.find(|((_, acceptor), link)| *acceptor == seed && link.acceptor_conn == conn)?;
+        Some(*name)
+    }
+
+    /// The link that has this number at this seed, whichever end has opened it.
+    fn link_at(&self, seed: usize, conn: Conn) -> Option<LinkName> {
+        let (name, _) = self.links.iter().find(|((opener, acceptor), link)| {
+            let is_opener = *opener == seed && link.opener_conn == conn;
+            let is_acceptor = *acceptor == seed && link.acceptor_conn == conn;
+            is_opener || is_acceptor
+        })?;
+        Some(*name)
+    }
+
+    /// Sends a message of a seed. Returns false if it has no consequences: the connection is gone,
+    /// or it only updates a peer's member list.
+    fn send(&mut self, scenario: &Scenario, seed: usize, conn: Conn, message: Envelope) -> bool {
+        // A message to another seed waits until the checker delivers it.
+        if let Some(name) = self.accepted_link(seed, conn)
+            && let Some(link) = self.links.get_mut(&name)
+        {
             link.queue.push_back(message);
             return true;
         }
-        let peer = self.processes[place].clients.iter().position(|client| *client == Some(conn));
-        if let (Some(peer), Envelope::ToClaimant(answer)) = (peer, &message) {
-            self.lines.answered((peer, place), answer);
+
+        // A peer or the reader receives its message at once.
+        let peer = self.processes[seed].clients.iter().position(|client| *client == Some(conn));
+        if peer.is_none() && conn != READER {
+            return false;
         }
-        if conn == READER || self.processes[place].clients.contains(&Some(conn)) {
-            return self.hear_answer(scenario, message);
+        if let Some(peer) = peer
+            && let Envelope::ToClaimant(answer) = &message
+        {
+            self.lines.note_answer(peer, seed, answer);
         }
-        false
+        self.receive_from_seed(scenario, message)
     }
 
-    fn hang_up(&mut self, place: usize, conn: Conn, todo: &mut VecDeque<(usize, Input)>) {
-        let at = |(dialled, called): &LinkName, link: &Link| {
-            (*dialled == place && link.conns.0 == conn)
-                || (*called == place && link.conns.1 == conn)
-        };
-        let found = self.links.iter().find(|(name, link)| at(name, link)).map(|(name, _)| *name);
-        if let Some(name) = found
+    /// Closes a connection at a seed. If it leads to another seed, that seed receives its end.
+    fn close(&mut self, seed: usize, conn: Conn, pending: &mut Pending) {
+        if let Some(name) = self.link_at(seed, conn)
             && let Some(link) = self.links.remove(&name)
         {
-            let (other, theirs) =
-                if name.0 == place { (name.1, link.conns.1) } else { (name.0, link.conns.0) };
-            todo.push_back((other, Input::Closed { conn: theirs }));
+            pending.push_back(link.closed_by(name, seed));
         }
-        let process = self.process(place);
+
+        // The connection may also be a probe, or that of a peer.
+        let process = self.process(seed);
         process.probes.remove(&conn);
-        process.clients.iter_mut().filter(|it| **it == Some(conn)).for_each(|it| *it = None);
+        for client in &mut process.clients {
+            if *client == Some(conn) {
+                *client = None;
+            }
+        }
     }
 
     /// Breaks a connection. Both ends receive its end.
-    pub fn break_link(&mut self, scenario: &Scenario, name: LinkName) {
-        if let Some(link) = self.links.remove(&name) {
-            self.give(scenario, name.0, Input::Closed { conn: link.conns.0 });
-            self.give(scenario, name.1, Input::Closed { conn: link.conns.1 });
+    pub fn break_link(&mut self, scenario: &Scenario, (opener, acceptor): LinkName) {
+        if let Some(link) = self.links.remove(&(opener, acceptor)) {
+            self.give(scenario, opener, Input::Closed { conn: link.opener_conn });
+            self.give(scenario, acceptor, Input::Closed { conn: link.acceptor_conn });
         }
     }
 
     /// Lets the next timers of a seed fire, up to the first one with an effect.
-    pub fn tick(&mut self, scenario: &Scenario, place: usize) {
+    pub fn tick(&mut self, scenario: &Scenario, seed: usize) {
         for _ in 0..IDLE_TIMERS {
-            let Some(due) = self.due(place) else { return };
-            self.wait_until(place, due);
-            let noticed = self.give(scenario, place, Input::Tick);
-            if noticed.0 {
+            let Some(due) = self.due(seed) else { return };
+            self.wait_until(seed, due);
+            let had_effect = self.give(scenario, seed, Input::Tick);
+            if had_effect {
                 return;
             }
         }
     }
 
-    pub fn wait_until(&mut self, place: usize, due: Time) {
-        let process = self.process(place);
+    /// Moves the clock of a seed forward to this time. No timer fires.
+    pub fn wait_until(&mut self, seed: usize, due: Time) {
+        let process = self.process(seed);
         process.now = process.now.max(due);
     }
 
-    pub fn due(&self, place: usize) -> Option<Time> {
-        self.processes[place].machine.as_ref().and_then(StateMachine::wake_at)
+    /// The time of a seed's next timer.
+    pub fn due(&self, seed: usize) -> Option<Time> {
+        self.processes[seed].machine.as_ref().and_then(StateMachine::wake_at)
     }
 
-    /// Lets timers of a seed fire until it dials another one again.
-    pub fn redial(&mut self, scenario: &Scenario, name: LinkName) {
+    /// Lets timers of the opener fire until it has opened this connection again.
+    pub fn redial(&mut self, scenario: &Scenario, (opener, acceptor): LinkName) {
         for _ in 0..IDLE_TIMERS {
-            if self.links.contains_key(&name) {
+            if self.links.contains_key(&(opener, acceptor)) {
                 return;
             }
-            let Some(due) = self.due(name.0) else { return };
-            self.wait_until(name.0, due);
-            self.give(scenario, name.0, Input::Tick);
+            let Some(due) = self.due(opener) else { return };
+            self.wait_until(opener, due);
+            self.give(scenario, opener, Input::Tick);
         }
     }
 
-    /// Ends the process of a seed. The connected seeds receive the end of their connections.
-    pub fn end(&mut self, scenario: &Scenario, place: usize) {
-        for (other, input) in self.hung_up_by(place) {
-            self.give(scenario, other, input);
+    /// Ends the connections of a seed whose process has ended. The seeds at their other ends
+    /// receive that.
+    pub fn end(&mut self, scenario: &Scenario, seed: usize) {
+        for closed in self.remove_links_of(seed) {
+            self.give(scenario, closed.seed, closed.input);
         }
     }
 
     /// Removes the connections of a process that has ended. Returns the inputs of the other ends.
-    fn hung_up_by(&mut self, place: usize) -> Vec<(usize, Input)> {
-        let names: Vec<LinkName> = self
-            .links
-            .keys()
-            .copied()
-            .filter(|(dialled, called)| *dialled == place || *called == place)
-            .collect();
-        let hears = |name: LinkName| {
-            let link = self.links.remove(&name)?;
-            let (other, conn) =
-                if name.0 == place { (name.1, link.conns.1) } else { (name.0, link.conns.0) };
-            Some((other, Input::Closed { conn }))
-        };
-        names.into_iter().filter_map(hears).collect()
+    fn remove_links_of(&mut self, seed: usize) -> Vec<SeedInput> {
+        let names = self.links.keys().copied();
+        let names: Vec<LinkName> =
+            names.filter(|(opener, acceptor)| *opener == seed || *acceptor == seed).collect();
+
+        let mut inputs = Vec::new();
+        for name in names {
+            if let Some(link) = self.links.remove(&name) {
+                inputs.push(link.closed_by(name, seed));
+            }
+        }
+        inputs
     }
 
     /// The seed list with this number, if it is or was in force anywhere.
     pub fn list(&self, number: u64) -> Option<&SeedList> {
-        let known = self.processes.iter().flat_map(|process| {
-            let machine = process.machine.as_ref().map(SeedMachine::seed_list);
-            process.disk.lists.lists.iter().chain(machine)
+        let mut known = self.processes.iter().flat_map(|process| {
+            let in_force = process.machine.as_ref().map(SeedMachine::seed_list);
+            process.disk.lists.lists.iter().chain(in_force)
         });
-        known.into_iter().find(|list| list.number == number)
+        known.find(|list| list.number == number)
     }
 
-    /// The latest seed list in force anywhere. None before the first seed of a new network has started.
+    /// The latest seed list in force anywhere. None before the first seed of a new network has
+    /// started.
     pub fn latest_list(&self) -> Option<&SeedList> {
+        // An assumed list is only that of a seed's CONFIG. It counts only if no seed has any other.
         let machines = self.processes.iter().filter_map(|process| process.machine.as_ref());
-        let told = |machine: &&SeedMachine| !machine.is_list_assumed();
-        let in_force = machines.clone().filter(told).map(SeedMachine::seed_list);
+        let in_force = machines
+            .clone()
+            .filter(|machine| !machine.is_list_assumed())
+            .map(SeedMachine::seed_list);
         let on_disk = self.processes.iter().filter_map(|process| process.disk.lists.lists.last());
         let latest = in_force.chain(on_disk).max_by_key(|list| list.number);
         latest.or_else(|| machines.map(SeedMachine::seed_list).next())
     }
 
     /// Starts a seed's process with the data on its disk.
-    pub fn start(&mut self, scenario: &Scenario, place: usize) {
-        self.process(place).boot();
-        self.give(scenario, place, Input::Start);
+    pub fn start(&mut self, scenario: &Scenario, seed: usize) {
+        self.process(seed).boot();
+        self.give(scenario, seed, Input::Start);
     }
 
-    /// Delivers the message at a place in the queue of a connection.
-    pub fn deliver(&mut self, scenario: &Scenario, name: LinkName, at: usize) {
-        let Some(link) = self.links.get_mut(&name) else { return };
-        let conn = link.conns.0;
-        if let Some(message) = link.queue.remove(at) {
-            self.give(scenario, name.0, Input::Received { conn, message });
+    /// Delivers the message with this index in the queue of a connection. 0 is the oldest one.
+    pub fn deliver(&mut self, scenario: &Scenario, (opener, acceptor): LinkName, index: usize) {
+        let Some(link) = self.links.get_mut(&(opener, acceptor)) else { return };
+        let conn = link.opener_conn;
+        if let Some(message) = link.queue.remove(index) {
+            self.give(scenario, opener, Input::Received { conn, message });
         }
     }
 }
 
-/// Number of equal lists that a reader needs.
+/// If this input ends a probe of the process, removes that probe and returns its result.
+fn end_probe(process: &mut SeedProcess, input: &Input) -> Option<ProbeResult> {
+    let (conn, answer) = match input {
+        Input::Opened { conn, welcome, .. } => (conn, Ok(welcome.clone())),
+        Input::OpenFailed { conn, error } => (conn, Err(error.clone().into_error())),
+        _ => return None,
+    };
+    let peer = process.probes.remove(conn)?;
+    Some(ProbeResult { peer, answer })
+}
+
+/// The size of a quorum of all three seeds. A reader needs this many equal lists.
 pub fn quorum() -> usize {
     SEEDS / 2 + 1
 }
