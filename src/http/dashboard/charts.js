@@ -2,17 +2,21 @@
 
 import { el, svg } from './parts.js';
 
-const [WIDE, HIGH, LEFT, RIGHT, LOW] = [420, 230, 44, 22, 30];
+const WIDE = 420;
+const HIGH = 230;
+const LEFT = 44; // the margins
+const RIGHT = 22;
+const LOW = 30;
 
-/** A chart with marks along its axes and content between them. `x` and `y` map values to 0..1. */
-function chart(name, [x, xs, below], [y, ys], draw) {
+/** A chart. `x` and `y` map values to 0..1, and `xs` and `ys` are the marks. `draw` gets a map from values to pixels. */
+function chart(name, { x, xs, below, y, ys }, draw) {
   const at = (a, b) => [LEFT + x(a) * (WIDE - LEFT - RIGHT), (1 - y(b)) * (HIGH - LOW - 10) + 10];
-  const [left, bottom] = [LEFT, HIGH - LOW];
+  const bottom = HIGH - LOW;
   return svg('svg', { class: 'chart', viewBox: `0 0 ${WIDE} ${HIGH}`, role: 'img', 'aria-label': name },
-    svg('path', { class: 'axis', d: `M${left} 10V${bottom}H${WIDE - RIGHT}` }),
+    svg('path', { class: 'axis', d: `M${LEFT} 10V${bottom}H${WIDE - RIGHT}` }),
     xs.map((value) => svg('text', { x: at(value, ys[0])[0], y: bottom + 14, 'text-anchor': 'middle' }, value)),
-    ys.map((value) => svg('text', { x: left - 6, y: at(xs[0], value)[1] + 4, 'text-anchor': 'end' }, value)),
-    svg('text', { x: (WIDE + left) / 2, y: HIGH - 2, 'text-anchor': 'middle' }, below),
+    ys.map((value) => svg('text', { x: LEFT - 6, y: at(xs[0], value)[1] + 4, 'text-anchor': 'end' }, value)),
+    svg('text', { x: (WIDE + LEFT) / 2, y: HIGH - 2, 'text-anchor': 'middle' }, below),
     draw(at));
 }
 
@@ -26,10 +30,16 @@ export function fit(degrees) {
   for (const least of new Set(degrees)) {
     const tail = degrees.filter((degree) => degree >= least).sort((a, b) => a - b);
     if (least < 1 || tail.length < 50) continue;
+
     const sum = tail.reduce((all, degree) => all + Math.log(degree / (least - 0.5)), 0);
     const exponent = 1 + tail.length / sum;
+
+    // Data and law differ by the greatest gap between their shares of members with at least k links.
     const law = (degree) => ((degree - 0.5) / (least - 0.5)) ** (1 - exponent);
-    const differ = tail.reduce((most, degree, place) => tail[place - 1] === degree ? most : Math.max(most, Math.abs(1 - place / tail.length - law(degree))), 0);
+    let differ = 0;
+    for (const [place, degree] of tail.entries()) {
+      if (tail[place - 1] !== degree) differ = Math.max(differ, Math.abs(1 - place / tail.length - law(degree)));
+    }
     if (!best || differ < best.differ) best = { exponent, least, differ, share: tail.length / degrees.length };
   }
   return best;
@@ -41,16 +51,21 @@ export function degrees(all) {
   if (linked.length < 2) return el('p', { class: 'quiet' }, 'No links yet.');
   const most = linked.at(-1);
   const points = [...new Set(linked)].map((degree) => [degree, 1 - linked.indexOf(degree) / linked.length]);
-  const [right, bottom] = [Math.max(10, most), 1 / linked.length];
+
+  const right = Math.max(10, most);
+  const bottom = 1 / linked.length;
   const x = (degree) => Math.log(degree) / Math.log(right);
   const y = (share) => 1 - Math.log(share) / Math.log(bottom);
   const marks = [1, 3, 10, 30, 100, 300, 1000].filter((degree) => degree <= right);
   const shares = [1, 0.1, 0.01, 0.001].filter((share) => share >= bottom);
+
   const law = fit(linked);
   // The line ends where the law gives less than one member, or at the member with the most links.
   const end = () => Math.min(most, 0.5 + (law.least - 0.5) * (bottom / law.share) ** (1 / (1 - law.exponent)));
   const slope = (degree) => law.share * ((degree - 0.5) / (law.least - 0.5)) ** (1 - law.exponent);
-  const drawn = chart('Degree distribution', [x, marks, 'links, and the share of members with at least so many'], [y, shares], (at) => [
+
+  const axes = { x, xs: marks, below: 'links, and the share of members with at least so many', y, ys: shares };
+  const drawn = chart('Degree distribution', axes, (at) => [
     law ? svg('path', { class: 'fit', d: `M${at(law.least, law.share)}L${at(end(), slope(end()))}` }) : [],
     points.map((point) => { const [cx, cy] = at(...point); return svg('circle', { cx, cy, r: 3 }); })].flat());
   const words = law ? `Fits P(k) ∝ k^−${law.exponent.toFixed(2)} from ${law.least} links on.` : 'An exponent is fitted from 50 members on.';
@@ -59,10 +74,13 @@ export function degrees(all) {
 
 /** The share of members that had a message after t milliseconds. */
 export function coverage(times, members) {
+  // The marks are a round step apart, and there are at most six.
   const last = Math.max(times.at(-1) ?? 0, 0.1);
   const ten = 10 ** Math.floor(Math.log10(last));
   const step = [0.2, 0.5, 1, 2].map((part) => part * ten).find((part) => last / part <= 5);
   const marks = Array.from({ length: Math.floor(last / step) + 1 }, (_, place) => Number((place * step).toPrecision(2)));
-  return chart('Members that had the message, by time', [(time) => time / last, marks, 'ms after the first, and the share of members that had it'], [(share) => share, [0, 0.5, 1]],
+
+  const axes = { x: (time) => time / last, xs: marks, below: 'ms after the first, and the share of members that had it', y: (share) => share, ys: [0, 0.5, 1] };
+  return chart('Members that had the message, by time', axes,
     (at) => [svg('path', { class: 'line', d: 'M' + times.flatMap((time, place) => [at(time, place / members), at(time, (place + 1) / members)]).join('L') })]);
 }

@@ -11,9 +11,9 @@ function show(name, ...items) {
   byId('health').replaceChildren(...Object.values(facts).flat());
 }
 
-const members = new Snapshot('members', 3000, (said) => {
-  setMembers(said);
-  const [alive, suspect, dead] = ['alive', 'suspect', 'dead'].map((wanted) => said.members.filter(({ status }) => status === wanted));
+const members = new Snapshot('members', 3000, (data) => {
+  setMembers(data);
+  const [alive, suspect, dead] = ['alive', 'suspect', 'dead'].map((wanted) => data.members.filter(({ status }) => status === wanted));
   const hasNewDeath = dead.some(({ gone }) => Date.now() - new Date(gone) < RECENT);
   show('members', fact(false, `${alive.length} alive`), fact(suspect.length && 'suspect', `${suspect.length} suspected`), fact(hasNewDeath && 'dead', `${dead.length} dead`));
 }, () => show('members', fact('suspect', 'members unknown')));
@@ -32,16 +32,20 @@ const seeds = new Snapshot('seeds', 2000, ({ seeds: all }) => {
   byId('seed-row').replaceChildren(...all.map(seed));
 }, () => {});
 
+/** Sets `health.state` from the answer of `ready`, worst trouble first. `of` is the number of seeds. */
 const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
   const quorum = Math.floor(of / 2) + 1;
-  const lost = of > 0 && reached < quorum;
+  const noQuorum = of > 0 && reached < quorum;
   const isFull = reason.includes('the disk is full');
   if (health.reached !== reached) seeds.soon();
   health.reached = reached;
-  if (!ready || lost) health.state = `${ready ? 'no quorum' : 'not ready'}: ${reason}${lost ? `; ${reached} of ${of} seeds reachable` : ''}`;
+
+  if (!ready || noQuorum) health.state = `${ready ? 'no quorum' : 'not ready'}: ${reason}${noQuorum ? `; ${reached} of ${of} seeds reachable` : ''}`;
   else if (isFull) health.state = reason.slice(reason.indexOf('the disk is full'));
   else health.state = reached < of ? `degraded: ${count(of - reached, 'seed does', 'seeds do')} not answer` : 'live';
-  show('seeds', of ? fact(lost ? 'dead' : reached < of && 'suspect', `${reached} of ${count(of, 'seed')}, quorum ${quorum}`) : fact(false, 'no seeds'));
+
+  const trouble = noQuorum ? 'dead' : reached < of && 'suspect';
+  show('seeds', of ? fact(trouble, `${reached} of ${count(of, 'seed')}, quorum ${quorum}`) : fact(false, 'no seeds'));
   show('ready', fact(!ready && 'dead', ready ? 'ready' : 'not ready'), isFull ? fact('dead', 'disk full') : []);
 });
 

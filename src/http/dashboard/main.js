@@ -64,26 +64,32 @@ log.hears.add((line, old) => {
 });
 
 /** Shows the node's state, and the age of data that is late. */
-function tell() {
-  const [now, { state, readiness }] = [Date.now(), health];
-  const oldest = Math.min(now, ...[...shown].map(({ at, next }) => at + next + 3000));
-  const place = byId('feed');
-  const late = [...shown].find(({ failed }) => failed);
-  const { broken: cut } = log.stream;
-  const broken = Boolean(cut) || oldest < now;
-  const since = Math.round((now - Math.min(cut || now, ...[...shown].map(({ at }) => at))) / 1000);
-  const unwell = state.includes(':');
+function showState() {
+  const now = Date.now();
+  const { state, readiness } = health;
+  const snapshots = [...shown];
+
+  // Data is stale if the log stream is cut, or a snapshot is 3 s overdue.
+  const cutAt = log.stream.broken;
+  const isStale = Boolean(cutAt) || snapshots.some(({ at, next }) => at + next + 3000 < now);
+  const age = Math.round((now - Math.min(cutAt || now, ...snapshots.map(({ at }) => at))) / 1000);
+
   // A node that is not ready refuses some requests. Its reason explains that best.
-  const why = unwell && !cut && now - readiness.at < readiness.next + 3000 ? state : `no answer${late ? ` (${late.failed})` : ''}`;
-  const words = broken ? `${why}; shown as of ${since} s ago, trying again` : state;
+  const inTrouble = state.includes(':');
+  const isStateFresh = !cutAt && now - readiness.at < readiness.next + 3000;
+  const late = snapshots.find(({ failed }) => failed);
+  const why = inTrouble && isStateFresh ? state : `no answer${late ? ` (${late.failed})` : ''}`;
+
+  const words = isStale ? `${why}; shown as of ${age} s ago, trying again` : state;
+  const place = byId('feed');
   if (place.textContent !== words) place.textContent = words;
-  place.classList.toggle('broken', broken || unwell);
-  byId('health').classList.toggle('stale', broken && why !== state);
+  place.classList.toggle('broken', isStale || inTrouble);
+  byId('health').classList.toggle('stale', isStale && why !== state);
 }
-setInterval(tell, 250);
+setInterval(showState, 250);
 
 /** Ends streams while the page is hidden. Later they continue with the missed events. */
-function look() {
+function followVisibility() {
   if (document.hidden) {
     // A browser opens only six connections to a site, so a hidden page frees its own.
     log.stream.close();
@@ -91,13 +97,14 @@ function look() {
     current?.close();
     return;
   }
+
   log.lines.length = 0;
   log.stream.open();
   health.open();
   name = undefined;
   route();
 }
-document.addEventListener('visibilitychange', look);
+document.addEventListener('visibilitychange', followVisibility);
 // The view has a stream too, so a hidden page shows it only when it becomes visible.
 addEventListener('hashchange', () => { if (!document.hidden) route(); });
-look();
+followVisibility();

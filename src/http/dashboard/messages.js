@@ -12,7 +12,7 @@ const latest = new Snapshot('gossip?last=25', 2000, ({ messages: all }) => {
   renew(byId('latest'), all.reverse().map(row));
 });
 
-/** Requests the times at which the members received a message. */
+/** Requests and shows the times at which the members received a message. A later choice overrides it. */
 async function spread(id) {
   chosen = id;
   const place = byId('spread');
@@ -20,11 +20,12 @@ async function spread(id) {
   try {
     const { message, members, arrivals, missing, silent } = await ask(`gossip/${id}/spread`);
     if (id !== chosen) return;
+
     const times = arrivals.map(({ after_us: after }) => after);
-    const part = (share) => milliseconds(times[Math.max(0, Math.ceil(share * times.length) - 1)] ?? 0);
+    const quantile = (share) => milliseconds(times[Math.max(0, Math.ceil(share * times.length) - 1)] ?? 0);
     const asked = arrivals.length + missing.length + silent.length;
     place.replaceChildren(el('h2', {}, brief('topic', message.topic), message.message.slice(0, 200)),
-      el('p', {}, `${arrivals.length} of ${count(asked, 'member')} ${asked < members ? `asked (of ${members}) ` : ''}had it: half within ${part(0.5)}, 99 % within ${part(0.99)}, all within ${part(1)}.`),
+      el('p', {}, `${arrivals.length} of ${count(asked, 'member')} ${asked < members ? `asked (of ${members}) ` : ''}had it: half within ${quantile(0.5)}, 99 % within ${quantile(0.99)}, all within ${quantile(1)}.`),
       coverage(times.map((time) => time / 1000), asked),
       silent.length ? el('p', { class: 'no' }, `No answer: ${silent.map(({ address, reason }) => `${address} (${reason})`).join(', ')}`) : '',
       missing.length ? el('p', { class: 'no' }, `Without it: ${missing.join(', ')}`) : '',

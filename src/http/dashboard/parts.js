@@ -44,10 +44,10 @@ export async function ask(path, method = 'GET', body) {
   }
   const answer = await fetch(urlOf(path), options);
   const text = await answer.text();
-  const said = text.startsWith('{') ? JSON.parse(text, kept) : text;
+  const data = text.startsWith('{') ? JSON.parse(text, kept) : text;
   // The 503 of `ready` is a state, not an error.
-  if (!answer.ok && said.ready !== false) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
-  return said;
+  if (!answer.ok && data.ready !== false) throw new Error(data.error ?? answer.statusText, { cause: answer.status });
+  return data;
 }
 
 /** Replaces the children of an element, and keeps the keyboard focus. */
@@ -61,7 +61,8 @@ const sleep = (pause) => new Promise((done) => { setTimeout(done, pause); });
 
 /** Runs some work on request, a few times a second at most, and never twice at the same time. */
 export function gently(work, pause = 250) {
-  let [busy, again] = [false, false];
+  let busy = false;
+  let again = false;
   return async function asked() {
     again = busy;
     if (busy) return;
@@ -103,28 +104,32 @@ export class Snapshot {
     clearTimeout(this.timer);
     this.timer = setTimeout(() => this.load(), pause);
   }
+  /** Requests and shows the data, and schedules the next request. `at` is the time of the last answer. */
   async load() {
     if (this.loading) return;
     this.loading = true;
     this.hurry = false;
+
     const begun = performance.now();
     let took = 0;
     try {
-      const said = await ask(this.path);
+      const data = await ask(this.path);
       took = performance.now() - begun;
       // A button must not disappear while it is pressed.
       while (document.querySelector('main button:active')) await sleep(50);
-      if (shown.has(this)) await this.show(said);
+      if (shown.has(this)) await this.show(data);
       this.at = Date.now();
       this.failed = '';
     } catch (error) {
       this.failed = error.message;
       if (error.cause === 503 && this.showUnavailable) {
         this.showUnavailable(error.message);
-        [this.at, this.failed] = [Date.now(), ''];
+        this.at = Date.now();
+        this.failed = '';
       }
     }
     this.loading = false;
+
     // In a large network requests are rarer, so that the page costs the node little time.
     this.next = Math.min(LONGEST, Math.max(this.pause, 20 * took));
     if (shown.has(this)) this.wait(this.hurry ? Math.max(100, 4 * took) : this.next);
@@ -159,6 +164,8 @@ log.stream = new Stream(`events?last=${KEPT / 4}`, (line) => {
   if (!line) return;
   log.lines.push(line);
   if (log.lines.length > KEPT) log.lines.splice(0, log.lines.length - KEPT);
+
+  // The earlier lines are those that arrive within 300 ms of the opening.
   const old = !(performance.now() - log.stream.opened > 300);
   for (const hear of log.hears) hear(line, old);
 });

@@ -3,12 +3,14 @@
 import { Snapshot, Stream, ask, byId, count, day, el, gently, isExact, link, me, renew, reveal, table } from './parts.js';
 
 const PAGE = 100;
-let [after, chosen] = [[], undefined];
+let after = []; // the key before this page, if any
+let chosen;
 const path = (key) => `kvs/${encodeURIComponent(key)}`;
 const failed = (place, error) => byId(place).replaceChildren(el('p', { class: 'no' }, error.message));
 
 /** Shows the keys up to the last requested one. */
 const keys = new Snapshot('', 10_000, ({ keys: all, conflicts }) => {
+  // One key more than a page is requested, to learn whether others follow.
   const more = all.length > PAGE;
   const page = all.slice(0, PAGE);
   const row = (key) => el('li', {}, el('button', { type: 'button', onclick: () => { chosen = key; value().then(() => reveal(byId('versions'))); } }, key),
@@ -28,20 +30,24 @@ function list() {
 const value = gently(async () => {
   const key = chosen;
   try {
-    const said = await ask(`${path(key)}?versions=true`);
+    const data = await ask(`${path(key)}?versions=true`);
     if (key !== chosen) return;
-    const { versions, 'causal-metadata': metadata } = said;
+    const { versions, 'causal-metadata': metadata } = data;
+
+    // A write with this metadata replaces all versions that are shown.
     const keep = (version) => async () => {
       try {
         await ask(path(key), 'PUT', { value: version.value, ttl: version.ttl, 'causal-metadata': metadata });
         value();
       } catch (error) { failed('versions', error); }
     };
+
+    // Without exact numbers the kept value might change.
+    const canKeep = (version) => versions.length > 1 && (isExact || !/\d{16}/.test(JSON.stringify(version.value)));
     const box = (version) => el('div', { class: 'version' }, el('pre', {}, JSON.stringify(version.value, null, 1)),
       el('p', { class: 'quiet' }, `written ${day(version.ts * 1000)} at ${version.node_id}, Lamport time ${version.lamport}`),
       version.ttl ? el('p', {}, `ttl ${version.ttl}; it had ${version.expires_in} left at ${new Date().toLocaleTimeString('en-GB')}`) : [],
-      // Without exact numbers the kept value might change.
-      versions.length > 1 && (isExact || !/\d{16}/.test(JSON.stringify(version.value))) ? el('button', { type: 'button', onclick: keep(version) }, 'Keep this one') : []);
+      canKeep(version) ? el('button', { type: 'button', onclick: keep(version) }, 'Keep this one') : []);
     byId('versions').replaceChildren(el('h2', {}, key), versions.length > 1 ? el('p', { class: 'suspect' }, `▲ ${versions.length} values were written at the same time. The first one is shown to clients until somebody settles it.`) : '',
       el('div', { class: 'siblings' }, versions.map(box)));
   } catch (error) { if (key === chosen) byId('versions').replaceChildren(el('h2', {}, key), el('p', { class: 'no' }, error.message)); }

@@ -9,19 +9,20 @@ let list, held;
 function seeds() {
   if (!list || !held) return;
   const { number, seeds: all } = list;
-  const of = new Map(held.map((registry) => [registry.address, registry]));
-  const same = new Set(all.map(({ address, reachable }) => reachable && of.get(address)?.digest).filter(Boolean)).size <= 1;
+  const kept = new Map(held.map((registry) => [registry.address, registry]));
+  const same = new Set(all.map(({ address, reachable }) => reachable && kept.get(address)?.digest).filter(Boolean)).size <= 1;
   byId('list').textContent = `List ${number || 'of CONFIG'} is in force: ${count(all.length, 'seed')}, of which ${Math.floor(all.length / 2) + 1} decide. ${same ? 'Those compared hold the same registry.' : 'Their registries differ at the moment.'}`;
+
   const row = ({ address, reachable, number: at, identity }) => [address,
-    el('b', { class: reachable ? 'yes' : 'no' }, reachable ? '✓ reachable' : '✕ not reached'), at, of.get(address)?.records,
-    of.has(address) ? el('code', { title: of.get(address).digest }, of.get(address).digest.slice(0, 12)) : undefined, identity && el('code', { title: identity }, identity.slice(0, 12))];
+    el('b', { class: reachable ? 'yes' : 'no' }, reachable ? '✓ reachable' : '✕ not reached'), at, kept.get(address)?.records,
+    kept.has(address) ? el('code', { title: kept.get(address).digest }, kept.get(address).digest.slice(0, 12)) : undefined, identity && el('code', { title: identity }, identity.slice(0, 12))];
   byId('seeds').replaceChildren(table(['seed', 'state', 'list', 'records', 'digest of them', 'identity'], all.map(row)));
 }
-const lists = new Snapshot('seeds', 1000, (said) => { list = said; seeds(); });
+const lists = new Snapshot('seeds', 1000, (data) => { list = data; seeds(); });
 const decisions = new Snapshot('votes', 1000, ({ registries, open, decisions: all }) => {
   held = registries;
   seeds();
-  const some = (of) => of.length ? of.map(decision) : [el('p', { class: 'quiet' }, 'None.')];
+  const some = (items) => items.length ? items.map(decision) : [el('p', { class: 'quiet' }, 'None.')];
   renew(byId('open'), some(open));
   renew(byId('decisions'), some(once(all).slice(0, 30)));
 });
