@@ -91,9 +91,9 @@ impl MissingWrites {
     pub(crate) const WRITERS_BACK: &str = ", although the writer runs again";
 }
 
-/// The facts that apply, separated by semicolons. For example: "2 writes of 10.0.0.1:6000 have not
-/// arrived; no member has them all".
 impl fmt::Display for MissingWrites {
+    /// Explains to a user which writes are missing and why, by the facts that apply. For example:
+    /// "2 writes of 10.0.0.1:6000 have not arrived; no member has them all".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
 

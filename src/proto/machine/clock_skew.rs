@@ -55,9 +55,9 @@ struct Offset {
 pub struct Clocks {
     offsets: SortedMap<Addr, Offset>,
     /// The last measurement of each clock that seemed a little behind in a handshake.
-    suspected: SortedMap<Addr, i64>,
+    unconfirmed: SortedMap<Addr, i64>,
     /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
-    agreed: SortedMap<Addr, Time>,
+    last_right: SortedMap<Addr, Time>,
     /// Nothing is measured before this time, because this process slept.
     unsure_until: Time,
 }
@@ -73,19 +73,21 @@ impl Clocks {
         let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
         let difference = Duration::from_millis(ahead.unsigned_abs());
 
-        // A late message looks like one of a slow clock. But delays vary, and skew does not. So
-        // such a measurement counts only once a second one agrees.
+        // A delayed message looks as if its sender's clock were behind. But delays vary, and skew
+        // does not. So a difference that a delay could explain is only remembered, and counts once
+        // a second measurement agrees.
         let may_be_late = ahead < 0 && DOUBTFUL.contains(&difference);
         if may_be_late && !self.confirms(&peer, ahead) {
-            if self.suspected.len() >= MAX_ORIGINS {
-                self.suspected.pop_first();
+            if self.unconfirmed.len() >= MAX_ORIGINS {
+                self.unconfirmed.pop_first();
             }
-            self.suspected.insert(peer, ahead);
+            self.unconfirmed.insert(peer, ahead);
             return;
         }
 
+        // Remember when this clock was last right, to judge the times in later pings and gossip.
         if difference >= TOLERANCE {
-            self.agreed.remove(&peer);
+            self.last_right.remove(&peer);
         } else {
             self.note_agreement(turn.now, peer);
         }
@@ -94,22 +96,23 @@ impl Clocks {
 
     /// Notes that a peer's clock is right. A full table first drops its old entries.
     fn note_agreement(&mut self, now: Time, peer: Addr) {
-        self.suspected.remove(&peer);
-        if self.agreed.len() >= MAX_ORIGINS {
-            self.agreed.retain(|_, at| now.since(*at) < REPEAT_AFTER);
+        self.unconfirmed.remove(&peer);
+        if self.last_right.len() >= MAX_ORIGINS {
+            self.last_right.retain(|_, at| now.since(*at) < REPEAT_AFTER);
         }
-        if self.agreed.len() < MAX_ORIGINS {
-            self.agreed.insert(peer, now);
+        if self.last_right.len() < MAX_ORIGINS {
+            self.last_right.insert(peer, now);
         }
     }
 
     /// Whether a measurement agrees with the last doubtful one of the same peer.
     fn confirms(&self, peer: &Addr, ahead: i64) -> bool {
-        self.suspected.get(peer).is_some_and(|before| before.abs_diff(ahead) <= AGREEMENT)
+        self.unconfirmed.get(peer).is_some_and(|before| before.abs_diff(ahead) <= AGREEMENT)
     }
 
-    /// Measures skew from a ping. This crate uses the time in microseconds as the ping number.
-    /// Numbers too small to be a timestamp are ignored.
+    /// Measures the skew of a peer's clock from its ping, unless a delay could explain the
+    /// difference. The `number` of a ping is its sender's time in Unix microseconds. Numbers too
+    /// small for that are ignored.
     pub(crate) fn observe_ping<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,
@@ -120,13 +123,16 @@ impl Clocks {
             return;
         }
 
-        // A ping that seems old may only have waited on its link. It may be up to `OVERTAKEN` older
-        // than the last measurement that found its sender's clock right.
+        // A ping that seems old may only have waited on a slow or cut link. It may have waited ever
+        // since the sender's clock was last found right, and for `OVERTAKEN` before that, because
+        // that measurement may have come over another connection.
         let behind = turn.wall().since(Time::from_micros(number));
-        let unchecked = self.agreed.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
-        let may_be_late = (TOLERANCE..unchecked + OVERTAKEN).contains(&behind);
+        let since_right =
+            self.last_right.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
+        let may_be_late = (TOLERANCE..since_right + OVERTAKEN).contains(&behind);
 
-        // Pings in a long queue may all be late by the same time, so they only confirm a handshake.
+        // Such a ping counts only if a handshake has shown the same difference. Two pings that
+        // agree prove nothing, because all pings in a long queue may be late by the same time.
         let ahead = i64::try_from(behind.as_millis()).map_or(i64::MIN, |behind| -behind);
         if !may_be_late || self.confirms(&peer, ahead) {
             self.observe(turn, peer, number / 1_000);
@@ -144,7 +150,7 @@ impl Clocks {
         ahead: i64,
     ) {
         let has_agreed_lately =
-            self.agreed.get(&origin).is_some_and(|at| turn.now.since(*at) < REPEAT_AFTER);
+            self.last_right.get(&origin).is_some_and(|at| turn.now.since(*at) < REPEAT_AFTER);
         let is_doubtful = DOUBTFUL.contains(&Duration::from_millis(ahead.unsigned_abs()));
         if !is_doubtful && !has_agreed_lately {
             self.record(turn, origin, ahead);
@@ -196,7 +202,7 @@ impl Clocks {
     /// Adjusts the recorded skews after the local clock jumped by `by` milliseconds (negative means
     /// backwards).
     pub(crate) fn own_clock_set(&mut self, by: i64) {
-        self.suspected.clear();
+        self.unconfirmed.clear();
         for offset in self.offsets.values_mut().filter(|offset| offset.ahead != 0) {
             offset.ahead = offset.ahead.saturating_sub(by);
             if Duration::from_millis(offset.ahead.unsigned_abs()) < TOLERANCE {

@@ -53,6 +53,7 @@ pub struct Network {
     own: Option<OwnPin>,
     /// Where each seed with a host name was last seen.
     hints: SortedMap<Addr, Hint>,
+    /// Rises with each change that the host has to write to disk.
     revision: IgnoredInEq<u64>,
 }
 
@@ -252,7 +253,7 @@ impl Network {
         }
         let before = self.told_number();
 
-        // A list that was only assumed from CONFIG is no part of the history.
+        // Until now the process may only have had the seeds of CONFIG. They were no agreed list.
         if self.assumed {
             self.lists.clear();
         }
@@ -273,9 +274,11 @@ impl Network {
             self.assumed = false;
         }
 
-        // A CONFIG that was edited before any list was known counts as read under this one.
+        // `read_at` is the number of the list that was in force when CONFIG was edited. If no list
+        // was known then, it is `u64::MAX`, and this list takes that place.
         self.config.read_at = self.config.read_at.min(self.told_number());
 
+        // The host has to write the new lists to disk.
         *self.revision += 1;
         before != self.told_number()
     }
@@ -314,7 +317,8 @@ impl Network {
         }
     }
 
-    /// The hello with which a process of this network opens a connection.
+    /// The first message of a connection that this process opens. The receiver checks by it that
+    /// both belong to one network. The clock and the identity are filled in later.
     #[doc(hidden)]
     pub fn hello(
         &self,
@@ -323,8 +327,9 @@ impl Network {
         incarnation: Incarnation,
         purpose: Purpose,
     ) -> Hello {
-        // A process that has only its CONFIG names those seeds. Receivers can then tell an upcoming
-        // seed list from another network's.
+        // A process that has not received a seed list yet names the seeds in its CONFIG. By
+        // comparing them with its own seeds, the receiver can tell a planned change of the list
+        // from another network.
         let names_seeds = self.assumed && self.seeds().len() <= MAX_NAMED;
         Hello {
             network: self.name.clone(),
@@ -348,9 +353,10 @@ impl Network {
         if self.is_of_this_network(hello) { None } else { Some(Refused::SeedList) }
     }
 
-    /// Whether the seed list in a caller's hello can be one of this network.
+    /// Whether the seed list in a caller's hello can be one of this network. `hello.list` is the
+    /// number of that list, and `hello.seeds` its digest.
     fn is_of_this_network(&self, hello: &Hello) -> bool {
-        // The digest of any list of this process is enough. Without seeds, nothing else is.
+        // A list that this process has too is accepted. A network without seeds accepts no other.
         if self.lists.values().any(|kept| kept.digest == hello.seeds) {
             return true;
         }
@@ -358,8 +364,10 @@ impl Network {
             return false;
         }
 
-        // The caller has only its CONFIG, which may be older or newer than the list in force. But
-        // while founding a network, all seeds must start from the same list.
+        // The caller has received no list yet, and names the seeds in its CONFIG. They may differ a
+        // little from the list in force, because the file may be older or newer. But if this
+        // process has no list either, and the caller is a seed, a network is being founded. That
+        // needs exactly the same seeds.
         if hello.list == 0 {
             let is_founding = self.assumed && hello.role == Role::Seed;
             let is_near = !hello.config.is_empty() && self.list().admits(&hello.config);
@@ -372,7 +380,9 @@ impl Network {
             return true;
         }
 
-        // Even then a listed seed is accepted if this process's own list is of a second founding.
+        // One exception: this process may have founded a network by mistake, and received the later
+        // lists of the real one since. Then the hashes that link its lists do not fit, and its own
+        // old list is the wrong one. So a seed of the list in force is accepted.
         let is_listed_seed = hello.role == Role::Seed && self.list().contains(&hello.from);
         is_listed_seed && self.is_broken_after(hello.list)
     }

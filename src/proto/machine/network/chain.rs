@@ -35,8 +35,9 @@ impl Network {
     /// Selects those of the received seed `lists` that this process may adopt. They are sent in
     /// ascending order.
     ///
-    /// A list counts if a quorum of seeds backs it, if it is trusted, or if a later list that
-    /// counts has its hash.
+    /// A list counts if a quorum of seeds has signed or sent it, if `backing` trusts it without a
+    /// quorum, or if a later list that counts has its hash. The result also has the identities of
+    /// seeds that those quorums have confirmed.
     pub(crate) fn check(&self, lists: &[SeedList], backing: &Backing<'_>) -> Checked {
         let mut checked = Checked::default();
         let mut last_counted = self.list();
@@ -51,15 +52,15 @@ impl Network {
             }
             last_number = list.number;
 
-            // A list has the hash of the one before it. So it also proves that one, if the hash
-            // fits.
+            // Each list has the hash of the one before it. If that hash does not fit, this list
+            // cannot prove the earlier ones, so they are given up.
             let breaks_chain = unproven.last().is_some_and(|previous| !self.proves(list, previous));
             if breaks_chain {
                 unproven.clear();
             }
 
-            // The quorum is one of the last list that has counted, or else of the list in force.
-            // Only such a quorum decides the identities of seeds.
+            // The quorum has to be of the seeds of the last list that has counted, or else of the
+            // list in force. Identities are taken only from a list with such a quorum.
             let is_backed = self.is_backed(list, last_counted, &checked.identities, backing)
                 || (last_counted != self.list()
                     && self.is_backed(list, self.list(), &checked.identities, backing));
@@ -77,9 +78,10 @@ impl Network {
             last_counted = list;
         }
 
-        // Up to version 0.1.1 a seed got a new identity without a list. So the identities may be
-        // outdated, unless a list has renewed some. A process that has only its CONFIG then takes
-        // none.
+        // Up to version 0.1.1 a seed got a new identity without a new list, so the identities in
+        // the lists may be outdated. A process that receives its first lists therefore takes none,
+        // unless one of them is a renewal: a list that keeps the seeds and updates their
+        // identities.
         if self.assumed && !has_renewal {
             checked.identities.clear();
         }

@@ -40,10 +40,11 @@ pub(super) struct Decision {
 }
 
 /// Decides whether the `present` seeds in CONFIG request a change of the seed list, or are merely
-/// behind it.
+/// an outdated list. The result also has `read_at`: the number of the list that was in force when
+/// CONFIG got these seeds.
 ///
-/// `lists` are those of this process, oldest first. `seed` is this process, if it wants to be a
-/// seed.
+/// `lists` are the seed lists of this process, oldest first. `last` is the CONFIG that was read
+/// before. `seed` is this process, if it wants to be a seed.
 pub(super) fn decide<'a>(
     lists: impl DoubleEndedIterator<Item = &'a SeedList>,
     last: Option<LastConfig<'_>>,
@@ -51,10 +52,11 @@ pub(super) fn decide<'a>(
     seed: Option<Addr>,
 ) -> Decision {
     let read_at = match last {
-        // A first CONFIG may be of any age.
+        // A first CONFIG may be of any age, so it counts as older than all lists.
         None => 0,
         Some(last) if last.seeds == present => last.read_at,
-        // An edit counts from the list in force, or from the first list that becomes known.
+        // CONFIG was just edited. The value is lowered to the number of the list in force, below or
+        // when the first list arrives.
         Some(_) => u64::MAX,
     };
     let mut lists = lists.rev().peekable();
@@ -63,11 +65,13 @@ pub(super) fn decide<'a>(
     };
     let read_at = read_at.min(in_force.number);
 
-    // A request ends once a list with its seeds has been in force since it was read.
+    // The request is fulfilled if a list with these seeds has been in force since the edit. If the
+    // list has changed again since, CONFIG is outdated.
     let was_reached =
         lists.take_while(|list| list.number >= read_at).any(|list| list.seeds == present);
 
-    // An old file may still start a further seed, but it replaces none.
+    // One exception: a removed seed may return with its outdated CONFIG, if that removes no seed.
+    // Otherwise a replaced seed would remove its successor.
     let removed = in_force.difference(present).removed.len();
     let adds_itself = seed.is_some_and(|me| !in_force.contains(&me) && present.contains(&me));
     let only_adds_itself = removed == 0 && adds_itself;

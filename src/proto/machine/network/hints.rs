@@ -30,8 +30,9 @@ impl Network {
         self.reached_at(&seed) != before
     }
 
-    /// Notes where a seed has reached other seeds. `addresses` has each of those, with its address
-    /// there. Returns the seeds that have a new address.
+    /// Stores the IP addresses at which another seed has reached the seeds with host names, as a
+    /// fallback for DNS. `addresses` has pairs of such a seed and its IP address. Returns the seeds
+    /// that have a new one.
     pub(crate) fn add_reported(
         &mut self,
         addresses: &[(Addr, Addr)],
@@ -39,14 +40,15 @@ impl Network {
     ) -> Vec<Addr> {
         let mut moved = Vec::new();
         for &(seed, at) in addresses {
-            // Over encrypted links only pinned seeds count. Otherwise the sender could choose the
-            // process that is pinned.
+            // Only the seeds in force and in CONFIG count. Over encrypted links the seed's identity
+            // has to be known already. The first process that answers is trusted as that seed, so
+            // the sender could otherwise direct this process to an impostor.
             let is_known = self.is_named(&seed) && (!is_signing || self.pin_of(&seed).is_some());
             if !is_known || !at.is_for_peers() {
                 continue;
             }
 
-            // An address at which this process has reached the seed itself needs no second hint.
+            // An address at which this process has reached the seed itself is stored already.
             let reported = (self.reached_at(&seed) != Some(at)).then_some(at);
             let has_changed = self.change_hint(seed, |hint| hint.reported = reported);
             if has_changed && reported.is_some() {
@@ -56,7 +58,9 @@ impl Network {
         moved
     }
 
-    /// Changes the hint of a seed with a host name. Returns whether the hint has changed.
+    /// Applies `change` to the *hint* of a seed with a host name: the IP addresses at which it was
+    /// last reached, which are tried after those from DNS. Returns whether the hint has changed. A
+    /// seed that is listed by IP needs none.
     fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
         if !seed.is_of_name() {
             return false;
@@ -73,6 +77,7 @@ impl Network {
         change(hint);
         let has_changed = *hint != before;
         if has_changed {
+            // The host has to write the hint to disk.
             *self.revision += 1;
         }
         has_changed

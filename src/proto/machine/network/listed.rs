@@ -11,8 +11,8 @@ pub(crate) struct SeedEntry {
     pub identity: Option<Identity>,
 }
 
-/// Parses one line: a seed's address, optionally followed by its identity. An error is the rest of
-/// a sentence that begins with that line.
+/// Parses one line of CONFIG: a seed's address, optionally followed by its identity. The caller
+/// puts the line in front of an error, such as "names more than one seed".
 pub(crate) fn parse_seed(entry: &str) -> Result<SeedEntry, &'static str> {
     let mut words = entry
         .split(|c: char| c.is_whitespace() || c == ',')
@@ -28,8 +28,8 @@ pub(crate) fn parse_seed(entry: &str) -> Result<SeedEntry, &'static str> {
     };
     let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
 
-    // An identity has neither a colon nor a dot, and no port follows it. Such a word is a second
-    // seed.
+    // A second word with a colon or a dot, or with a port after it, is no identity but the address
+    // of another seed.
     let second = words.next();
     let has_port = words.peek().is_some_and(|word| word.parse::<u16>().is_ok());
     if second.is_some_and(|word| word.contains([':', '.']) || has_port) {

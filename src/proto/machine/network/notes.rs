@@ -78,8 +78,11 @@ impl Network {
         lists
     }
 
-    /// Continues from the `notes` of before a restart. `pins` are the identities of seeds, oldest
-    /// first. Returns the seed lists of the notes that still apply.
+    /// Restores what this process knew about its seeds before a restart. `notes` has the CONFIG of
+    /// the last run, its seed lists, and the IP addresses of seeds with host names. `pins` are the
+    /// identities that it expected of the seeds, oldest first.
+    ///
+    /// Returns the stored seed lists that still apply, for the caller to put in force.
     pub(crate) fn recall(
         &mut self,
         notes: Option<SeedNotes>,
@@ -98,8 +101,8 @@ impl Network {
             notes.lists.clear();
         }
 
-        // The present CONFIG is read as the successor of the last run's. So an edit between the two
-        // runs counts like any other.
+        // Restore the CONFIG of the last run, and then apply the present one as if it had just been
+        // read. So an edit between the two runs has the same effect as one during a run.
         self.config = notes.config;
         self.hints.extend(notes.hints);
         self.configure(present.seeds, Some(present.identities));
@@ -108,8 +111,9 @@ impl Network {
         notes.lists
     }
 
-    /// Takes a CONFIG that was read. An identity that is new in it replaces the pin. Without
-    /// `identities`, those of the last CONFIG stay.
+    /// Applies a CONFIG that was just read. If it gives a seed an identity that the last CONFIG did
+    /// not have, that identity is expected of the seed from now on. Without `identities`, those of
+    /// the last CONFIG stay.
     pub(crate) fn configure(
         &mut self,
         seeds: Vec<Addr>,
@@ -121,7 +125,8 @@ impl Network {
             self.meet(*seed, *identity);
         }
 
-        // An edit is a request from the list in force on. Unchanged seeds keep their number.
+        // `read_at` is the number of the list that was in force when CONFIG got these seeds. It
+        // later shows whether the edit is still a request, or was fulfilled since.
         let had_seeds = !last.seeds.is_empty();
         let before = had_seeds.then_some(LastConfig { seeds: &last.seeds, read_at: last.read_at });
         let read_at = course::decide(self.known_lists(), before, &seeds, None).read_at;
