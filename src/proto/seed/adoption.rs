@@ -64,20 +64,22 @@ impl Adoption {
             return false;
         }
 
-        // The operator may have decided against these lists, and changed the seeds since.
+        // Only newer lists matter. They are overruled if the present seeds were chosen at a later
+        // time: the operator has then decided against the seeds in these lists.
         let is_newer = newest.number > waiting.map_or(network.told_number(), |list| list.number);
         let is_overruled = newest.since < network.seeds_since() && newest.seeds != ours.seeds;
         if !is_newer || is_overruled {
             return false;
         }
 
-        // Any member may send such lists, so the work of checking their signatures is limited.
+        // Any member may send such lists, and checking their signatures is costly. So their size
+        // and the rate of checks are limited.
         if !can_be_taught(lists) || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
             return false;
         }
 
         // Over plain links nothing is signed, and any process may propose a list. So the lists
-        // count if they connect to the one in force here.
+        // count if one of them has the seeds in force here, or is the next step from them.
         let signer = cx.electorate.signer();
         let is_trusted = signer.is_none()
             && lists.iter().any(|list| list.seeds == ours.seeds || list.follows(ours));
@@ -92,12 +94,13 @@ impl Adoption {
         is_proved
     }
 
-    /// Adopts the forgotten lists that wait, once a quorum of the newest one answers. Without that
-    /// wait, this seed could retire in favour of seeds that are lost for good.
+    /// Adopts the seed lists that this seed had lost in a wipe or a restore, and has received
+    /// again. They wait until a quorum of the seeds in the newest one is connected. Otherwise this
+    /// seed could retire in favour of seeds that are gone for good.
     pub fn advance(&mut self, cx: &mut SeedContext<'_>) {
         let Some(newest) = self.waiting.lists.last() else { return };
         if newest.number <= cx.electorate.network().told_number() {
-            // This seed has got that far in another way.
+            // This seed has received that list or a later one meanwhile.
             self.waiting = Checked::default();
             return;
         }
@@ -109,8 +112,9 @@ impl Adoption {
             return;
         }
 
-        // If another seed in force has the list, this seed only lags. Otherwise the seeds have lost
-        // data, and the others need the lists too.
+        // If another seed in force has the list, this seed has only fallen behind. Otherwise the
+        // others have lost it too, and are sent it. Their votes on locks may be lost as well, which
+        // `LossNoticed` allows for.
         let only_lags =
             cx.connections.seeds().any(|seed| cx.connections.list_at(&seed) >= Some(newest.number));
         let checked = std::mem::take(&mut self.waiting);
@@ -121,8 +125,9 @@ impl Adoption {
         adopt(cx, checked);
     }
 
-    /// Warns of forgotten lists that still wait for a quorum of their seeds. Returns true if they
-    /// are given up, because no node sends them any more.
+    /// Warns the operator while this seed cannot adopt newer seed lists that it had lost, because
+    /// no quorum of their seeds answers. Drops those lists and returns true once no node has sent
+    /// them for [`WAITING_TIME`].
     pub fn check_waiting(&mut self, cx: &mut SeedContext<'_>) -> bool {
         let Some(newest) = self.waiting.lists.last() else { return false };
 
@@ -157,8 +162,9 @@ pub(super) fn lists_received(
 ) {
     let network = cx.electorate.network();
 
-    // Two different first lists mean two networks. That seed was empty when it connected, and has
-    // joined a second founding. The hellos of the next connections find that out.
+    // Two different first lists mean two networks: that seed was empty when it connected, and has
+    // founded another network since. Disconnect, because the handshake of the next connection
+    // detects and handles that. `EmptyVoter` is a defect that only tests plant.
     if let [theirs] = &lists[..]
         && theirs.number == 1
         && network.told_number() == 1
@@ -169,23 +175,25 @@ pub(super) fn lists_received(
     }
 
     // The lists have to continue this seed's own without a gap, or votes under a missing list could
-    // not be checked. But over encrypted links the history of all seeds may begin late, at a list
-    // that was trusted.
-    let is_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
-    if !is_history && !network.is_continued_by(&lists) {
+    // not be checked. A new seed with a key is exempt: all other seeds may lack the first lists
+    // too, and it could then never join.
+    let is_first_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
+    if !is_first_history && !network.is_continued_by(&lists) {
         return;
     }
 
     let newest = lists.last().map_or(0, |list| list.number);
     let checked = check(cx, seed, &lists);
     if network.is_disproved_by(&lists, &checked.lists) && bootstrap.is_young(cx) {
-        // The hashes in the lists show that this seed's founding is a second one. The two seeds
-        // could not check each other's records.
+        // The hashes in the lists show that this seed has founded a network beside an existing one.
+        // The two seeds could not check each other's records, so this one gives its network up, if
+        // that is less than a day old or it does not vote yet.
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
         cx.events.push(SeedEvent::LossNoticed);
     } else if !checked.lists.is_empty() {
         adopt(cx, checked);
     } else if bootstrap.gives_way_to_forced(cx, &seed, &lists) {
+        // An operator has forced a new list with `--force-new-network`, which no seed has signed.
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
     } else if newest > network.told_number() {
         warn_of_unproved_list(cx, seed, newest);
@@ -222,9 +230,12 @@ pub(super) fn is_rival(cx: &SeedContext<'_>, hello: &Hello) -> bool {
     has_our_config || is_our_seed
 }
 
-/// Handles the report of the seed `holder` that it had a network, with these founder marks and seed
-/// lists, before this seed's was founded. This seed gives its own network up if it may. Otherwise
-/// the operator has to choose.
+/// Handles the report of the seed `holder` that it had a network before this seed founded one.
+/// `founders` are numbers that identify and date that network's founding, and `lists` are its seed
+/// lists.
+///
+/// This seed gives its own network up if that is the later one, and still new. Otherwise it warns
+/// the operator, who has to choose one.
 pub(super) fn earlier_received(
     cx: &mut SeedContext<'_>,
     bootstrap: &Bootstrap,
@@ -232,7 +243,8 @@ pub(super) fn earlier_received(
     founders: &[u64],
     lists: Vec<SeedList>,
 ) {
-    // The sender has to be a seed of both networks, and in this seed's CONFIG.
+    // The report could be forged. So it counts only from a seed of both networks that is also in
+    // this seed's CONFIG.
     let Some(theirs) = lists.last() else { return };
     let is_seed_there = theirs.is_well_formed() && theirs.contains(&holder);
     let is_seed_here =
@@ -285,15 +297,17 @@ fn is_backed_by_config(cx: &SeedContext<'_>, sender: Addr, list: &SeedList) -> b
     lacks_quorum && network.course(None).is_request() && list.seeds == config
 }
 
-/// Pins the identities that come with these lists, and writes the lists to disk.
+/// Adopts seed lists that have passed the check. This seed expects the identities that come with
+/// them from now on. The lists come into force once they are on disk.
 pub(super) fn adopt(cx: &mut SeedContext<'_>, checked: Checked) {
     let Checked { mut lists, identities, has_trusted } = checked;
     for (seed, identity) in identities {
         cx.electorate.network_mut().meet(seed, identity);
     }
 
-    // This seed signs the lists that include it, unless one counts without a quorum. With this
-    // signature the peers can prove the lists to seeds that have forgotten them.
+    // This seed adds its signature to the lists that include it. Peers keep the signatures, and can
+    // later prove the lists to seeds that have lost them. It signs none if one was only taken on
+    // trust, without a quorum. The first list comes from CONFIG and not from a vote.
     if !has_trusted {
         let me = cx.electorate.me();
         for list in &mut lists {

@@ -149,7 +149,8 @@ impl Bootstrap {
             return;
         }
 
-        // That seed does not admit this one as a seed.
+        // The list in force at that seed lacks this one. `was_refused` makes this seed's readiness
+        // check report that it has yet to be added.
         if matches!(error, OpenError::Refused(Refusal { reason: Refused::WrongRole, .. })) {
             self.was_refused = true;
         }
@@ -177,12 +178,12 @@ impl Bootstrap {
     /// the seed that has the registry.
     pub fn follow_list(&mut self, cx: &SeedContext<'_>) {
         if cx.electorate.list().is_forced() && cx.voting.stage == BootstrapStage::Fresh {
-            self.wait_for_holder(cx.turn.now);
+            self.wait_for_registry(cx.turn.now);
         }
     }
 
     /// Makes an empty seed wait for the seed that has the registry.
-    pub fn wait_for_holder(&mut self, now: Time) {
+    pub fn wait_for_registry(&mut self, now: Time) {
         self.need_all(now + HOLDER_TIMEOUT);
     }
 
@@ -203,8 +204,8 @@ impl Bootstrap {
         // its CONFIG it would found a second network.
         let lacks_list =
             cx.electorate.network().is_assumed() && cx.connections.is_list_in_force_elsewhere();
-        // The history of seed lists may arrive in parts. The seeds of an earlier list may lack the
-        // latest records.
+        // An empty seed also waits while another seed has a newer list. Otherwise it would fetch
+        // the registry from the seeds of an old list, which may lack the latest records.
         let own_list = Some(cx.electorate.network().told_number());
         let is_behind = cx.voting.stage == BootstrapStage::Fresh
             && cx.electorate.seeds().iter().any(|seed| cx.connections.list_at(seed) > own_list);
@@ -281,8 +282,11 @@ impl Bootstrap {
         }
     }
 
-    /// Persists a later bootstrap stage, which takes effect once it is durable. The seed list and
-    /// the founder marks, which identify the network, are written before it.
+    /// Writes the next bootstrap stage to disk: `Founding` if this seed takes part in founding a
+    /// network, or `Voting`. The stage takes effect once it is durable.
+    ///
+    /// Before it go the first seed list and the *founder marks*. Each founding seed makes one such
+    /// unique number. Seeds that share no mark belong to networks that were founded separately.
     pub fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
@@ -292,8 +296,7 @@ impl Bootstrap {
         }
         self.next_stage = stage;
 
-        // A founder makes a mark of its own. Marks are unique: no seed starts twice in one
-        // microsecond, and each has its own index.
+        // The mark is made of the time and this seed's index in the list, so no other seed has it.
         let mut marks: SortedSet<u64> = SortedSet::new();
         if stage == BootstrapStage::Founding {
             let at = cx.turn.wall().micros();
@@ -302,9 +305,9 @@ impl Bootstrap {
         }
 
         for other in cx.connections.stages() {
-            // While founding, adopt marks only from other founding seeds, since a voting seed
-            // belongs to an earlier founding. When starting to vote, adopt all marks. That is safe:
-            // if any seed were founding another network, no seed would be voting yet.
+            // A founding seed takes the marks only of other founding seeds, because a seed that
+            // votes already belongs to an earlier network. A seed that begins to vote takes all
+            // marks: if any seed were founding another network, no seed would be voting yet.
             if other.reported == Some(stage) || stage == BootstrapStage::Voting {
                 marks.extend(other.founders);
             }
@@ -348,8 +351,9 @@ impl Bootstrap {
 
     // Conflicts with networks that other seeds have founded.
 
-    /// Handles the founder marks that another seed reports with its `stage` and its number of
-    /// `records`. The marks identify the founding of a network, and a greater one is later.
+    /// Detects that another seed belongs to a network that was founded separately. `theirs` are its
+    /// *founder marks*: a unique number from each seed that has founded its network, greater for a
+    /// later founding. `records` is the size of its registry.
     ///
     /// If both seeds vote and their foundings share no mark, a majority of the seeds has lost its
     /// disks and has founded the network again. The next comparison merges the two registries.
@@ -370,7 +374,8 @@ impl Bootstrap {
             cx.voting.stage == BootstrapStage::Voting && stage == BootstrapStage::Voting;
         let is_conflict = both_vote && !theirs.iter().any(|mark| self.founders.contains(mark));
 
-        // Each merge may cost a copy of the registry, and a lying seed could cause any number.
+        // Each conflict may cost a copy of the registry, and a lying seed could report any number
+        // of them. So only a few are handled in one run.
         if !is_conflict || self.merges >= MAX_MERGES {
             return;
         }
@@ -390,7 +395,7 @@ impl Bootstrap {
             ));
             let what = "the network was founded anew without this seed";
             cx.turn.note(Severity::Warn, what, keys);
-            cx.persist(vec![PendingWrite::SetAside(number)]);
+            cx.persist(vec![PendingWrite::Backup(number)]);
         } else {
             cx.turn.note(Severity::Warn, "a seed holds records of an earlier network", keys);
         }

@@ -161,11 +161,13 @@ impl SeedContext<'_> {
             keys.push(("advice", advice::CALLER_NOT_LISTED.to_owned()));
         }
 
-        // Only a seed with a network names its seeds, which keeps the caller from founding another.
+        // A caller that is sent these seeds concludes that a network exists, and founds none. So
+        // they are sent only if they are an agreed list, and not just this seed's CONFIG.
         let max_named = if self.electorate.network().is_assumed() { 0 } else { MAX_NAMED };
         let named = in_force.iter().take(max_named).copied().collect();
 
-        // Any process may call any number of times, so repetitions and floods are no warnings.
+        // Any process may call any number of times. So a repeated refusal is logged at debug level,
+        // and so are those beyond a rate limit.
         let is_news = self.log.repeats.should_log(self.turn.now, reason.words(), hello.from, "");
         let is_warning = is_news && self.allow_line_about(&hello.from);
         let severity = if is_warning { Severity::Warn } else { Severity::Debug };

@@ -284,7 +284,8 @@ impl Absences {
         }
         self.searched = now;
 
-        // Forget the members that are gone, and those that are no longer cut off.
+        // A member is present if it has sent a message lately. `cut_off` has those that are silent
+        // although their connection is open. Forget the entries that no longer apply.
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
         self.silent_since.retain(|peer, _| registry.alive(peer).is_some());
@@ -341,8 +342,8 @@ impl Absences {
             return due;
         }
 
-        // A member that has sent a message lately is back. If a neighbour of it has, that neighbour
-        // will report a death.
+        // Skip a member that has sent a message lately, because it is back. Also skip it if one of
+        // its neighbours has: that neighbour runs, and will report the death if there is one.
         self.closed_searched = now;
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
@@ -571,8 +572,9 @@ impl DeathDetector {
         };
         self.probes.waiting = registry.members().map(suspect).collect();
 
-        // All members may be restarting too, as after a power cut. For some time their joins put
-        // further probes off.
+        // All members may be restarting too, as after a power cut. So until `returns_until`, each
+        // join delays the repetition of failed probes, which gives the missing members time to
+        // start.
         if !registry.is_empty() {
             *self.returns_until = cx.turn.now + RETURN_TIME;
             let keys = vec![
@@ -661,8 +663,10 @@ impl DeathDetector {
             let was_refused = *result == Err(OpenError::Unreachable);
             let was_last_probe = self.probes.failed(cx.turn.now, suspect, was_refused);
             if was_last_probe {
+                // `has_ended` lets the death be proposed even if no other member can confirm it.
                 // Any failure but a timeout shows that the process has ended. The exception is a
-                // member that fell silent over an open connection: a firewall may refuse the probe.
+                // member that fell silent over an open connection: an ended process would have
+                // closed that, so a firewall may have refused the probe.
                 let is_cut_off = self.absences.cut_off.contains(&suspect.peer);
                 let has_ended = *result != Err(OpenError::TimedOut) && !is_cut_off;
                 let member = MemberId { peer: suspect.peer, incarnation: suspect.incarnation };

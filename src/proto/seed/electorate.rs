@@ -334,9 +334,9 @@ impl Electorate {
         self.network().list_of(record.list).map_or(last_voter, |list| list.seeds.len())
     }
 
-    /// Checks whether a quorum has voted for a record that the seed `sender` has sent. `quorum` is
-    /// the quorum of the list in force, and `enough` the number of seeds that have to vouch for the
-    /// record.
+    /// Checks whether a quorum has voted for a record that the seed `sender` has sent. The record
+    /// has to name a quorum of voters; `quorum` is that of the list in force. Over encrypted links,
+    /// `enough` seeds also have to vouch for it.
     ///
     /// A seed vouches by its signature in the record, or by sending the record. If too few have
     /// done so, they are remembered, and a later sender can complete the proof.
@@ -365,8 +365,9 @@ impl Electorate {
                 if names_a_quorum(record, list, quorum) {
                     (Some(list), enough.min(list.quorum()))
                 } else if list.number == 1 && !is_in_force {
-                    // Wiped seeds may have begun with another first list, which this seed has never
-                    // seen.
+                    // Seeds that lost their disks may have founded the network again with another
+                    // list number 1. The indexes may refer to that one, so treat the list as
+                    // unknown.
                     (None, enough)
                 } else {
                     return Proof::Invalid;
@@ -421,7 +422,7 @@ impl Electorate {
         let own = self.signing.as_ref().map(|signer| signer.identity());
         sort_by_key(&mut signed, |(voter, _)| self.network().pin_of(voter) != own);
         for (voter, signature) in signed {
-            // The voter may have had any of its earlier identities at the time.
+            // `usize::MAX` tries all identities that the voter has had, since the vote may be old.
             let is_needed = vouchers.len() < enough && !vouchers.contains(voter);
             if is_needed && self.has_signed(voter, usize::MAX, &statement, signature) {
                 vouchers.insert(*voter);

@@ -93,9 +93,12 @@ impl Goals {
         may_step.then(|| next_step(cx))
     }
 
-    /// Whether a list with new identities can be proposed: some seeds run with an identity that no
-    /// list has yet, and a quorum has *pinned* those, which means that it expects them at these
-    /// addresses.
+    /// Whether this seed may propose a list that gives some seeds new identities, as after the loss
+    /// of their disks. Those seeds have to run, and a quorum has to expect the same identities as
+    /// this seed.
+    ///
+    /// Each seed reports the identities that it expects, its *pins*, in a message called its
+    /// *intent*.
     fn are_pins_shared(&self, cx: &SeedContext<'_>) -> bool {
         let network = cx.electorate.network();
         let renewed = network.undecided_pins();
@@ -104,7 +107,8 @@ impl Goals {
             return false;
         }
 
-        // A seed before protocol version 12 sends no intent, and could not follow such a list.
+        // Each connected seed has to send intents. One that does not runs a protocol version before
+        // 12, and could not follow such a list.
         let with_intent = self.sharing(cx, |_| true);
         let mut connected =
             cx.connections.seeds().filter(|seed| cx.connections.list_at(seed).is_some());
@@ -116,8 +120,8 @@ impl Goals {
         let mut sharing =
             self.sharing(cx, |intent| own.iter().all(|pin| intent.identities.contains(pin)));
 
-        // Peers can verify only the identities that they know. So the seeds with unchanged
-        // identities have to be the quorum, if there are enough of them.
+        // Peers do not know the new identities yet, so they could not check signatures made with
+        // them. Therefore only the unchanged seeds count, if there are enough of them for a quorum.
         if network.seeds().len() - renewed.len() >= network.quorum() {
             sharing.retain(|seed| !renewed.contains(seed));
         }

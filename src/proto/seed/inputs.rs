@@ -124,7 +124,10 @@ impl SeedParts {
     }
 
     /// Returns the reason to refuse a process that has opened a connection, or `None` to welcome
-    /// it. A caller that applies to become a seed may be noted as an applicant.
+    /// it. `is_rival` is true for a seed that has founded a second network although this one
+    /// existed.
+    ///
+    /// As a side effect, this seed may dial a caller that wants to become a seed.
     fn refusal(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -135,8 +138,8 @@ impl SeedParts {
             return Some(Refused::Myself);
         }
 
-        // The seed list of a caller shows whether it belongs to another network. A rival does, but
-        // it has to learn of this one.
+        // A caller whose seed list is of another network is refused. A rival is welcomed all the
+        // same, so that it can be sent this network's lists and give its own up.
         if is_rival {
             return None;
         }
@@ -149,6 +152,7 @@ impl SeedParts {
             (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
                 Some(Refused::WrongIdentity)
             }
+            // A caller that wants to talk as a seed has to be one, or have a reason to be admitted.
             (Purpose::Council, Role::Seed) => {
                 let is_admitted =
                     cx.connections.contains(&hello.from) || self.lists.admits(cx, hello);
@@ -158,9 +162,11 @@ impl SeedParts {
         }
     }
 
-    /// Sends the state and open proposals that a newly connected seed needs, over the new
-    /// connection only. Otherwise an impostor could reconnect repeatedly and make this seed flood
-    /// the real seed.
+    /// Handles a connection that another seed has opened, and sends that seed what it may have
+    /// missed: votes on locks, a summary of the registry, the links of members, and open proposals.
+    ///
+    /// All this goes over the new connection only. Otherwise an impostor could reconnect
+    /// repeatedly, and make this seed flood the real one.
     fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
         let seed = hello.from;
         cx.connections.add_call(&mut cx.turn, Remote { conn, addr: seed }, hello.identity);
@@ -171,9 +177,10 @@ impl SeedParts {
         if let Some(table) = self.claims.table(cx.turn.now) {
             cx.turn.send(conn, table);
         }
-        if !self.lists.awaits_list(cx.electorate) {
+        if !self.lists.is_removed_and_lacks_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.turn.send(conn, comparison);
+            // The seeds and identities that this seed wants in the next seed list.
             if let Some(intent) = own_intent(cx) {
                 cx.turn.send(conn, intent);
             }
@@ -214,18 +221,18 @@ impl SeedParts {
                 cx.log.clocks.observe(&mut cx.turn, seed, clock);
                 let keys = vec![("seed", seed.to_string())];
                 cx.turn.note(Severity::Info, "seed connected", keys);
-                // The answer may have pinned the identity of that seed. Connections with another
-                // one are closed.
+                // The first answer of a seed fixes the identity that is expected at its address.
+                // Close the connections that have claimed that address with another identity.
                 cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
             }
             DialResult::Failed { seed, error } => {
                 cx.note_unreachable(seed, &error);
                 self.bootstrap.dial_failed(cx, seed, &error);
 
-                // A removed seed waits for the list in force. This refusal shows that the other
-                // seed has a list without this one, and has forgotten the earlier lists.
+                // A removed seed that was restarted waits to receive the list in force. A seed that
+                // refuses it as no seed will never send that list. So it retires now.
                 let is_unwanted = matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::WrongRole);
-                if is_unwanted && self.lists.awaits_list(cx.electorate) {
+                if is_unwanted && self.lists.is_removed_and_lacks_list(cx.electorate) {
                     self.lists.retire(cx);
                 }
             }
@@ -267,8 +274,9 @@ impl SeedParts {
             (SeedSession::FromPeer(session), message) => {
                 self.received_from_peer(cx, conn, session, message)
             }
-            // Any process can dial this seed and claim to be a seed. So the messages of a seed
-            // count only over the connection that this seed has opened.
+            // Any process can dial this seed and claim to be a seed. Only by dialling a seed's
+            // address does this seed know who answers. So seeds send nothing but pings and pongs
+            // over a connection that they have opened.
             (SeedSession::FromSeed(_), Base(Message::Pong(_))) => Ok(()),
             (SeedSession::FromSeed(_), _) => Err(Breach),
         };
@@ -378,8 +386,9 @@ impl SeedParts {
                 Ok(())
             }
             request => {
-                // While the members return after a power cut, this seed puts its search for dead
-                // ones off.
+                // Joins soon after this seed's start suggest that all members restart, as after a
+                // power cut. The missing ones are probably still starting, so this seed delays its
+                // search for dead members.
                 if matches!(request, ToSeed::Register { .. }) {
                     self.deaths.join_requested(cx);
                 }
@@ -435,6 +444,8 @@ impl SeedParts {
             // list is sent the new one, and then the proposal again.
             Council::Propose { list, .. } | Council::Vote { list, .. }
                 if list != own_list && cx.electorate.flaw() != Flaw::StaleVotes => {}
+            // This seed would count the acknowledgement by an outdated list. It repeats its open
+            // commits once it has the new one.
             Council::Committed { list, .. } if list > own_list => {}
 
             // The steps of a ballot.

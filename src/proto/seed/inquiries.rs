@@ -95,8 +95,10 @@ impl Inquiries {
         }
     }
 
-    /// Handles the result of a probe of `peer`, which the member `from` has sent over `conn`. It
-    /// counts only if that connection was asked. The last answer ends the round.
+    /// Handles the answer of the member `from`, which this seed has asked to probe `peer` because
+    /// it does not reach `peer` itself. The answer counts only if that question was sent over
+    /// `conn`. Once all asked members have answered, this seed decides whether to propose the
+    /// death.
     pub fn answered(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -109,6 +111,7 @@ impl Inquiries {
         let Some(case) = case else { return };
 
         case.asked.retain(|other| *other != conn);
+        // The most telling result counts: `Reached` outranks `Gone`, `Silent` and `Unknown`.
         case.sighting = case.sighting.max(sighting);
         if sighting != Sighting::Unknown {
             case.witnesses.push(from);
@@ -122,10 +125,12 @@ impl Inquiries {
         }
     }
 
-    /// Begins rounds for the waiting cases, as many as the limit allows. In a round, other members
-    /// are asked to probe the member that this seed does not reach.
+    /// Asks other members to probe the members that this seed does not reach, as far as the limit
+    /// on open questions allows. Each unreached member has a *case*, and one set of questions about
+    /// it is a *round*.
     fn ask_next(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
+        // `present` caches the connections of the members that have sent a message lately.
         if !self.waiting.is_empty() && now.since(self.listed) >= LIST_LASTS {
             self.list_present(cx);
         }
@@ -145,7 +150,8 @@ impl Inquiries {
                 continue;
             }
 
-            // The present members are asked in turn. Without any, the round ends at once.
+            // The members are asked in turn, which spreads the work. Without any, the round ends at
+            // once.
             case.asked = self.present.iter().copied().take(WITNESSES).collect();
             self.present.rotate_left(case.asked.len());
             if case.asked.is_empty() {

@@ -133,7 +133,9 @@ impl Judge {
         timers.into_iter().flatten().chain(held).min()
     }
 
-    /// Handles all timers that are due.
+    /// Continues the votes whose wait is over: for the answer to a ping, for this seed to begin
+    /// voting, for the second probe of a member that is reported dead, or for a free probe slot.
+    /// One call begins at most one second probe.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
         while let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
             self.connection_changed(cx, deaths, peer);
@@ -178,15 +180,17 @@ impl Judge {
         change: Change,
         ballot: BallotId,
     ) {
+        // A process that is not in the seed list yet has no vote.
         if !cx.electorate.is_listed() {
             return;
         }
-        let shares_probe = self.join(&change, ballot);
+        let shares_probe = self.share_open_vote(&change, ballot);
         if shares_probe {
             return;
         }
 
-        // A committed change gets no votes. Its proposer only needs the record.
+        // A committed change gets no votes. Another proposer is sent the record instead. This
+        // seed's own ballot is closed, but only once it may vote and so relies on its registry.
         if let Some(record) = cx.registry.committed(&change).cloned() {
             if ballot.proposer != cx.electorate.me() {
                 return cx.send_record(&ballot.proposer, change.peer, record);
@@ -278,7 +282,7 @@ impl Judge {
     }
 
     /// Adds a ballot to the open vote on the same change. Returns false if there is no such vote.
-    fn join(&mut self, change: &Change, ballot: BallotId) -> bool {
+    fn share_open_vote(&mut self, change: &Change, ballot: BallotId) -> bool {
         let Some(open) = self.open.get_mut(&key(change)) else { return false };
         for reporter in &change.reporters {
             if !open.change.reporters.contains(reporter) {
@@ -383,10 +387,11 @@ impl Judge {
         cx.events.push(SeedEvent::VoteProbeEnded);
     }
 
-    /// Begins the queued probes of joins and leaves for which there is room.
+    /// Begins the queued probes of peers that join or leave, as far as probe slots are free.
     ///
-    /// A change is rejected if it has waited too long, or if its probe has to make room for
-    /// another. This function then returns, and [`SeedEvent::VoteProbeEnded`] has it called again.
+    /// This seed votes against a change that has waited too long for a slot, or whose unanswered
+    /// probe is ended to free one. The function returns after such a vote, and
+    /// [`SeedEvent::VoteProbeEnded`] has it called again.
     pub fn probe_next(&mut self, cx: &mut SeedContext<'_>) {
         while let Some(next) = self.queue.next(cx.turn.now) {
             let (key, objection) = match next {
@@ -465,7 +470,9 @@ impl Judge {
             None => judge_answer(cx.registry, change, result),
         };
 
-        // A member that fails the probe is still alive if it answers over an open connection.
+        // A member that is reported dead was also pinged over its open connections, if it has any.
+        // An answer shows that it is alive although the probe has failed. The vote waits for that
+        // answer, but only one vote for each member can.
         if outcome.is_ok()
             && let Some(pinged) = vote.pinged
             && let Err(error) = result
@@ -488,13 +495,14 @@ impl Judge {
         let accepts_death = key.kind == ChangeKind::Dead && outcome.is_ok();
         let needs_second_probe = accepts_death
             && !vote.is_second_probe
-            && self.count_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry);
+            && self.is_in_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry);
         if !needs_second_probe {
             return self.vote(cx, &vote.change, vote.ballots, outcome);
         }
 
-        // A refused connection shows that the network works. Otherwise a short fault gets time to
-        // pass.
+        // `Unreachable` means that the member's host has refused the connection. So the network
+        // works, and the second probe follows at once. Otherwise it waits, so that a short fault
+        // can pass.
         self.insert(key, OpenVote { is_second_probe: true, ..vote });
         if *result == Err(OpenError::Unreachable) {
             self.probe(cx, key);
@@ -503,10 +511,12 @@ impl Judge {
         }
     }
 
-    /// Drops old reports. Returns whether there is a wave: at least [`WAVE`] members, and more than
-    /// a third of all, were reported dead within `window`. Then this seed's own network may be at
-    /// fault, and one failed probe is not enough.
-    fn count_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
+    /// Whether so many members are reported dead that this seed's own network may be at fault. In
+    /// such a *wave*, one failed probe does not prove a death.
+    ///
+    /// A wave needs at least [`WAVE`] members, and more than a third of all, reported within
+    /// `window`. Older reports are dropped from `accused`.
+    fn is_in_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
         // Expire old reports only at intervals. With thousands of deaths, a scan per death would
         // take most of the seed's time.
         if now.since(self.accused_swept) >= window / WAVE_SWEEPS {
@@ -520,8 +530,8 @@ impl Judge {
             return false;
         }
 
-        // The one-third threshold includes members that the wave already removed. Counting them is
-        // slow, so it is done only if they could change the result.
+        // The third refers to the members before the wave, so those that it has removed are added
+        // back. Counting them is slow, and is skipped if even the greatest count leaves a wave.
         if accused * 2 > members {
             return true;
         }
@@ -538,6 +548,8 @@ impl Judge {
         ballots: SortedSet<BallotId>,
         outcome: Result<String, Objection>,
     ) {
+        // The vote carries the peer's greatest known incarnation, so a denied peer can retry with a
+        // greater one.
         let known = cx.registry.last_incarnation(cx.turn.now, &change.peer);
         let accept = outcome.is_ok();
         let reason = outcome.unwrap_or_else(|objection| objection.to_string());
@@ -550,8 +562,8 @@ impl Judge {
 
         let vote: Vote = if accept {
             cx.log_accept(event, kind.words(), peer, &summary);
-            // The accept also supports a record of this change whose signatures could not be
-            // checked.
+            // Another seed may have sent a record of this change whose signatures could not be
+            // checked. This accept counts as one of the votes that prove it.
             cx.electorate.vouch(change);
 
             // Further proposals of the change get this accept without another probe.

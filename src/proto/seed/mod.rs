@@ -206,7 +206,8 @@ impl SeedMachine {
         let electorate_before = self.electorate.clone();
         let lists_before = self.parts.lists.clone();
 
-        // `--force-new-network` adds a list after those on disk.
+        // With `--force-new-network`, the seeds of CONFIG become a further list after those on
+        // disk.
         let forced = self.electorate.forced(kept.lists.last());
         self.parts.lists.recover(&kept);
         self.electorate.follow(kept.lists.into_iter().chain(forced).collect());
@@ -339,7 +340,7 @@ impl SeedParts {
     /// Begins a comparison of registries with all other seeds.
     fn compare_anew(&mut self, cx: &mut SeedContext<'_>) {
         self.send_claims(cx);
-        if !self.lists.awaits_list(cx.electorate) {
+        if !self.lists.is_removed_and_lacks_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
             broadcast_intent(cx);
@@ -351,16 +352,21 @@ impl SeedParts {
     fn compare(&mut self, cx: &mut SeedContext<'_>) {
         cx.connections.compare_later(cx.turn.now);
 
+        // The votes on locks go first, so a seed that has compared its registry also has them. The
+        // intent has the seeds and identities that this seed wants in the next seed list.
         self.send_claims(cx);
-        if !self.lists.awaits_list(cx.electorate) {
+        if !self.lists.is_removed_and_lacks_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
             broadcast_intent(cx);
         }
+        // Pass on which neighbours the members have reported.
         for frame in self.links.take_unsent() {
             cx.broadcast(Council::LinkReports(frame));
         }
 
+        // Check for silent connections, lock waiters and members, and for a change of the seed list
+        // that is stuck.
         cx.connections.close_silent(&mut cx.turn);
         self.claims.drop_absent(cx, None);
         self.lists.check_obstacles(cx);

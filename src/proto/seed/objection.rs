@@ -261,7 +261,8 @@ impl Objection {
             return Some(objection);
         }
 
-        // The incarnation must not be outdated.
+        // The incarnation must not be outdated: older than the record, or one whose record was
+        // deleted long after its leave or death.
         if let Some(record) = registry.get(&change.peer)
             && record.incarnation > change.incarnation
         {
@@ -294,8 +295,8 @@ impl Objection {
         let record =
             registry.get(&change.peer).filter(|record| record.incarnation == change.incarnation);
         let is_another_process = record.is_some_and(|record| match change.kind {
-            // The peer may have registered over a plain link, and now register again over an
-            // encrypted one.
+            // A record from a plain link has no identity, and fits any process. So that peer can
+            // register again over an encrypted link.
             ChangeKind::Join => !record.can_be(change.identity),
             ChangeKind::Leave | ChangeKind::Dead => record.identity != change.identity,
         });
@@ -315,8 +316,9 @@ impl Objection {
             // it. It still votes by its probe. Otherwise the other seeds might never reach a quorum
             // to remove the member.
             (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few_reporters,
-            // Another seed may run on an old copy of its disk, in which the member is alive. That
-            // seed can learn of the death only through a new vote.
+            // This seed has deleted the record long after the member was gone. The proposer may run
+            // on an old copy of its disk, in which the member is alive. No seed can send it the
+            // deleted record, so it needs a new vote.
             (ChangeKind::Dead, None)
                 if registry.last_dropped(now, &change.peer) == change.incarnation =>
             {

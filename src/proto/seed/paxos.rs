@@ -277,6 +277,7 @@ impl Paxos {
 
         let is_new = attempt.promises.insert(by, accepted).is_none();
         if is_new {
+            // The time that promises take sets the timeouts of later attempts.
             *self.pace = attempt.pace(now);
         }
         if attempt.promises.len() < in_force.quorum() {
@@ -292,8 +293,8 @@ impl Paxos {
                 attempt.list = renew(list.seeds.clone());
             }
 
-            // A recent time is kept, so that two proposers decide the same bytes. The next list
-            // refers to this one by its hash.
+            // A recent time is kept, though. Two competing proposers then decide identical lists,
+            // which matters because the next list refers to this one by its hash.
             if Duration::from_millis(list.since.abs_diff(attempt.list.since)) < RECENT {
                 attempt.list.since = list.since;
             }

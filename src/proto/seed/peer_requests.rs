@@ -192,7 +192,9 @@ impl PeerRequests {
             cx.connections.peers().filter(|conn| !waiting.contains(conn)).collect();
         let records_a_frame = Bound::RecordsOfFrame.of(MEMBERS_A_FRAME);
         for (records, more) in with_more(frames(records, records_a_frame, |_| 1)) {
-            // Only the last frame brings a peer to the digest. It also names the dropped records.
+            // The digest is stored with the update, so that a peer's later poll shows which updates
+            // it has. A peer has that digest only after the last frame, which also names the
+            // dropped records.
             let dropped = if more { Vec::new() } else { std::mem::take(&mut dropped) };
             let digest = if more { None } else { Some(digest) };
             let update = self.sent.add(records, dropped.into(), digest);
@@ -273,8 +275,9 @@ impl PeerRequests {
             return Ok(());
         }
 
-        // A poll is an occasion to measure a long round trip again. The peer may only have been
-        // busy when it was measured. Its death would then be found late.
+        // A peer with a long measured round trip gets more time for each probe, so its death is
+        // found later. But it may only have been busy at that measurement. So each poll is used to
+        // measure again.
         if !is_change && !cx.connections.limits.measured_allowance(&session.peer).is_zero() {
             cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
         }
@@ -354,13 +357,15 @@ impl PeerRequests {
 
         match known {
             Known::Updates { .. } => {
+                // `Unchanged` ends the answer: the peer now has all updates.
                 for update in missed {
                     cx.turn.send(conn, ToPeer::from(update));
                 }
                 cx.turn.send(conn, ToPeer::Unchanged { request });
             }
-            // Send `Unchanged` first. It confirms the peer's records as the base for the updates
-            // that follow. `Told` then gives the peer the number of the last update.
+            // This peer has named its records by their digest. `Unchanged` comes first, and
+            // confirms that the updates apply to those records. `Told` then gives it the number of
+            // the last update.
             Known::Digest(_) => {
                 cx.turn.send(conn, ToPeer::Unchanged { request });
                 for update in missed {

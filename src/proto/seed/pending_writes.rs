@@ -28,7 +28,7 @@ pub(super) enum PendingWrite {
     /// Founder marks: unique numbers from the seeds that founded this network.
     Founders(Vec<u64>),
     /// A numbered copy of all data on disk.
-    SetAside(u64),
+    Backup(u64),
     /// Seed lists that are or were in force.
     Lists(Vec<SeedList>),
     /// This seed's promise or accept of the next seed list, and the answer to send afterwards.
@@ -36,7 +36,7 @@ pub(super) enum PendingWrite {
     /// The modification time of the CONFIG that was read last.
     Config(u64),
     /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
-    Retire { stop: bool },
+    ClearDisk { stop: bool },
     /// A barrier that writes nothing. Once it completes, every record received from `seed` is
     /// durable. `seed` has reported `stage`.
     Compared { seed: Addr, stage: BootstrapStage },
@@ -62,12 +62,13 @@ impl PendingWrite {
     }
 
     /// The change that the host makes on disk for this write, without the data that only the next
-    /// step needs. `None` for a barrier, which writes nothing.
+    /// step needs. `None` for an entry that writes nothing, and only waits until the earlier writes
+    /// are durable.
     fn disk_change(&self) -> Option<SeedWrite> {
         let change = match self {
             PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => return None,
 
-            // `SeedChange` is a released type that cannot grow, so these two are not part of it.
+            // `SeedChange` is public API and cannot gain variants, so `SeedWrite` has these two.
             PendingWrite::LastHolders(name, holders) => {
                 return Some(SeedWrite::LastHolders(Arc::clone(name), holders.clone()));
             }
@@ -76,11 +77,11 @@ impl PendingWrite {
             PendingWrite::Record { peer, record, .. } => SeedChange::Record(*peer, record.clone()),
             PendingWrite::Stage(stage) => SeedChange::Standing(*stage),
             PendingWrite::Founders(marks) => SeedChange::Founders(marks.clone()),
-            PendingWrite::SetAside(number) => SeedChange::SetAside(*number),
+            PendingWrite::Backup(number) => SeedChange::SetAside(*number),
             PendingWrite::Lists(lists) => SeedChange::Lists(lists.clone()),
             PendingWrite::Acceptor { state, .. } => SeedChange::Vow(AcceptorState::clone(state)),
             PendingWrite::Config(written) => SeedChange::Config(*written),
-            PendingWrite::Retire { .. } => SeedChange::Retire,
+            PendingWrite::ClearDisk { .. } => SeedChange::Retire,
             PendingWrite::Forget { peer, incarnation } => SeedChange::Forget(*peer, *incarnation),
             PendingWrite::Claim { claim, .. } => SeedChange::Claim(claim.clone()),
             PendingWrite::ForgetClaim { name, token_bound } => {
@@ -137,14 +138,14 @@ impl PendingWrites {
         self.has_recovered = has_recovered;
     }
 
-    /// Sends a batch to the disk. Nothing is written after the final `Retire` has wiped the disk.
-    /// The next start would mistake such a write for valid seed data.
+    /// Sends a batch to the disk. Nothing is written after the final `ClearDisk` has wiped the
+    /// disk. The next start would mistake such a write for valid seed data.
     pub fn persist(&mut self, turn: &mut SeedTurn<'_>, writes: Vec<PendingWrite>) {
         if self.has_retired {
             return;
         }
         self.has_retired =
-            writes.iter().any(|write| matches!(write, PendingWrite::Retire { stop: true }));
+            writes.iter().any(|write| matches!(write, PendingWrite::ClearDisk { stop: true }));
 
         self.last_batch += 1;
         turn.persist(
@@ -210,7 +211,7 @@ mod tests {
         let (mut writes, mut effects) = (PendingWrites::default(), Vec::new());
         let turn = &mut SeedTurn { now: Time::from_millis(1), ahead: 0, effects: &mut effects };
         writes.persist(turn, vec![PendingWrite::Stage(BootstrapStage::Founding)]);
-        writes.persist(turn, vec![PendingWrite::SetAside(1), PendingWrite::Retire { stop: true }]);
+        writes.persist(turn, vec![PendingWrite::Backup(1), PendingWrite::ClearDisk { stop: true }]);
         writes.persist(turn, vec![PendingWrite::Stage(BootstrapStage::Voting)]);
         assert_eq!(effects.len(), 2);
         assert!(writes.persisted(3).is_empty());

@@ -92,8 +92,9 @@ impl ProbeQueue {
         self.under_way.first_key_value().map(|(_, began)| *began + PROBE_GIVES_WAY)
     }
 
-    /// Takes the next step for the waiting changes. `None` if no change waits, or if no slot can be
-    /// freed yet.
+    /// Decides what to do next for the joins and leaves that wait for a probe slot: begin a probe,
+    /// reject a change that has waited too long, or end a slow probe to free its slot. `None` if no
+    /// change waits, or if no slot can be freed yet.
     pub fn next(&mut self, now: Time) -> Option<NextProbe> {
         if self.waiting_count == 0 {
             return None;

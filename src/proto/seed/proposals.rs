@@ -126,7 +126,7 @@ impl Proposals {
     }
 
     /// Lets a request wait for the ballot on a change. Returns false if there is none.
-    fn join(&mut self, key: &ChangeKey, request: Option<RequestId>) -> bool {
+    fn share_ballot(&mut self, key: &ChangeKey, request: Option<RequestId>) -> bool {
         let ballot = self.by_change.get(key);
         let Some(ballot) = ballot.and_then(|ballot| self.ballots.get_mut(ballot)) else {
             return false;
@@ -195,7 +195,7 @@ impl Proposals {
     ) {
         // A member that is back at another address has not died. Its old address gets a leave.
         let change = cx.registry.death_or_move(change);
-        let has_ballot = self.join(&key(&change), request);
+        let has_ballot = self.share_ballot(&key(&change), request);
         if has_ballot {
             return;
         }
@@ -381,7 +381,8 @@ impl Proposals {
             cx.events.push(SeedEvent::Granted { request, kind, votes });
         }
 
-        // A member that has moved is still listed at its former addresses.
+        // A member that has moved is still listed at its former addresses, so propose leaves for
+        // those.
         if kind == ChangeKind::Join {
             for change in cx.registry.leaves_of_former_addresses(cx.turn.wall(), &peer) {
                 cx.events.push(SeedEvent::Propose { change, request: None });
@@ -421,6 +422,7 @@ impl Proposals {
             return;
         }
 
+        // A ballot repeats the commit. If one is open for this change, the request waits for it.
         let change = Change {
             kind: ChangeKind::to(record.status),
             peer: *peer,
@@ -429,7 +431,7 @@ impl Proposals {
             reporters: Vec::new(),
             identity: record.identity,
         };
-        let has_ballot = self.join(&key(&change), Some(request));
+        let has_ballot = self.share_ballot(&key(&change), Some(request));
         if has_ballot {
             return;
         }
@@ -580,8 +582,8 @@ impl Ballot {
             return VoteEffect::Undecided;
         }
 
-        // A seed without a list in force goes by its CONFIG, which may have changed since the
-        // earlier votes.
+        // Drop the votes of seeds that are no longer in `list`. That happens while the list is only
+        // taken from CONFIG, and the file is edited during the ballot.
         self.accepts.retain(|voter, _| list.contains(voter));
         self.rejects.retain(|voter, _| list.contains(voter));
 

@@ -30,7 +30,7 @@ impl SeedParts {
             }
             SeedEvent::VoteProbeEnded => {
                 self.judge.probe_next(cx);
-                // The end of this probe may have made room for others.
+                // One vote fewer may be open now, which makes room for the probes below.
                 cx.events.push(SeedEvent::ProbesWaiting);
             }
             SeedEvent::Rejected(decision) => {
@@ -58,8 +58,8 @@ impl SeedParts {
                 self.deaths.review(cx, MemberId { peer, incarnation }, is_under_way);
             }
             SeedEvent::ProbesWaiting => {
-                // Each of these probes may lead to a vote on a death, for which the judge needs
-                // room.
+                // Each probe of a member may lead to a vote on its death. So the probes wait while
+                // too many such votes are open.
                 if self.judge.has_room_for_own() {
                     self.deaths.probe_next(cx);
                 }
@@ -89,7 +89,10 @@ impl SeedParts {
                 }
                 cx.events.push(SeedEvent::VotesReopened);
             }
+            // The seeds have lost data, perhaps with votes on locks. So no waiter gets a lock until
+            // the holders have had time to renew theirs.
             SeedEvent::LossNoticed => self.claims.await_holders(cx.turn.now),
+            // The rest of `ListChanged`, which runs after the reopened proposals were sent.
             SeedEvent::VotesReopened => {
                 if cx.electorate.flaw() != Flaw::StaleVotes {
                     self.proposals.repeat_commits(cx);
@@ -124,16 +127,19 @@ impl SeedParts {
                 }
             }
             PendingWrite::Stage(stage) => self.bootstrap.stage_persisted(cx, stage),
+            // No step waits for these.
             PendingWrite::Founders(_)
-            | PendingWrite::SetAside(_)
+            | PendingWrite::Backup(_)
             | PendingWrite::Config(_)
             | PendingWrite::LastHolders(..)
             | PendingWrite::HoldersMissed(_)
             | PendingWrite::ForgetClaim { .. } => {}
             PendingWrite::Lists(lists) => self.lists.lists_persisted(cx, lists),
             PendingWrite::Acceptor { to, answer, .. } => self.lists.answer(cx, to, *answer),
-            PendingWrite::Retire { stop: true } => cx.turn.stopped(),
-            PendingWrite::Retire { stop: false } => {}
+            PendingWrite::ClearDisk { stop: true } => cx.turn.stopped(),
+            PendingWrite::ClearDisk { stop: false } => {}
+            // These two write nothing. They show that the records which `seed` has sent before are
+            // on disk.
             PendingWrite::Compared { seed, stage } => {
                 cx.connections.compared(&seed, stage);
                 cx.events.push(SeedEvent::SeedCompared);
@@ -179,9 +185,9 @@ impl SeedParts {
         }
         cx.writes.record_changed(peer, at_seeds, cx.quorum());
 
-        // The record may differ only in its voters or its time, or be one that this seed has
-        // dropped before. That matters only to the comparisons between seeds, and to the whole
-        // member list.
+        // Nothing is logged or sent to the peers if only the voters or the time differ, or if an
+        // expired record has come back. Only the hash tree for comparisons is updated, and peers
+        // may fetch the changed member list again.
         if added.merge != Merge::Transition || added.is_stale {
             self.sync.record_changed(cx.registry, &peer);
             cx.connections.list_changed();
@@ -196,7 +202,8 @@ impl SeedParts {
         cx.turn.log(Event::PeerList { size: cx.registry.size() });
         self.record_changed(cx, &peer, Some(status));
 
-        // The record makes some reports obsolete, and this seed's own ballot on the same change.
+        // Reports of this member's death may be obsolete now. So is this seed's own ballot on the
+        // same change, if another seed has committed it first.
         self.deaths.settle(peer, incarnation, status);
         if status != Status::Alive {
             self.links.remove(&peer);

@@ -217,10 +217,13 @@ impl SeedListChanges {
             return;
         }
 
-        // A list that has a removed seed again is an old one, unless the operator has forced it.
+        // A seed that was removed, and restarted with the same CONFIG, retires again. Even a list
+        // that names it counts as one from before the removal, unless the operator has forced it.
         let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
         let stays_removed = self.was_removed && !is_forced_back;
-        // A process outside the list keeps running only while its CONFIG requests a place for it.
+        // A process outside the list keeps running only while it applies for a place: its CONFIG
+        // names it, and is not an outdated list. A removed seed with a rewritten CONFIG
+        // (`may_return`) gets some time even with an outdated list.
         let applies = (course != Course::Behind || self.may_return)
             && network.configured().contains(&cx.electorate.me());
         let has_no_place = !applies && !self.may_be_seed(cx.electorate);
@@ -228,19 +231,21 @@ impl SeedListChanges {
             return self.retire(cx);
         }
 
+        // Warn if CONFIG has an outdated list, or shares no seed with the list in force.
         match course {
             Course::Behind => self.warn_of_config(
                 cx,
                 "CONFIG is behind",
                 &advice::or_begin_afresh(advice::LIST_BEHIND),
             ),
-            Course::Foreign if !is_alone(cx) => {
+            Course::Foreign if !lacks_quorum(cx) => {
                 let advice = advice::or_begin_afresh(advice::KEEP_ONE_SEED);
                 self.warn_of_config(cx, "seed list refused", &advice);
             }
             _ => {}
         }
 
+        // Dial the seeds that CONFIG adds. Then finish a change that has begun, or begin the next.
         self.connect(cx);
         if self.is_under_way(cx.electorate) || self.goals.next(cx, course).is_some() {
             self.paxos.retry_soon(cx.turn.now);
@@ -254,10 +259,10 @@ impl SeedListChanges {
 
         // A change of more than one seed needs the same CONFIG at a quorum.
         let is_unshared =
-            course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
+            course == Course::Far && !self.goals.is_config_shared(cx) && !lacks_quorum(cx);
         track_since(&mut self.unshared_since, is_unshared, now);
 
-        let advice = if course.is_request() && self.was_left_alone(now) {
+        let advice = if course.is_request() && self.has_long_lacked_quorum(now) {
             advice::OLD_SEEDS_SILENT
         } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
             advice::ONE_SEED_AT_A_TIME
@@ -267,25 +272,29 @@ impl SeedListChanges {
         self.warn_of_config(cx, "seed list refused", advice);
     }
 
-    /// Ends the wait of a removed seed that was started again with a newer CONFIG, if the others do
-    /// not add it within [`RETURN_TIME`].
+    /// Retires a removed seed that was started again with a newer CONFIG, if the others do not add
+    /// it within [`RETURN_TIME`].
+    ///
+    /// `may_return` is set while this seed is in that state. `awaits_invitation` is set too if only
+    /// another seed may propose its return, whatever its CONFIG requests.
     fn check_return(&mut self, cx: &mut SeedContext<'_>) {
         let is_back = !cx.electorate.network().is_assumed() && cx.electorate.is_listed();
         self.may_return &= !is_back;
         self.awaits_invitation &= self.may_return;
 
         if self.awaits_invitation {
-            // The others can add this seed only while a quorum of them runs, and once it has their
-            // registry.
+            // The time runs only while the others could add this seed but have not begun to: a
+            // quorum is connected, this seed has their registry, and it has accepted no list that
+            // names it.
             let can_be_added =
-                !is_alone(cx) && cx.voting.may_vote && !self.may_be_seed(cx.electorate);
+                !lacks_quorum(cx) && cx.voting.may_vote && !self.may_be_seed(cx.electorate);
             track_since(&mut self.waits_since, can_be_added, cx.turn.now);
             if self.waits_since.is_some_and(|since| cx.turn.now.since(since) >= RETURN_TIME) {
                 self.retire(cx);
             }
         } else if self.may_return && course_of(cx) == Course::Behind {
-            // CONFIG has an earlier list, and requests nothing. After the wait, `check_config`
-            // retires this seed.
+            // CONFIG has an outdated list, so this seed proposes nothing. Only `may_return` keeps
+            // `check_config` from retiring it.
             let since = *self.waits_since.get_or_insert(cx.turn.now);
             if cx.turn.now.since(since) >= RETURN_TIME {
                 self.may_return = false;
@@ -310,7 +319,7 @@ impl SeedListChanges {
     /// Whether this seed was removed, was started again with the same CONFIG, and has not received
     /// the list in force yet. The others have the registry, so it must not found a network with a
     /// seed that has lost its disk.
-    pub fn awaits_list(&self, electorate: &Electorate) -> bool {
+    pub fn is_removed_and_lacks_list(&self, electorate: &Electorate) -> bool {
         self.was_removed && electorate.network().is_assumed()
     }
 
@@ -327,8 +336,8 @@ impl SeedListChanges {
         electorate.is_listed() || accepted.is_some_and(|list| list.contains(&electorate.me()))
     }
 
-    /// Retires this seed. It backs up its data and deletes the original, which would miss every
-    /// later change.
+    /// Stops this process, because it is no seed any more. It keeps a copy of its data and deletes
+    /// the original, which would miss every later change.
     pub fn retire(&self, cx: &mut SeedContext<'_>) {
         if cx.writes.has_retired() {
             return;
@@ -342,13 +351,14 @@ impl SeedListChanges {
         if !cx.registry.is_empty() {
             let number = cx.turn.wall().millis();
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
-            writes.push(PendingWrite::SetAside(number));
+            writes.push(PendingWrite::Backup(number));
         }
         keys.push(("advice", advice::or_begin_afresh(advice::MAKE_SEED_AGAIN)));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
 
-        // The flag keeps a restart with the same CONFIG from applying to become a seed again.
-        writes.push(PendingWrite::Retire { stop: true });
+        // The disk keeps only the modification time of CONFIG, with the flag `REMOVED`. After a
+        // restart with the same file, this process then does not apply to become a seed again.
+        writes.push(PendingWrite::ClearDisk { stop: true });
         writes.push(PendingWrite::Config(self.written | REMOVED));
         cx.persist(writes);
     }
@@ -370,16 +380,18 @@ impl SeedListChanges {
 
     /// Whether a process may connect as a seed although it is not in the list.
     ///
-    /// A seed with an outdated list is admitted, so that it can receive the newer lists. One with a
-    /// newer list is dialled back for it. A process that wants to become a seed may apply over
-    /// plain links. Over encrypted links the CONFIG of the seeds has to name it.
+    /// A seed with an outdated list is admitted, so that it can receive the newer lists. An
+    /// *applicant* is admitted and also dialled, because only then do its messages count. That is a
+    /// process with a newer list or, over plain links, one that wants to become a seed. Over
+    /// encrypted links the CONFIG of the seeds has to name a new seed.
     pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         let network = cx.electorate.network();
         if hello.list != 0 && hello.list < network.told_number() {
             return true;
         }
 
-        // A removed seed has deleted its lists. Recognise it by a CONFIG that matches a past list.
+        // A removed seed has deleted its lists (`hello.list` is 0), but its CONFIG matches a past
+        // list. It is admitted, so that it receives the list in force.
         let was_seed =
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
 
@@ -414,7 +426,8 @@ impl SeedListChanges {
         }
     }
 
-    /// Logs what keeps a list from coming into force. It is called with each comparison.
+    /// Warns of what keeps the next seed list from coming into force, and ends the waits that have
+    /// lasted too long. It is called with each comparison of registries.
     pub fn check_obstacles(&mut self, cx: &mut SeedContext<'_>) {
         self.check_quorum(cx);
         self.check_request(cx);
@@ -426,17 +439,17 @@ impl SeedListChanges {
         }
     }
 
-    /// Logs a warning once a minute while this seed does not reach a quorum. It grants nothing
-    /// then, and no other process may notice.
+    /// Logs a warning once a minute while this seed is connected with less than a quorum. It can
+    /// then grant no request, and its own log may be the only place that shows this.
     fn check_quorum(&mut self, cx: &mut SeedContext<'_>) {
-        if !is_alone(cx) || !cx.electorate.is_listed() {
+        if !lacks_quorum(cx) || !cx.electorate.is_listed() {
             *self.alone_since = None;
             return;
         }
 
         // At first the other seeds may still be starting.
         self.alone_since.get_or_insert(cx.turn.now);
-        if !self.was_left_alone(cx.turn.now) {
+        if !self.has_long_lacked_quorum(cx.turn.now) {
             return;
         }
 
@@ -460,7 +473,7 @@ impl SeedListChanges {
     }
 
     /// Whether this seed has lacked a quorum for at least [`ALONE`].
-    fn was_left_alone(&self, now: Time) -> bool {
+    fn has_long_lacked_quorum(&self, now: Time) -> bool {
         self.alone_since.is_some_and(|since| now.since(since) >= ALONE)
     }
 
@@ -471,8 +484,9 @@ impl SeedListChanges {
         self.adoption.advance(cx);
     }
 
-    /// Handles seed lists that are or were in force at another seed. Lists from an unknown sender
-    /// are treated like lists that this seed has forgotten, which need more proof.
+    /// Handles seed lists that are or were in force at another seed. If this seed does not know the
+    /// sender, it may have lost these lists in a wipe or a restore. They then take a stricter path,
+    /// and wait until a quorum of their seeds answers.
     fn lists_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -482,8 +496,9 @@ impl SeedListChanges {
     ) {
         let network = cx.electorate.network();
         let is_known = cx.electorate.is_seed(&seed) || network.configured().contains(&seed);
+        // A new seed on plain links has neither a list nor signatures by which to judge a sender.
         let trusts_any_sender = network.is_assumed() && !cx.electorate.is_signing();
-        // Any process may confirm the list that this seed has accepted itself.
+        // This seed has voted for the newest list itself, so any process may report it as chosen.
         let confirms_accepted = match (self.paxos.accepted_list(), lists.last()) {
             (Some(ours), Some(theirs)) => ours.is_same(theirs),
             _ => false,
@@ -527,8 +542,9 @@ impl SeedListChanges {
             }
             ListNews::Addresses(_) => {}
 
-            // The seeds have lost these lists. The sender follows up with them as lists in force,
-            // so this seed only notes the loss.
+            // The seeds had lost these lists in a wipe or a restore, and the sender has got them
+            // back. It sends them again once they are in force. Until then this seed only allows
+            // for votes on locks that it may have lost too.
             ListNews::Forgotten(lists) => {
                 let own_list = cx.electorate.network().told_number();
                 let is_newer = lists.last().is_some_and(|list| list.number > own_list);
@@ -537,9 +553,9 @@ impl SeedListChanges {
                 }
             }
 
-            // The CONFIG and the identities that the other seed wants. With them a quorum may now
-            // want the same next list. Then this seed schedules a proposal, unless it has done so
-            // before.
+            // The seeds and identities that the sender wants in the next list. With them a quorum
+            // may now want the same change (a goal). Then this seed schedules a proposal, unless
+            // one is scheduled already.
             ListNews::Intent(intent) => {
                 let had_goal = self.goals.next(cx, course_of(cx)).is_some();
                 self.goals.received(cx, seed, intent);
@@ -563,11 +579,12 @@ impl SeedListChanges {
     /// connected processes are sent the new lists. This seed then continues with the new seeds,
     /// unless it was removed.
     pub fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
-        // An applicant may get its history in parts, and pass a list that had it earlier. That is
-        // no removal.
-        let applies = cx.voting.stage == BootstrapStage::Fresh && course_of(cx).is_request();
+        // `was_seed` is needed below, to detect this seed's removal. A process that applies with an
+        // empty disk may receive the old lists in several parts. If an old one names it and the
+        // next does not, that is no removal.
+        let is_applicant = cx.voting.stage == BootstrapStage::Fresh && course_of(cx).is_request();
         let was_seed =
-            cx.electorate.is_listed() && !cx.electorate.network().is_assumed() && !applies;
+            cx.electorate.is_listed() && !cx.electorate.network().is_assumed() && !is_applicant;
         let known = cx.electorate.network().told_number();
         let has_changed = cx.electorate.follow(lists);
         if !has_changed {
@@ -584,7 +601,7 @@ impl SeedListChanges {
             cx.turn.note(Severity::Info, "seed list in force", keys);
         }
 
-        // The agreement on this list is over.
+        // The Paxos round for this list is over, and the applicants in it have become seeds.
         self.applicants.retain(|applicant| !list.contains(applicant));
         self.proposed = None;
         self.paxos.decided(cx.turn.now);
@@ -629,7 +646,8 @@ impl SeedListChanges {
         }
 
         // The seeds in force may propose. Over plain links a process that wants to become a seed
-        // may do so, too.
+        // may do so too, unless it was removed and has to wait for the others to add it. Either
+        // needs to have received the list in force.
         let network = cx.electorate.network();
         let may_add_itself = !cx.electorate.is_signing() && !self.awaits_invitation;
         let may_propose = cx.electorate.is_listed() || may_add_itself;
@@ -637,7 +655,8 @@ impl SeedListChanges {
             return;
         }
 
-        // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.
+        // A list that this seed has accepted may have been chosen, so Paxos has to finish it first.
+        // Otherwise propose the next step towards CONFIG, or new identities.
         let accepted = self.paxos.accepted_list().filter(|list| succeeds(list, network.list()));
         let accepted = accepted.map(|list| list.seeds.clone());
         let Some(seeds) = accepted.or_else(|| self.goals.next(cx, course_of(cx))) else { return };
@@ -713,8 +732,8 @@ impl SeedListChanges {
             return self.decline(cx, seed, number, round, reason);
         }
 
-        // Only seeds may propose. Over plain links that cannot be checked, because any process may
-        // claim to be a seed.
+        // Only seeds may propose. Over plain links a process that wants to become a seed may too,
+        // and no sender can prove which process it is.
         let may_propose = cx.electorate.is_seed(&seed) || !cx.electorate.is_signing();
         let is_next_list = number == cx.electorate.list().number + 1;
         if !is_next_list || !may_propose {
@@ -821,8 +840,11 @@ impl SeedListChanges {
         }
     }
 
-    /// Counts the promise of `seed` for this seed's round, and sends the request that is due next.
-    /// `accepted` is the list that it had accepted before.
+    /// Handles the Paxos promise of `seed` for the round in which this seed proposes the next seed
+    /// list. `accepted` is the list that `seed` had accepted before.
+    ///
+    /// After its own promise this seed sends the `Prepare` to the others. After those of a quorum
+    /// it sends the `Accept`.
     fn promised(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -834,8 +856,8 @@ impl SeedListChanges {
         let renew = |seeds| cx.electorate.next_list(cx.turn.wall().millis(), seeds);
         let accept = self.paxos.promised(now, seed, round, accepted, cx.electorate.list(), renew);
 
-        // This seed's own promise shows that the round is on its disk. Only then do the other seeds
-        // get the `Prepare`.
+        // This seed's own promise shows that the round number is on its disk. The others get the
+        // `Prepare` only then, or this seed could reuse the number after a crash.
         let has_become_durable =
             seed == cx.electorate.me() && self.paxos.round_persisted(now, round);
 
@@ -864,6 +886,7 @@ impl SeedListChanges {
             return;
         }
 
+        // `OldQuorumAlone` is a defect that only tests plant.
         let ignores_next_quorum = cx.electorate.flaw() == Flaw::OldQuorumAlone;
         let chosen =
             self.paxos.accepted(seed, round, signature, cx.electorate.list(), ignores_next_quorum);
@@ -871,8 +894,9 @@ impl SeedListChanges {
 
         let removes_this_seed = cx.electorate.is_listed() && !list.contains(&cx.electorate.me());
         if removes_this_seed {
-            // This seed retires only once another one has stored the list and sent it back. If this
-            // message is lost, the others may need this seed's vote again.
+            // Storing this list would retire this seed. But if the message is lost, the others may
+            // need its vote again. So it only sends the list, and stores it when another seed has
+            // done so and sent it back.
             cx.broadcast(Reconfiguration::InForce(vec![list]));
         } else {
             cx.persist(vec![PendingWrite::Lists(vec![list])]);
@@ -890,11 +914,12 @@ impl SeedListChanges {
             return Some("it is not the list in force with one seed more or one less".to_owned());
         }
 
-        // This seed has to be up to date. Its comparison with a quorum makes sure that no granted
-        // change of a member is lost with the old list.
+        // This seed has to be up to date.
         if !cx.voting.may_vote {
             return Some("has no registry yet that it can rely on".to_owned());
         }
+        // CONFIG differs from the list in several seeds. This seed may have been restored from a
+        // backup, and peers may soon send it the lists that have led there.
         if cx.turn.now < *self.waits_for_peers_until && course_of(cx) == Course::Far {
             return Some("has just started, and the peers may know a later list".to_owned());
         }
@@ -902,6 +927,8 @@ impl SeedListChanges {
             // A defect that only tests plant.
             return None;
         }
+        // A comparison of registries with a quorum makes sure that no granted change of a member is
+        // lost with the old list.
         if !cx.connections.has_compared_with_quorum(list.number, list.quorum()) {
             return Some("has not compared with a quorum since the last change".to_owned());
         }
@@ -983,7 +1010,7 @@ fn greatest_round(turn: &SeedTurn<'_>) -> u64 {
 }
 
 /// Whether this seed is connected with less than a quorum.
-fn is_alone(cx: &SeedContext<'_>) -> bool {
+fn lacks_quorum(cx: &SeedContext<'_>) -> bool {
     cx.connections.connected() < cx.electorate.network().quorum()
 }
 
@@ -1002,12 +1029,14 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
     cx.note_change(severity, "seed list waits", by, reason, keys);
 }
 
-/// Sends a caller the lists that it lacks, and the addresses of the seeds with host names.
+/// Sends a process that has just connected the seed lists that it lacks. It also gets the IP
+/// addresses at which this seed reaches the seeds with host names, as a fallback for DNS.
 pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
     let network = cx.electorate.network();
     match (hello.role, network.told_number()) {
-        // Even a seed that is not behind gets earlier lists. They show it whether its own are of a
-        // second founding.
+        // Once the list has changed, even a seed that is not behind gets the latest lists. By
+        // comparing them with its own, it can detect that it has founded a second network by
+        // mistake.
         (Role::Seed, ours) if ours > hello.list || ours > 1 => {
             cx.turn.send(conn, Reconfiguration::InForce(network.lists_for_seed(hello.list)));
         }
@@ -1042,7 +1071,8 @@ pub(super) fn warn_of_even_number(cx: &mut SeedContext<'_>) {
     }
 }
 
-/// Logs that an operator has forced the list in force, and keeps a copy of what was on disk.
+/// Handles a start with `--force-new-network`, by which an operator lets this seed go on without a
+/// quorum that is lost. Logs that, keeps a copy of the disk, and stores the forced seed list.
 pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
     let list = cx.electorate.list().clone();
     let number = cx.turn.wall().millis();
@@ -1061,6 +1091,6 @@ pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
     ];
     cx.turn.note(Severity::Warn, "new network forced", keys);
 
-    cx.persist(vec![PendingWrite::SetAside(number)]);
+    cx.persist(vec![PendingWrite::Backup(number)]);
     cx.persist(vec![PendingWrite::Lists(vec![list])]);
 }

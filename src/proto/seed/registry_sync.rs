@@ -224,8 +224,9 @@ impl RegistrySync {
         send_records(cx, seed, lacking, wanted, done);
     }
 
-    /// Handles steps 3 and 4 of a comparison of registries: stores the `records` that another seed
-    /// has sent, and sends it those whose fingerprints are `wanted`.
+    /// Handles the last steps of a comparison of registries, in which two seeds exchange the
+    /// records that differ. Stores the `records` that another seed has sent, and sends it those
+    /// whose fingerprints are `wanted`.
     ///
     /// `done` marks that seed's last frame, and has its bootstrap stage. The comparison is complete
     /// once all its records are on this disk.
@@ -240,8 +241,9 @@ impl RegistrySync {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
 
-        // The comparison is incomplete if records were skipped for lack of verified votes. The next
-        // comparison resends those records.
+        // A record whose votes cannot be verified yet is skipped, and is sent again in the next
+        // comparison. This one then must not count as complete, so its last frame gets no
+        // `Compared`.
         let ProvenRecords { records, may_prove_more } = proven(cx, seed, records);
         if may_prove_more {
             self.incomplete.insert(seed, IncompleteWalk::UnderWay);
@@ -260,7 +262,8 @@ impl RegistrySync {
             cx.persist(writes);
         }
 
-        // The seed that has begun the walk sends the last step. It answers `done` with its own.
+        // The seed with the lower address leads the comparison, and sends the last message. The
+        // other seed does not answer that, or the exchange would never end.
         let is_walker = cx.electorate.me() < seed;
         if is_walker && (done.is_some() || !wanted.is_empty()) {
             let records = self.tree.find(cx.registry, wanted);
@@ -289,12 +292,14 @@ impl RegistrySync {
 
         let mut verified = proven(cx, ballot.proposer, vec![(peer, record)]);
         let Some((_, record)) = verified.records.pop() else { return };
+        // If this seed has a later record of the member, it answers at once and writes nothing.
         let is_answered = answer_known(cx, ballot, &peer, &record);
         if is_answered {
             return;
         }
 
-        // The history takes only a decision that is about this member, and of this proposer.
+        // The decision is only information for operators. It is dropped if it does not match the
+        // commit.
         let fits_commit = decision.change.peer == peer && decision.proposer == ballot.proposer;
         let decision = fits_commit.then_some(decision);
         cx.persist(vec![PendingWrite::Record { peer, record, ballot: Some(ballot), decision }]);
@@ -462,15 +467,17 @@ struct ProvenRecords {
 /// the others. So a lying seed can neither invent nor remove a member here.
 fn proven(cx: &mut SeedContext<'_>, seed: Addr, mut records: Vec<(Addr, Record)>) -> ProvenRecords {
     let quorum = cx.quorum();
+    // A seed vouches for a record by its signature in it, or by sending it.
     let enough = vouchers_needed(cx, quorum);
     let other_seeds = cx.electorate.count().saturating_sub(1).max(1);
     // Until this seed receives the seed list in force, it derives the quorum from CONFIG, perhaps
-    // wrongly.
+    // wrongly. A record that fails now may then pass later.
     let is_assumed = cx.electorate.network().is_assumed();
 
     let mut may_prove_more = false;
     records.retain(|(peer, record)| {
-        // The votes for a member that is long gone are still valid, and would bring it back.
+        // Skip the old record of a member that is long gone and was deleted here. Its votes are
+        // still valid, so it would pass the check and bring the member back.
         if record.status == Status::Alive
             && cx.registry.has_dropped(cx.turn.now, peer, record.incarnation)
         {
@@ -494,8 +501,8 @@ fn proven(cx: &mut SeedContext<'_>, seed: Addr, mut records: Vec<(Addr, Record)>
             }
         };
 
-        // A seed that replaces another one never knew that voter, and takes such records from the
-        // other seeds. That needs no warning.
+        // A new seed cannot check the signatures of a seed that it replaces. It accepts such a
+        // record once more seeds have sent it, so that needs no warning.
         let is_expected = proof == Proof::Unproven && cx.voting.stage != BootstrapStage::Voting;
         let keys = vec![
             ("from", seed.to_string()),

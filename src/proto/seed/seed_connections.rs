@@ -129,10 +129,10 @@ struct OtherSeed {
     /// Whether it is in the list in force. Otherwise it is a candidate.
     is_seed: bool,
     /// This seed's first dial to it, while that is under way.
-    queued: Option<QueuedDial>,
+    first_dial: Option<QueuedDial>,
     /// A further dial without patience, while the first one is overdue. A proxy may hold that one
     /// for a seed that is gone.
-    dialling: Option<Conn>,
+    further_dial: Option<Conn>,
     /// This seed's open connection to it, over which its messages count.
     conn: Option<Conn>,
     /// The identity that was proved over `conn`.
@@ -166,7 +166,7 @@ struct OtherSeed {
 impl OtherSeed {
     /// This seed's dials to it that are under way.
     fn dials(&self) -> impl Iterator<Item = Conn> {
-        self.queued.map(|dial| dial.conn).into_iter().chain(self.dialling)
+        self.first_dial.map(|dial| dial.conn).into_iter().chain(self.further_dial)
     }
 
     /// Begins to use a new connection to it. Forgets the failed dials, and the reports over the
@@ -176,8 +176,8 @@ impl OtherSeed {
         self.identity = identity;
         self.last_message = now;
 
-        self.queued = None;
-        self.dialling = None;
+        self.first_dial = None;
+        self.further_dial = None;
         self.failures = 0;
         *self.failure = None;
 
@@ -505,20 +505,21 @@ impl SeedConnections {
     pub fn dial(&mut self, turn: &mut SeedTurn<'_>, electorate: &Electorate, addr: Addr) {
         let conn = self.next_conn();
         let Some(seed) = self.seeds.get_mut(&addr) else { return };
-        let is_in_time = seed.queued.is_some_and(|dial| turn.now < dial.overdue);
-        if seed.conn.is_some() || seed.dialling.is_some() || is_in_time {
+        let is_in_time = seed.first_dial.is_some_and(|dial| turn.now < dial.overdue);
+        if seed.conn.is_some() || seed.further_dial.is_some() || is_in_time {
             return;
         }
 
-        // The first dial waits patiently, to keep its place in the queue of a busy seed. But a
-        // proxy may hold it for a seed that is gone. So once it is overdue, further dials without
-        // patience are made beside it.
+        // `patience` is extra time for the answer, once the other host has accepted the connection.
+        // The first dial gets much of it, because a new dial would lose its place in the queue of a
+        // busy seed. But a proxy may have accepted it for a seed that is gone. So once it is
+        // overdue, further dials without extra time are made beside it.
         let within = self.limits.of_dial(turn.now, &addr);
-        let patience = if seed.queued.is_some() {
-            seed.dialling = Some(conn);
+        let patience = if seed.first_dial.is_some() {
+            seed.further_dial = Some(conn);
             Duration::ZERO
         } else {
-            seed.queued = Some(QueuedDial { conn, overdue: turn.now + within });
+            seed.first_dial = Some(QueuedDial { conn, overdue: turn.now + within });
             self.timers.set(ConnectionTimer::Redial(addr), turn.now + within);
             self.limits.queue_patience()
         };
@@ -555,8 +556,8 @@ impl SeedConnections {
             return DialResult::Nothing;
         };
         let addr = *addr;
-        seed.dialling.take_if(|dial| *dial == conn);
-        seed.queued.take_if(|dial| dial.conn == conn);
+        seed.further_dial.take_if(|dial| *dial == conn);
+        seed.first_dial.take_if(|dial| dial.conn == conn);
 
         // `check_answer` turns an answer with the wrong identity into an error.
         let failed = match network.check_answer(addr, result, || turn.close(conn)) {

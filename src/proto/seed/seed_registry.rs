@@ -163,6 +163,7 @@ impl SeedRegistry {
         flaw: Flaw,
     ) -> Added {
         let was_member = self.registry.alive(&peer).is_some();
+        // This seed has deleted such an expired record before, and another seed has sent it again.
         let is_stale = record.is_expired(now) && self.registry.get(&peer).is_none();
 
         let merge = if flaw == Flaw::UnversionedRegistry {
@@ -178,8 +179,9 @@ impl SeedRegistry {
             self.changed(&peer, was_member);
         }
 
-        // Sending changes to the peers invalidates the cached list. Such a change is not sent, so
-        // invalidate the list here.
+        // The cached member list is normally cleared when changes are sent to the peers. A stale
+        // record is not sent, nor is a change of only the voters or the time. So clear the cache
+        // here, unless an update for this peer is queued anyway.
         let is_kept_from_peers = merge == Merge::Detail || is_stale;
         if is_kept_from_peers && !is_in_update {
             self.list.clear();

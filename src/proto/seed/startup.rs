@@ -34,8 +34,8 @@ impl SeedParts {
         // is cleared.
         let is_outdated = cx.writes.is_outdated();
         if is_outdated {
-            let copy = PendingWrite::SetAside(cx.turn.wall().millis());
-            cx.persist(vec![copy, PendingWrite::Retire { stop: false }]);
+            let copy = PendingWrite::Backup(cx.turn.wall().millis());
+            cx.persist(vec![copy, PendingWrite::ClearDisk { stop: false }]);
         }
 
         self.lists.start(cx);
@@ -56,15 +56,16 @@ impl SeedParts {
             self.bootstrap.follow_list(cx);
         }
 
-        // A removed seed waits for a seed that has the registry, instead of founding a network. An
-        // outdated registry shows that a network exists, which may have added this seed while it
-        // was down.
-        if self.lists.awaits_list(cx.electorate) || is_outdated {
-            self.bootstrap.wait_for_holder(now);
+        // A seed that was removed knows that a network exists, and must not found a second one with
+        // other empty seeds. So it waits for a seed that has the registry. That network may have
+        // added it again while it was down.
+        if self.lists.is_removed_and_lacks_list(cx.electorate) || is_outdated {
+            self.bootstrap.wait_for_registry(now);
         }
         self.advance(cx);
 
         self.deaths.start(cx);
+        // This starts the periodic removal of expired records.
         cx.events.push(SeedEvent::RemovalDue);
     }
 
@@ -72,7 +73,7 @@ impl SeedParts {
     /// removed seed stops instead, because a second network would grant the same locks again.
     pub(super) fn advance(&mut self, cx: &mut SeedContext<'_>) {
         match self.bootstrap.advance(cx) {
-            Some(_) if self.lists.awaits_list(cx.electorate) => self.lists.retire(cx),
+            Some(_) if self.lists.is_removed_and_lacks_list(cx.electorate) => self.lists.retire(cx),
             Some(stage) => self.bootstrap.write_stage(cx, stage),
             None => {}
         }
@@ -87,6 +88,7 @@ impl SeedParts {
         holder: Addr,
         lists: Vec<SeedList>,
     ) {
+        // The time names the copy of the disk.
         let number = cx.turn.wall().millis();
         let keys = vec![
             ("seed", holder.to_string()),
@@ -104,6 +106,8 @@ impl SeedParts {
         self.restart_empty(cx, number);
         self.lists.persist_config(cx);
         self.lists.take_over(cx, holder, &lists);
+        // The restart has cleared the timers and closed the connections. These calls set them up
+        // again.
         self.sync.remove_expired(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
     }
@@ -124,10 +128,11 @@ impl SeedParts {
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
     }
 
-    /// Keeps a copy of the disk under this number, empties all parts, and waits for a seed that has
-    /// the registry.
+    /// Makes the running seed begin again as if it had an empty disk, because its data is outdated
+    /// or of an abandoned network. A copy of the disk is kept under this `number`. The seed then
+    /// waits for another one that has the registry, instead of founding a network.
     fn restart_empty(&mut self, cx: &mut SeedContext<'_>, number: u64) {
-        cx.persist(vec![PendingWrite::SetAside(number), PendingWrite::Retire { stop: false }]);
+        cx.persist(vec![PendingWrite::Backup(number), PendingWrite::ClearDisk { stop: false }]);
 
         cx.writes.restart();
         cx.connections.restart(&mut cx.turn);
@@ -148,6 +153,6 @@ impl SeedParts {
 
         self.proposals.start(cx.turn.now);
         self.history.start(cx.turn.now);
-        self.bootstrap.wait_for_holder(cx.turn.now);
+        self.bootstrap.wait_for_registry(cx.turn.now);
     }
 }

@@ -47,7 +47,8 @@ impl History {
         *self.start = now;
     }
 
-    /// Keeps a decision for operators. The oldest decisions make room for it.
+    /// Keeps the outcome of a ballot for operators: among the latest of all members, and among
+    /// those of its member. Both are bounded, so the oldest decisions are dropped.
     pub fn add(&mut self, mut decision: Decision) {
         for vote in &mut decision.votes {
             shorten_reason(&mut vote.reason);
@@ -58,11 +59,11 @@ impl History {
         }
         self.latest.push_back(decision.clone());
 
-        // Most members have one decision only.
+        // Most members have one decision only, so no more room is allocated.
         let peer = decision.change.peer;
         let decisions = self.of.entry(peer).or_insert_with(|| VecDeque::with_capacity(1));
         if decisions.len() >= MAX_OF_MEMBER {
-            // The new decision takes over the entry in `order` from the one that it replaces.
+            // `order` names a member once for each of its decisions. Their number stays the same.
             decisions.pop_front();
         } else {
             self.order.push_back(peer);

@@ -87,9 +87,12 @@ impl Line {
         }
     }
 
-    /// Gives the first waiter its *turn* to request the vote if the name is free, and ends the turn
-    /// of an earlier one. `state` is the state of the name for the first waiter. The waiter
-    /// `asking` has just sent a request, and is answered in any case.
+    /// Calls the first waiter in this queue if the lock is free. It is then that waiter's *turn*:
+    /// it may request this seed's vote. The turn of any other waiter ends.
+    ///
+    /// `state` is the state of the lock, and is `LineState::Turn` if it is free. The waiter
+    /// `asking` has just sent a request, and is answered in any case. The parameter `turn` only has
+    /// the time, and sends messages.
     ///
     /// Returns the time at which the turn ends if the first waiter stays silent.
     fn call(
@@ -104,8 +107,8 @@ impl Line {
         let called_before = self.called;
         self.called = first.map(|first| first.rank);
 
-        // Notify the waiters whose turn ends or begins. One that has got the vote knows that its
-        // turn is over.
+        // Notify the waiters whose turn ends or begins. One that has got the vote needs no message,
+        // because the vote has ended its turn.
         if self.called != called_before {
             let ended = called_before
                 .filter(|rank| self.order.contains_key(rank) && !has_vote(state, rank.peer));
@@ -119,7 +122,8 @@ impl Line {
             self.send_state(turn, name, state, rank);
         }
 
-        // Peers that take no tickets are notified once, with their place among each other.
+        // Peers that take no tickets have no place in the queue. They are all notified once that
+        // the lock is free, each with its position among them.
         if is_free {
             for (place, conn) in (0..).zip(std::mem::take(&mut self.without_ticket)) {
                 turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place });
@@ -259,8 +263,9 @@ impl Lines {
         self.change(name, |line, _| line.call(turn, name, state, asking))
     }
 
-    /// Drops the entries of silent peers, and of the connection `closed`. Returns the names whose
-    /// first waiter may have changed.
+    /// Removes the peers that have fallen silent, and the one on the connection `closed`, from the
+    /// waiters and watchers of all locks. Returns the locks that have lost a waiter, so that the
+    /// caller can call the next one.
     pub fn drop_absent(&mut self, now: Time, closed: Option<Conn>) -> Vec<Arc<str>> {
         let stays = |conn, silent_at| Some(conn) != closed && now < silent_at;
         let mut changed = Vec::new();
@@ -274,7 +279,8 @@ impl Lines {
             line.watchers.retain(|watcher, last_message| {
                 stays(watcher.conn, *last_message + WATCHER_SILENCE)
             });
-            // Peers without a ticket have no time of their last message.
+            // Peers that wait without a ticket have no time of their last message, so only the end
+            // of their connection removes them.
             line.without_ticket.retain(|conn| Some(*conn) != closed);
 
             self.entries -= entries_before - line.len();

@@ -98,7 +98,7 @@ pub(super) struct ClaimVotes {
     missed: MissedHolders,
     lines: Lines,
     /// Time before which no waiter gets its turn.
-    opens: Time,
+    no_turn_until: Time,
     /// The names whose write is delayed.
     delayed: SortedMap<Arc<str>, DelayedWrite>,
     /// The start of each write that is not on disk yet, oldest first.
@@ -139,16 +139,17 @@ impl ClaimVotes {
         }
     }
 
-    /// Begins all restored leases anew at the start of the process, because the time of their last
-    /// renewal is unknown.
+    /// Begins the leases of all restored votes on locks anew at the start of the process, because
+    /// the time of their last renewal is unknown.
     pub fn start(&mut self, cx: &mut SeedContext<'_>) {
         let now = cx.turn.now;
 
-        // Release 0.1.3 has merged the pasts of forgotten names into a record without a name. That
-        // record is deleted, and the holders of those names count as missed.
+        // Version 0.1.3 stored one record with an empty name for all locks that it had forgotten.
+        // That record is deleted. Instead this seed notes that it may lack the releases of all
+        // holders so far, and reports that with its grants.
         let merged = self.former.take("");
         if merged.is_some() {
-            let missed = self.note_missed(cx, self.greatest);
+            let missed = self.note_missed_releases(cx, self.greatest);
             cx.persist(vec![missed, PendingWrite::LastHolders("".into(), None)]);
         }
 
@@ -158,8 +159,9 @@ impl ClaimVotes {
             match votes.next_expiry() {
                 Some(expiry) => {
                     self.timers.set(Arc::clone(name), expiry);
-                    // The lines are not on disk, so the waiters need time to return to them.
-                    self.opens = now + OPENING;
+                    // The queues of waiters are not on disk. No waiter is called until all have had
+                    // time to queue again, or the first one back would be preferred.
+                    self.no_turn_until = now + OPENING;
                 }
                 None => {
                     self.free.insert((votes.last, Arc::clone(name)));
@@ -170,7 +172,7 @@ impl ClaimVotes {
 
     /// Lets the holders come first, because this seed may have forgotten its votes for them.
     pub fn await_holders(&mut self, now: Time) {
-        self.opens = now + OPENING_AFTER_LOSS;
+        self.no_turn_until = now + OPENING_AFTER_LOSS;
     }
 
     /// Number of names for which this seed has voted, and of the peers in its lines.
@@ -180,8 +182,9 @@ impl ClaimVotes {
 
     // Peers.
 
-    /// Handles a peer's message about a lock: a lookup, a ticket for its line, a request for this
-    /// seed's vote, or a release. Fails if the message exceeds the limits of the protocol.
+    /// Handles a peer's message about a lock: a lookup, a request to wait in the lock's queue (its
+    /// *line*), a request for this seed's vote, or a release. Fails if the message exceeds the
+    /// limits of the protocol.
     ///
     /// `is_member` is whether the peer is the member at its address, and `founded` the time at
     /// which the seeds have founded the network. `list` is the number of the seed list by which the
@@ -204,8 +207,9 @@ impl ClaimVotes {
         // A vote that is due to expire must not be reported or renewed.
         self.wake(cx);
 
-        // This seed votes once it has the votes of a quorum, and only for a member with the same
-        // seed list. While its disk is stalled, waiters rely on other seeds.
+        // A new seed, or one with a new seed list, first has to learn the votes of a quorum. Until
+        // then it neither votes nor answers lookups. It votes only for a member with the same seed
+        // list. While its disk is stalled it queues no waiter, so that they rely on other seeds.
         let knows_votes = self.finish_adoption(cx);
         let may_vote = knows_votes && is_in_quorum(cx);
         let is_entitled = is_member && list == cx.electorate.network().told_number();
@@ -220,14 +224,15 @@ impl ClaimVotes {
             }
 
             ToVoter::Wait { name, ticket, stands } => {
-                // Once this seed can vote again, all waiters get time to return to the line.
+                // This seed turns waiters away now. Once it can vote again, it calls none until all
+                // have had time to queue again.
                 if !may_vote || is_stalled {
-                    self.opens = self.opens.max(now + OPENING);
+                    self.no_turn_until = self.no_turn_until.max(now + OPENING);
                 }
                 self.wait(cx, &name, Rank { ticket, peer: from.addr, conn }, stands, is_ready);
             }
 
-            // A `Try` is a request without a turn, and must not pass a waiter.
+            // A `Try` requests the vote without queueing first. It must not overtake a waiter.
             ToVoter::Try(VoteRequest { name, token, .. })
                 if !is_ready || !self.is_open_to(now, &name, conn, token) =>
             {
@@ -304,8 +309,9 @@ impl ClaimVotes {
         }
     }
 
-    /// Handles a peer that enters the line for a name or stays in it (`stands`), or leaves it. The
-    /// peer is answered with the state of the name.
+    /// Handles a peer's message about the *line* of a lock, which is the queue of its waiters. With
+    /// `stands` the peer enters the line or stays in it, and otherwise it leaves. It is answered
+    /// with the state of the lock, such as its holder or that it may request the vote now.
     ///
     /// `is_ready` is whether this seed could vote for that peer now. If not, the peer gets no
     /// place, because a waiter that cannot win must not be first.
@@ -338,13 +344,15 @@ impl ClaimVotes {
             return self.call_next(cx, name, None);
         }
 
+        // `Full` means that this seed has votes on too many other locks to vote on this one.
         if stands && self.state_of(cx.turn.now, name) == LineState::Full {
             cx.turn.over_limit(Limit::Names, Some(waiter.peer));
         }
         self.call_next(cx, name, Some(waiter));
     }
 
-    /// Votes on a member's request for a name, for which it first makes room.
+    /// Votes on a member's request for a lock. The number of locks that a seed remembers is
+    /// limited, so it may first have to forget a free one.
     fn vote(&mut self, cx: &mut SeedContext<'_>, from: Remote, request: &VoteRequest) -> Decision {
         let has_room = self.make_room(cx, &request.name);
         if !has_room {
@@ -361,8 +369,9 @@ impl ClaimVotes {
             (decision, votes.last)
         });
 
-        // On disk, the new vote replaces one with a greater token. The bound keeps new claims above
-        // that token after a restart.
+        // A holder's renewal may have a lower token than an earlier vote, which it overwrites on
+        // disk. New claims have to exceed that greater token after a restart too, so it is stored
+        // as the bound for all locks.
         if matches!(decision, Decision::Write) && request.token.0 < greatest_token {
             self.raise_bound(cx, greatest_token);
         }
@@ -432,7 +441,7 @@ impl ClaimVotes {
     }
 
     /// Notes that this seed may lack the releases up to a token. Returns the write of that.
-    fn note_missed(&mut self, cx: &SeedContext<'_>, token: u64) -> PendingWrite {
+    fn note_missed_releases(&mut self, cx: &SeedContext<'_>, token: u64) -> PendingWrite {
         self.missed = MissedHolders { token: self.missed.token.max(token), until: cx.turn.wall() };
         PendingWrite::HoldersMissed(self.missed)
     }
@@ -496,7 +505,7 @@ impl ClaimVotes {
                 LineState::Voted { by: peer, token: FencingToken(token) }
             }
             None if votes.is_none() && self.is_full() => LineState::Full,
-            None if now < self.opens => LineState::Opening,
+            None if now < self.no_turn_until => LineState::Opening,
             None => LineState::Turn { least: self.least_token(votes) },
         }
     }
@@ -519,11 +528,12 @@ impl ClaimVotes {
 
     // The state of a name.
 
-    /// Applies `change` to the votes of a name, and returns its result. The caller has made room
-    /// for the name.
+    /// Applies `change` to the votes on the lock `name`, and returns its result. The caller has
+    /// made sure that the table of locks has room for it.
     ///
     /// Then this function does all that follows from a change. It drops the votes that are over,
-    /// notifies the watchers and the waiters, and makes a delayed write that is due.
+    /// notifies the peers that watch the lock, makes a delayed write that is due, and calls the
+    /// first waiter if the lock is free.
     fn change<T>(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -532,7 +542,7 @@ impl ClaimVotes {
     ) -> T {
         let now = cx.turn.now;
 
-        // A name that was forgotten gets its last holders back.
+        // A lock that was dropped from the table gets back the record of its last holders.
         let recalled = || NameVotes::after(self.former.take(name).unwrap_or_default());
         let votes = self.names.entry(Arc::clone(name)).or_insert_with(recalled);
         let shown_to_watchers = |votes: &NameVotes| {
@@ -540,7 +550,8 @@ impl ClaimVotes {
         };
         let shown_before = shown_to_watchers(votes);
 
-        // `free` is ordered by the last token, which may change. So the name leaves it meanwhile.
+        // `free` has the locks without a vote, keyed by their last token. The change may alter
+        // both, so the entry is removed before it and added again afterwards.
         if votes.voted().is_none() {
             self.free.remove(&(votes.last, Arc::clone(name)));
         }
@@ -576,7 +587,7 @@ impl ClaimVotes {
 
         // A name has one timer, for the earliest of these times.
         let awaits_opening = state == LineState::Opening && self.lines.has_waiters(name);
-        let opens = awaits_opening.then_some(self.opens);
+        let opens = awaits_opening.then_some(self.no_turn_until);
         let vote_expires = self.names.get(name).and_then(NameVotes::next_expiry);
         let write_due = self.delayed.get(name).map(|write| write.due);
         match [turn_ends, opens, vote_expires, write_due].into_iter().flatten().min() {
@@ -627,25 +638,29 @@ impl ClaimVotes {
         true
     }
 
-    /// Forgets the votes of a name, and keeps its last holders if the next one needs any writes.
-    /// Returns the changes for the disk.
+    /// Drops a free lock from the table of votes, to make room for another. Returns the changes for
+    /// the disk.
+    ///
+    /// The record of its last holders shows which writes of the store the next holder has to see.
+    /// If there are any, the record moves to `former`. Otherwise it is deleted.
     fn keep_last_holders(&mut self, cx: &SeedContext<'_>, name: &Arc<str>) -> Vec<PendingWrite> {
-        let NameVotes { last_holders, has_news, .. } = self.names.remove(name).unwrap_or_default();
+        let NameVotes { last_holders, are_holders_unwritten, .. } =
+            self.names.remove(name).unwrap_or_default();
         if !last_holders.has_needs() {
             return vec![PendingWrite::LastHolders(Arc::clone(name), None)];
         }
 
         let mut writes = Vec::new();
-        if has_news {
+        if are_holders_unwritten {
             writes.push(PendingWrite::LastHolders(Arc::clone(name), Some(last_holders.clone())));
         }
         self.former.insert(Arc::clone(name), last_holders);
 
-        // If the former names take too much room, the oldest are dropped. Their holders then count
-        // as missed.
+        // `former` is bounded too, and drops its oldest records. This seed then notes that it may
+        // lack the releases up to the greatest dropped token, and reports that with its grants.
         let dropped = self.former.drop_oldest();
         if let Some((token, _)) = dropped.last() {
-            writes.push(self.note_missed(cx, *token));
+            writes.push(self.note_missed_releases(cx, *token));
         }
         writes.extend(dropped.into_iter().map(|(_, name)| PendingWrite::LastHolders(name, None)));
         writes
@@ -653,7 +668,9 @@ impl ClaimVotes {
 
     // The disk.
 
-    /// Writes the votes of a name. Afterwards it sends `answer`, and the answers that were delayed.
+    /// Writes the votes on a lock to disk, with the record of its last holders if that has changed.
+    /// Once they are durable, `answer` is sent, and so are the answers to releases that have waited
+    /// for this write.
     fn write(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -664,8 +681,8 @@ impl ClaimVotes {
         let claim = votes.to_stored(name);
 
         let mut before = Vec::new();
-        if votes.has_news {
-            votes.has_news = false;
+        if votes.are_holders_unwritten {
+            votes.are_holders_unwritten = false;
             before.push(PendingWrite::LastHolders(
                 Arc::clone(name),
                 Some(votes.last_holders.clone()),
@@ -728,22 +745,24 @@ impl ClaimVotes {
         (self.greatest > 0).then_some(Claims::Table { request: None, floor: self.greatest, rows })
     }
 
-    /// Handles the table of another seed's votes on names, which comes before each comparison of
+    /// Handles the table of another seed's votes on locks, which comes before each comparison of
     /// registries. Fails if the message is no such table, or exceeds the limits.
     ///
-    /// Those votes bind this seed only while it is new, or its seed list has just changed. At other
-    /// times it only learns which claims are over, and how far the tokens have risen.
+    /// While this seed is new, or its seed list has just changed, it *adopts* those votes: it votes
+    /// for no other peer while they last. At other times it only learns which claims are over, and
+    /// the greatest fencing token.
     pub fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
         message: Claims,
     ) -> Result<(), Breach> {
-        let Claims::Table { request: None, floor: reported, rows } = message else {
+        let Claims::Table { request: None, floor: greatest_reported, rows } = message else {
             return Err(Breach);
         };
         let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
-        let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(reported, u64::max);
+        let greatest =
+            rows.iter().map(|row| row.last.max(row.ended)).fold(greatest_reported, u64::max);
         if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane_row) {
             return Err(Breach);
         }
@@ -751,26 +770,28 @@ impl ClaimVotes {
         // `SpreadsVotes` is a defect that only tests plant.
         let knows_votes = self.finish_adoption(cx);
         let adopts = !knows_votes || self.flaw == ClaimFlaw::SpreadsVotes;
-        // A correction only names claims that are over, so it does not replace that seed's last
-        // table.
+        // A table whose rows have no votes is a correction: it only names claims that are over. So
+        // it does not replace that seed's last table.
         let is_correction = !rows.is_empty() && rows.iter().all(|row| row.votes.is_empty());
 
         let foreign = self.compare_table(cx, seed, rows);
         if adopts {
             self.adopt(cx, foreign);
         } else if !is_correction {
-            // The table may have arrived just before a seed list under which it has to be adopted.
+            // Keep the votes. A new seed list may arrive next, and then they have to be adopted.
             self.foreign.insert(seed, foreign);
         }
 
-        // The seeds that have voted for these tokens may lose their disks, one after another. So
-        // this seed keeps the greatest one on its own disk.
+        // Fencing tokens must keep rising, even if the seeds that have voted for these lose their
+        // disks one after another. So this seed stores the greatest one, and requires new claims to
+        // exceed it.
         self.raise_bound(cx, greatest);
         Ok(())
     }
 
-    /// Compares the table of another seed with this seed's votes, so that each ends the claims that
-    /// the other knows to be over. Returns that seed's remaining votes.
+    /// Compares another seed's votes on locks, one row for each lock, with this seed's. Either seed
+    /// may have missed a release. So this seed ends the claims that the other knows to be over, and
+    /// sends it a correction for the reverse case. Returns that seed's votes that still count.
     fn compare_table(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -780,7 +801,7 @@ impl ClaimVotes {
         let mut foreign = Vec::new();
         let mut corrections = Vec::new();
         for TableRow { name, ended: ended_there, votes, .. } in rows {
-            // All claims up to the token `ended` are over. This seed may have missed a release.
+            // `ended` is the fencing token up to which all claims of the lock are over.
             let ended_here = self.names.get(&name).map(|known| known.ended);
             if ended_here.is_some_and(|ended_here| ended_here < ended_there) {
                 self.change(cx, &name, |known| known.ended = ended_there);
@@ -799,7 +820,7 @@ impl ClaimVotes {
             }
         }
 
-        // That seed has missed a release.
+        // A correction is a table without votes. Its `floor` of 0 reports no greatest token.
         if !corrections.is_empty() {
             cx.send(&seed, Claims::Table { request: None, floor: 0, rows: corrections });
         }
@@ -841,7 +862,7 @@ impl ClaimVotes {
             self.adopted_under = in_force;
             // The tables have no releases, so this seed may lack those of the holders so far.
             if self.greatest > 0 {
-                let missed = self.note_missed(cx, self.greatest);
+                let missed = self.note_missed_releases(cx, self.greatest);
                 self.persist(cx, vec![missed], self.stored_bound(), Vec::new());
             }
         }

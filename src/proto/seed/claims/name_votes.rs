@@ -117,7 +117,7 @@ pub(super) struct NameVotes {
     adopted: Vec<Vote>,
     pub last_holders: LastHolders,
     /// Whether `last_holders` has changed since it was last written.
-    pub has_news: bool,
+    pub are_holders_unwritten: bool,
 }
 
 impl NameVotes {
@@ -200,7 +200,7 @@ impl NameVotes {
             } else {
                 self.last_holders.unknown = self.last_holders.unknown.max(vote.token);
             }
-            self.has_news = true;
+            self.are_holders_unwritten = true;
         }
 
         self.drop_votes(is_over)
@@ -213,30 +213,35 @@ impl NameVotes {
         self.votes().count() < before
     }
 
-    /// Ends a peer's claim with this token. `release` names the writes that the next holder needs.
-    /// It is None if the peer only withdraws a request, and no program had the name.
+    /// Ends a peer's claim of this lock with this fencing token. `release` names the writes that
+    /// the next holder needs. It is None if the peer only withdraws a request, and no program had
+    /// the lock.
     pub fn release(&mut self, peer: Addr, token: u64, release: Option<Release>) {
         let was_held = release.is_some();
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
-        // After the vote has expired, a renewal may still be on its way over an older connection.
-        // It must not revive the claim.
         let has_expired = self.voted().is_none() && token <= self.last;
+
+        // `ended` is the token up to which all claims are over, and `last` the greatest known
+        // token. The claim is marked as over even if its vote has expired. Otherwise a renewal that
+        // is still on its way over an older connection would revive it.
         if was_held && (is_holder || has_expired) {
             self.ended = self.ended.max(token);
             self.last = self.last.max(token);
         }
 
-        // The latest release is kept for the next holder.
+        // Keep the release for the next holder, unless a later one is stored or its token is
+        // greater than any known here.
         if let Some(release) = release
             && self.last_holders.is_news(&release)
             && token <= self.last
         {
             self.last_holders.set_release(release);
-            self.has_news = true;
+            self.are_holders_unwritten = true;
         }
 
-        // A holder never withdraws. So the withdrawal of a renewed vote would come from another
-        // process at its address.
+        // Drop the votes that are over or withdrawn. Only a holder renews a vote, and a holder
+        // never withdraws. So the withdrawal of a renewed vote is ignored: it comes from another
+        // process at that address.
         let ended = self.ended;
         self.drop_votes(|vote| {
             let is_withdrawn = vote.is_for(peer, token) && !vote.is_renewed;
@@ -248,8 +253,8 @@ impl NameVotes {
     /// holder. This seed votes for one peer at a time, and a new claim needs a greater fencing
     /// token than all earlier ones.
     ///
-    /// `token_bound` bounds the tokens of names that this seed does not remember. The two flaws are
-    /// defects that only tests plant.
+    /// A new claim also has to exceed `token_bound`, which covers the tokens that this seed has
+    /// forgotten or got from other seeds. The two flaws are defects that only tests plant.
     pub fn vote(
         &mut self,
         now: Time,
@@ -262,7 +267,8 @@ impl NameVotes {
         let VoteRequest { token: FencingToken(token), holds, .. } = *request;
         let is_for_sender = |vote: &Vote| vote.is_for_sender(from, request, claim_flaw);
 
-        // If this token is held, all claims with lower ones are over.
+        // `holds` means that the sender has the lock and renews it. If a vote here confirms that,
+        // all claims with lower tokens are over.
         let is_known_holder = holds && self.votes().any(|vote| vote.is_for(from.addr, token));
         if is_known_holder {
             self.ended = self.ended.max(token.saturating_sub(1));
@@ -275,9 +281,9 @@ impl NameVotes {
             return own.renew(now, from.conn, request);
         }
 
-        // Only a vote for another process is in the way. A peer has one claim of a name at a time,
-        // so its later one replaces an earlier one. An adopted vote for a candidate that has lost
-        // does not keep the holder from this vote.
+        // Refuse if a vote is for another process. A vote for the sender's own earlier claim is
+        // simply replaced. Votes that were taken over from other seeds (`adopted`) count too,
+        // except against the known holder: they are then for a candidate that has lost.
         let adopted = if is_known_holder { &[] } else { self.adopted.as_slice() };
         if let Some(rival) = self.own.iter().chain(adopted).find(|vote| !is_for_sender(vote))
             && flaw != Flaw::TwoHolders
@@ -285,9 +291,9 @@ impl NameVotes {
             return Decision::Answer(ClaimVote::Held { by: rival.holder, token: rival.token });
         }
 
-        // A renewal may have a low token. This seed may have voted for a rival with a greater one,
-        // which then got no quorum. The holder needs this vote all the same, in case another seed
-        // fails.
+        // A renewal is granted even if its token is lower than the last one here. This seed may
+        // have voted for a rival with a greater token, which then got no quorum. The holder needs
+        // this vote all the same, in case another seed fails.
         let is_renewal = holds && self.own.is_none_or(|own| own.token <= token);
         let least = self.least(token_bound);
         let is_too_low = token < least && !is_renewal;
@@ -299,7 +305,8 @@ impl NameVotes {
         Decision::Write
     }
 
-    /// Gives this seed's vote to the sender of `request`. The vote is not on disk yet.
+    /// Gives this seed's vote on the lock to the sender of `request`, for the requested lease. The
+    /// caller has checked that no other peer has it, and still has to write it to disk.
     fn give_vote(&mut self, now: Time, from: Remote, request: &VoteRequest) {
         let VoteRequest { token: FencingToken(token), lease, holds, .. } = *request;
         debug_assert!(
@@ -308,10 +315,12 @@ impl NameVotes {
         );
         self.last = self.last.max(token);
 
-        // The release of the sender's earlier claim has not arrived.
+        // A vote that is still here is for the sender's earlier claim, whose release has not
+        // arrived. Its token is noted, so the next holder learns that the writes of that claim are
+        // unknown.
         if let Some(earlier) = self.own {
             self.last_holders.unknown = self.last_holders.unknown.max(earlier.token);
-            self.has_news = true;
+            self.are_holders_unwritten = true;
         }
 
         self.own = Some(Vote {
@@ -338,8 +347,9 @@ impl NameVotes {
         }
     }
 
-    /// Takes over the vote of another seed, which then binds this seed until it `expires`. Returns
-    /// whether it has to be written, because it is new or longer than the one on disk.
+    /// Takes over another seed's vote on this lock, because this seed is new or the seed list has
+    /// changed. Until the vote `expires`, this seed votes for no other peer. Returns whether the
+    /// vote has to be written, because it is new or longer than the one on disk.
     pub fn adopt(&mut self, now: Time, claim: Claimant, expires: Time) -> bool {
         let Claimant { peer: holder, token } = claim;
         if expires <= now || token <= self.ended {
@@ -349,7 +359,8 @@ impl NameVotes {
         self.last = self.last.max(token);
         let lease = whole_seconds(expires.since(now));
         match self.adopted.iter_mut().find(|vote| vote.is_for(holder, token)) {
-            // Some seeds may have missed the last renewal.
+            // Several seeds report the same vote. The longest lease counts, because some may have
+            // missed the last renewal.
             Some(vote) => {
                 let is_longer = lease > vote.lease;
                 vote.expires = vote.expires.max(expires);
