@@ -62,8 +62,9 @@ impl StoreState {
         ended
     }
 
-    /// Makes a seal, the write that replaces the entries `last` in version vectors. None if the
-    /// context has no room for the seal, or no entry of `last` is current.
+    /// Makes and applies a *seal*: a write without a key that lists the `last` writes of replicas
+    /// that no longer run. A version vector with the seal implies those writes, and drops their
+    /// entries. None if the context has no room for the seal, or no entry of `last` is current.
     pub fn seal(&mut self, now: Time, last: &VersionVector) -> Option<Arc<Write>> {
         let replica = seal::seal_name(&self.me);
         let has_room = self.context.has_room_for(&replica);
@@ -77,8 +78,8 @@ impl StoreState {
             return None;
         }
 
-        // The past of a seal has only the seals of other replicas. The new seal then covers all
-        // that those cover.
+        // The seal depends on the seals of all other replicas. So it implies all that those imply,
+        // and version vectors can drop their entries too.
         let mut past = self.context.without(&replica);
         past.retain(|name, _| replica_name::is_seal_name(name));
 

@@ -130,6 +130,7 @@ impl StoreState {
         seen: Option<&Seen>,
         knowledge: WriterKnowledge,
     ) -> Option<EditResult> {
+        // Lamport times follow the wall clock, so that the later of two siblings is shown first.
         self.follow_clock(now);
 
         // All writes are drafted before the first one is applied, so that a full store can refuse
@@ -175,9 +176,11 @@ impl StoreState {
         Some(EditResult { writes, edited, seen })
     }
 
-    /// Adds the write of one edit to the `drafts` of its request, and returns its dot. If that
-    /// write cannot name all versions that it has to replace, deletes of the others come first.
-    /// They leave the default version, so no replica shows the key with another value in between.
+    /// Adds the write of one edit to the `drafts` of its request, and returns its dot.
+    ///
+    /// The write has to replace all versions that its client has seen, but can name only a limited
+    /// number. So extra deletes remove the others just before it. They leave the version that
+    /// readers are shown by default, so the key shows no other value in between.
     fn add_drafts(
         &self,
         now: Time,
@@ -191,11 +194,13 @@ impl StoreState {
         let named: SortedSet<&Dot> = write.replaces.iter().collect();
         unnamed.retain(|dot| !named.contains(&dot));
 
-        // Each delete takes the dot and the Lamport time of the write, which moves on to the next
+        // Each delete takes over the write's dot and Lamport time, and the write gets the next
         // ones.
         for replaces in unnamed.chunks(Bound::Replaced.of(MAX_REPLACED)) {
-            // The delete depends on the whole past of the write, but has seen only the versions
-            // that it removes.
+            // A write removes all versions that its past lists as seen, so the delete lists only
+            // those that it is to remove. The write's past goes into `floor`, which makes replicas
+            // wait for it and removes nothing. This replica needs no entry, since its writes are
+            // applied in order.
             let past = Seen {
                 extra: replaces.to_vec(),
                 floor: write.past.bound().without(&self.me),
@@ -281,9 +286,12 @@ impl StoreState {
         Some(seen.clone())
     }
 
-    /// The past of a write that cannot list all that its client has seen. It names the versions
-    /// that the write `replaces`. It depends on the client's past, and on each write that has
-    /// removed a version of the key here. `before` is the number of earlier writes of the request.
+    /// A compact causal past for a write that cannot list all that its client has seen. `before` is
+    /// the number of earlier writes of the request.
+    ///
+    /// `clock` and `extra` of the result count as seen, and name the versions that the write
+    /// `replaces`. Its `floor` only makes other replicas wait: for the client's past, and for each
+    /// write that has removed a version of the key here.
     fn short_past(
         &self,
         key: &str,
@@ -291,6 +299,7 @@ impl StoreState {
         knowledge: &WriterKnowledge,
         before: u64,
     ) -> Seen {
+        // It begins with the few entries of the client's past that readers of the value inherit.
         let mut past = self.passed_on(knowledge);
 
         // The replaced versions are added as single writes, as far as there is room. Separate
@@ -302,8 +311,8 @@ impl StoreState {
         unnamed.truncate(Bound::Replaced.applied_to(unnamed.len(), MAX_REPLACED));
         past.extra.extend(unnamed);
 
-        // The floor has the dependencies. The heads stand for all writes of this replica's context,
-        // so they are always enough.
+        // The heads are the writes on which no other one depends. They imply all writes of this
+        // replica, so they are always enough. Entries that `clock` has already are left out.
         past.floor = match self.floor_shorter_than_heads(key, knowledge) {
             Some(floor) => floor,
             // The first write of the request has the heads, and this one is applied after it.

@@ -72,8 +72,9 @@ impl StoreState {
         }
     }
 
-    /// Takes over the heads that a neighbour has reported, once this replica has those writes, and
-    /// if that gives fewer heads.
+    /// Shortens this replica's *heads*, the few writes that imply all that it has, with those that
+    /// a neighbour has reported. After a start or a snapshot it does not know its true heads, and
+    /// has one for each writer. The report is used only once its writes have arrived.
     fn use_neighbour_heads(&mut self) {
         let have_arrived =
             self.neighbour_heads.as_ref().is_some_and(|reported| self.covers(&reported.heads));
@@ -84,8 +85,7 @@ impl StoreState {
             return;
         };
 
-        // The neighbour's heads stand only for its context. Heads of this replica beyond that
-        // context stay.
+        // The reported heads imply only the neighbour's context, so own heads beyond that stay.
         let covered = self.seals.view(&context);
         for (replica, count) in self.heads.iter() {
             if covered.count(replica) < count {

@@ -169,20 +169,21 @@ impl Bounds {
         !has_note && self.is_short(seen)
     }
 
-    /// Number of the first of these writes that long metadata has room for. Each one is a single
-    /// write, or stands for all up to it if it is in `seen.clock`.
+    /// How many of these writes, from the first on, fit into the packed list of a client's metadata
+    /// `seen`, so that its whole JSON stays within `MAX_METADATA`. A write that is in `seen.clock`
+    /// is packed with a flag that includes the earlier writes of its replica.
     pub(super) fn room<'a>(
         &self,
         seen: &Seen,
         newest_first: impl Iterator<Item = &'a Dot>,
     ) -> usize {
-        // The packed list gets the bytes that the other parts leave. Its text has eight digits for
-        // five bytes.
+        // The JSON also has the floor (the writes that a replica needs to serve the client), the
+        // newest writes in plain text, and punctuation. The list gets the rest, and its text takes
+        // eight characters for five bytes.
         let floor = bytes_of(&seen.floor).sum::<usize>().min(self.floor);
         let most = MAX_METADATA.saturating_sub(floor + MAX_NEWEST + PACKED_BYTES) * 5 / 8;
 
-        // The size of a packed write depends on the writes before it, so the list is packed on
-        // trial.
+        // The size of a packed write depends on the writes before it, so only packing shows it.
         let mut packer = Packer::default();
         let mut fitting = 0;
         for dot in newest_first.take(self.writes) {
@@ -200,9 +201,9 @@ impl Bounds {
 ///
 /// - An even number `2n` is a single write of the same replica as the last one. It skips `n` counts
 ///   downwards.
-/// - An odd number is `index << 2 | is_run << 1 | 1`. `index` counts the replicas of the list from
-///   1, and is 0 if the fingerprint of a new replica follows. `is_run` is set if all earlier writes
-///   of the replica are meant too. The count comes last.
+/// - An odd number is `index << 2 | includes_earlier << 1 | 1`. `index` counts the replicas of the
+///   list from 1, and is 0 if the fingerprint of a new replica follows. `includes_earlier` is set
+///   if all earlier writes of the replica are meant too. The count comes last.
 #[derive(Default)]
 struct Packer {
     bytes: Vec<u8>,
@@ -222,11 +223,13 @@ impl Packer {
         self.bytes.push(number as u8);
     }
 
-    /// Appends a write. With `is_run` it stands for all earlier writes of its replica too.
-    fn push(&mut self, dot: &Dot, is_run: bool) {
+    /// Appends a write in as few bytes as possible. With `includes_earlier` it stands for all
+    /// earlier writes of its replica too.
+    fn push(&mut self, dot: &Dot, includes_earlier: bool) {
         // A single write below the last one of the same replica needs only the gap between the two.
+        // The lowest bit is 0 to mark this short form.
         let last = self.last.replace(dot.clone());
-        if !is_run
+        if !includes_earlier
             && let Some(last) = last
             && last.replica == dot.replica
             && let Some(gap) = last.count.checked_sub(dot.count + 1)
@@ -234,9 +237,11 @@ impl Packer {
             return self.number(gap << 1);
         }
 
-        // A replica is named by its fingerprint once, and by its index from then on.
+        // The long form has the lowest bit 1, then the flag, then the index of the replica in this
+        // list. The index 0 announces a new replica, whose fingerprint (a short hash of its name)
+        // follows.
         let index = self.indexes.get(&dot.replica).copied();
-        self.number(index.unwrap_or(0) << 2 | u64::from(is_run) << 1 | 1);
+        self.number(index.unwrap_or(0) << 2 | u64::from(includes_earlier) << 1 | 1);
         if index.is_none() {
             self.bytes.extend(fingerprint(&dot.replica));
             self.indexes.insert(dot.replica.clone(), self.indexes.len() as u64 + 1);
@@ -260,7 +265,7 @@ struct PackedWrite {
     replica: Fingerprint,
     count: u64,
     /// Whether it stands for all earlier writes of its replica too.
-    is_run: bool,
+    includes_earlier: bool,
 }
 
 /// Reads a list that [`Packer`] has written. The list comes from a client, so the result is None if
@@ -274,11 +279,16 @@ fn unpack(mut bytes: &[u8]) -> Option<Vec<PackedWrite>> {
             // An even number has the gap to the last write, which is of the same replica.
             let last = writes.last()?;
             let count = last.count.checked_sub((number >> 1) + 1)?;
-            PackedWrite { replica: last.replica, count, is_run: false }
+            PackedWrite { replica: last.replica, count, includes_earlier: false }
         } else {
-            // An odd number has the index of the replica, and the flag of a run. The count follows.
+            // An odd number has the flag in its second bit, and the index of the replica above
+            // that. The count follows.
             let replica = take_replica(&mut bytes, number >> 2, &mut replicas)?;
-            PackedWrite { replica, count: take_number(&mut bytes)?, is_run: number & 2 != 0 }
+            PackedWrite {
+                replica,
+                count: take_number(&mut bytes)?,
+                includes_earlier: number & 2 != 0,
+            }
         };
 
         if !(1..=MAX_COUNT).contains(&write.count) {
@@ -360,9 +370,12 @@ impl Packed {
         Some(Self { writes: unpack(&from_text(list)?)?, key_note })
     }
 
-    /// Adds the list to the rest of the metadata. `writer` finds a replica with a current version
-    /// by its fingerprint, and `others` are all further names that matter. The writes of other
-    /// replicas are left out.
+    /// Restores the metadata that a client has sent: adds the writes of this packed list to `seen`,
+    /// which has the part that was spelled out as plain JSON.
+    ///
+    /// The list has only hashes of the replicas' names. `writer` resolves those of replicas with a
+    /// current version, and `others` are the further names that the store knows. A write whose hash
+    /// stays unresolved is skipped, so the client only counts as having seen less.
     pub(super) fn add_to<'a>(
         &self,
         seen: &mut Seen,
@@ -371,26 +384,30 @@ impl Packed {
     ) {
         let names = self.names(writer, others);
 
-        // The list is packed with the newest write first, and `extra` has the newest one last. A
-        // run gets a place in that order too.
+        // `extra` keeps the order of last use, newest last, and the list has the reverse order. An
+        // entry of the version vector is repeated in `extra` to keep its place in that order.
         let spelled_out = std::mem::take(&mut seen.extra);
         for write in self.writes.iter().rev() {
             let Some(Some(replica)) = names.get(&write.replica) else { continue };
             let dot = Dot { replica: Replica::clone(replica), count: write.count };
-            if write.is_run {
+            if write.includes_earlier {
                 seen.clock.add(&dot);
             }
             seen.extra.push(dot);
         }
 
-        // The newest writes may be spelled out as well as packed. A note has to be the last entry.
+        // The newest writes may be spelled out as well as packed, and must not appear twice.
         let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
         seen.extra.extend(spelled_out.into_iter().filter(|dot| !listed.contains(dot)));
+
+        // The note is a pseudo-write which records that the client has seen all versions of some
+        // keys. Its readers look only at the last entry.
         seen.extra.extend(self.key_note.clone());
     }
 
-    /// The name of each replica in the list, by its fingerprint. None for a replica that `writer`
-    /// does not find, and that is not among `others`.
+    /// Resolves the fingerprints (hashes of replica names) in this list. `writer` is a quick lookup
+    /// that knows only replicas with a current version. The rest is searched among `others`, and
+    /// maps to None if it is not there either.
     fn names<'a>(
         &self,
         writer: impl Fn(&Fingerprint) -> Option<&'a Replica>,
@@ -435,22 +452,27 @@ impl Seen {
         self.to_packed_json(note)
     }
 
-    /// The JSON of long metadata: its floor, its packed list with the `note`, and the newest writes
-    /// spelled out for peers of release 0.1.1.
+    /// The JSON of a client's metadata that is too long to spell each write out. All its writes are
+    /// packed into one text. Peers of release 0.1.1 ignore that text, so plain entries have the
+    /// newest writes again, and the floor: the writes that a replica needs to serve the client.
+    ///
+    /// The `note` is a hash of a key or prefix and of the floor. It records that the client has
+    /// seen all versions of those keys within that floor, and is appended to the text.
     fn to_packed_json(&self, note: Option<&Dot>) -> serde_json::Value {
         debug_assert!(
             self.clock.iter().all(|(name, _)| self.extra.iter().any(|dot| dot.replica == *name)),
             "long metadata that no store has shortened would lose its clock"
         );
 
-        // With a note, no write is spelled out. Members that read notes read the list too, and a
-        // spelled-out entry could change the floor, which the note names.
+        // Bytes left for spelled-out writes, or None if no further one is spelled out. With a note
+        // none is: all members then read the packed text, and such an entry could change the floor,
+        // so that the note's hash would no longer match.
         let mut room = if note.is_none() { Some(MAX_NEWEST) } else { None };
         let mut spelled_out = Seen { floor: self.floor.clone(), ..Seen::default() };
         let mut packer = Packer::default();
         for dot in self.extra.iter().rev().filter(|dot| !is_note(dot)) {
-            let is_run = self.clock.contains(dot);
-            packer.push(dot, is_run);
+            let includes_earlier = self.clock.contains(dot);
+            packer.push(dot, includes_earlier);
 
             // Once a write has not fitted, no older one is spelled out.
             room =
@@ -458,7 +480,7 @@ impl Seen {
             if room.is_none() {
                 continue;
             }
-            if is_run {
+            if includes_earlier {
                 spelled_out.clock.add(dot);
             } else {
                 spelled_out.extra.push(dot.clone());

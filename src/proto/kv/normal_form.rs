@@ -143,6 +143,7 @@ impl Rewriter {
         let Self { form, output, members, names, unsorted, .. } = self;
         let members = &mut members[first..];
         let name = |member: &Member| &names[member.name.clone()];
+        // The stored form sorts by bytes, as serde_json does. RFC 8785 sorts by UTF-16.
         let order = |one: &Member, other: &Member| match form {
             Form::Stored => name(one).cmp(name(other)),
             Form::Canonical => name(one).encode_utf16().cmp(name(other).encode_utf16()),
@@ -165,6 +166,7 @@ impl Rewriter {
             }
         }
 
+        // serde_json misreads an object whose first name is `RAW`, so the caller has to know.
         output.begins_with_raw |= members.first().is_some_and(|member| name(member) == RAW);
         Ok(())
     }

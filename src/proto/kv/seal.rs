@@ -258,12 +258,16 @@ impl Seals {
         })
     }
 
-    /// Adds the seal `write`. Returns false if `write` depends on a seal that this replica lacks.
+    /// Stores a *seal*: a write that lists the last writes of stopped replicas, so that version
+    /// vectors can drop their entries. Returns false if it depends on a seal that this replica
+    /// lacks.
     pub(super) fn insert(&mut self, write: &Write) -> bool {
         let Write { dot, past, lamport, at, replaces, .. } = write;
         let Ok(index) = u32::try_from(self.records.len()) else { return false };
         let Some(causes) = self.newest_before(write) else { return false };
 
+        // `causes` are the seals on which this one directly depends. `not_covered` are the stored
+        // seals that it does not imply, which are few. `depth` lets a sort put causes first.
         let not_covered = self.not_covered_by(&causes, index);
         let depths =
             causes.iter().filter_map(|cause| Some(self.records.get(*cause as usize)?.depth));
@@ -279,8 +283,7 @@ impl Seals {
             not_covered,
         });
 
-        // A seal lists the last write of each incarnation that it ends. The list of each address
-        // stays sorted.
+        // The stopped incarnations are indexed by address, sorted for a binary search.
         for last in replaces {
             if let Some((addr, incarnation)) = replica_name::parse(&last.replica) {
                 let at_address = self.ended.entry(addr).or_default();
@@ -325,8 +328,9 @@ impl Seals {
         self.records.get(seal as usize).map_or(0, |record| record.ended_lives * ENDED_BYTES)
     }
 
-    /// Rebuilds the original writes for these seal indexes, in the given order. To save memory,
-    /// seals are not kept as writes.
+    /// Rebuilds the original writes of the seals with these indexes, in the given order, for
+    /// another replica. A seal lists the last writes of stopped incarnations. To save memory, it is
+    /// not kept as a write.
     pub(super) fn writes(&self, seals: &[u32]) -> Vec<Arc<Write>> {
         let mut ends: SortedMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
         if ends.is_empty() {

@@ -19,6 +19,8 @@ use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, Versio
 /// Number of earlier writes that a client keeps if one answer shows more than its metadata can
 /// hold.
 const KEPT_BEFORE: usize = 100;
+/// The rank of a write that the client has seen only in the past of another one.
+const NEVER_USED: usize = 0;
 /// The rank of a write that the present request has used. Earlier writes are ranked by their place
 /// in the metadata.
 const USED_NOW: usize = usize::MAX - 1;
@@ -58,9 +60,9 @@ struct RankedWrite {
 }
 
 impl StoreState {
-    /// What a client that has sent the metadata `sent` counts as having seen when it writes `keys`.
-    /// It has also seen the current versions of the `matched` keys, because its conditions name
-    /// them.
+    /// Works out which versions a client has seen, because its writes to `keys` replace exactly
+    /// those. `sent` is its metadata. It has also seen the current versions of the `matched` keys,
+    /// because its conditions name their ETags.
     pub(super) fn writer_knowledge<'a>(
         &self,
         sent: Option<&Seen>,
@@ -83,13 +85,15 @@ impl StoreState {
             None => self.normal(sent.clone()),
         };
 
-        // Anchors and notes stand for versions that the metadata does not list. The normal form has
-        // dropped the note.
+        // Two kinds of entries stand for versions that the metadata does not list. An anchor is a
+        // write that names a whole version vector. A note is a hash of a key or prefix whose
+        // versions were too many to list. It is read from `sent`, since normalising drops it.
         let clock = self.seals.view(&seen.clock);
         let anchored = self.anchored_in(&clock);
         let note = sent.extra.last().filter(|dot| is_note(dot));
         let is_explicit = anchored.is_empty() && note.is_none();
 
+        // The versions of the written keys that the client has seen only through those entries.
         let mut implied = SortedSet::new();
         if !is_explicit {
             for key in keys {
@@ -98,8 +102,8 @@ impl StoreState {
                     .filter(|dot| !clock.contains(dot) && seen.extra.binary_search(dot).is_err());
                 implied.extend(unlisted.filter(|dot| self.is_named_by(&anchored, dot)).cloned());
 
-                // A note about this key means that the client has seen all of its versions within
-                // the floor.
+                // A note about this key covers the versions that existed when the client read it.
+                // `sent.floor` stands for the writes of that moment.
                 if note.is_some_and(|note| is_noted(note, key, &sent.floor)) {
                     implied.extend(self.versions_within(key, &sent.floor));
                 }
@@ -230,9 +234,10 @@ impl StoreState {
         self.bounded(Seen::of(self.summary().clone()), before, &shown)
     }
 
-    /// The metadata of a client after its `writes`, which are applied. `before` is the metadata
-    /// that it has sent, and `knowledge` what the writes count as having seen. `saw_absence` is set
-    /// if the client has found a key gone.
+    /// The metadata that a client gets with the answer to its `writes`, which are applied. It names
+    /// all that the client has seen by now. `before` is the metadata that it has sent, and
+    /// `knowledge` what the writes count as having seen. `saw_absence` is set if the client has
+    /// tried to delete a key that was gone.
     pub(super) fn seen_after(
         &self,
         before: Option<&Seen>,
@@ -241,7 +246,8 @@ impl StoreState {
         is_replaced: impl Fn(&Dot) -> bool,
         saw_absence: bool,
     ) -> Seen {
-        // The writes of a client without metadata have seen the whole store.
+        // If a client without metadata has written, it did so as if it had seen the whole store,
+        // and keeps that knowledge. The summary is a short form of the store's version vector.
         let mut seen = match knowledge.seen {
             Some(seen) => seen,
             None if writes.is_empty() => Seen::default(),
@@ -253,8 +259,9 @@ impl StoreState {
         seen.extra.retain(|single| !is_replaced(single));
         seen.extra.extend_from_slice(writes);
 
-        // No replica that lacks the delete of the missing key may serve this client. Any of the
-        // deletes may be that one.
+        // A replica that lacks the delete could show the missing key again. It is not known which
+        // delete that was, so all of them go into the floor: the writes that a replica needs before
+        // it may serve this client.
         if saw_absence {
             seen.floor.merge(&self.deletes);
         }
@@ -262,8 +269,8 @@ impl StoreState {
         self.bounded(seen, before, writes)
     }
 
-    /// Adds versions to a client's metadata, and also returns their dots. The client has then seen
-    /// the past that they pass on.
+    /// A client's metadata `before`, plus the `versions` that it is being shown, and the dots of
+    /// those. The reader of a version also counts as having seen what its writer had seen.
     fn with_versions<'a>(
         &self,
         before: Option<&Seen>,
@@ -275,9 +282,10 @@ impl StoreState {
         for version in versions {
             shown.push(version.dot.clone());
 
-            // A version of release 0.1.1 may list any number of writers. Such a long past is not
-            // passed on to the client.
-            if Bound::Writers.note(version.past.clock.len() > self.bounds.entries) {
+            // A version of release 0.1.1 may list any number of writers in its past. That would
+            // bloat the metadata, so the client then gets only the version's own dot.
+            let has_long_past = version.past.clock.len() > self.bounds.entries;
+            if Bound::Writers.note(has_long_past) {
                 seen.extra.push(version.dot.clone());
             } else {
                 version.add_to_seen(&mut seen);
@@ -308,9 +316,12 @@ impl StoreState {
         seen
     }
 
-    /// Brings a client's new metadata within its bounds. `before` is the metadata that the client
-    /// has sent, and `used` are the writes that the request has shown or made. If the floor is
-    /// still too long then, the caller replaces it (`barrier_for`).
+    /// Shrinks a client's new metadata so that it fits an HTTP header. `before` is the metadata
+    /// that the client has sent, and `used` are the writes that the request has shown or made.
+    ///
+    /// The writes that it lists may be forgotten, which only leaves siblings at a later write. But
+    /// its `floor`, the writes that a replica needs to serve the client, must then imply them. If
+    /// the floor is still too long, the caller replaces it (`barrier_for`).
     fn bounded(&self, seen: Seen, before: Option<&Seen>, used: &[Dot]) -> Seen {
         // Short metadata stays as it is, unless it has more single writes than the past of a write
         // may list.
@@ -320,9 +331,9 @@ impl StoreState {
             return seen;
         }
 
-        // The floor has to stand for all that the client has seen. If that takes too many entries,
-        // it stands for this replica's whole context instead. Entries about versions that are gone
-        // can then be dropped, which may be enough.
+        // The new floor is all that the client has seen. If that takes too many entries, it is a
+        // few writes that imply all of this replica's (`cover`). No replica that serves the client
+        // then holds a version that is gone here, so entries about those can be dropped.
         let mut floor = seen.bound();
         if has_many_singles || !self.bounds.fits_floor(&floor) {
             floor = self.cover().clone();
@@ -334,34 +345,35 @@ impl StoreState {
             }
         }
 
-        // Long metadata forgets the writes that do not fit. The floor still requires them of the
-        // next replica, unless a test has planted that flaw.
+        // It is still too long, so the least recently used writes go. Tests may plant the bug of
+        // not raising the floor here, to prove that their checks find it.
         if self.bounds.flaw != StoreFlaw::LowersFloor {
             seen.floor = floor;
         }
         self.forget_oldest(&mut seen, before, used);
 
-        // Some member cannot read a packed list.
+        // If some member cannot read the packed form, this marker makes the JSON spell all out.
         if self.form == Form::Plain {
             seen.extra.push(plain_note());
         }
         seen
     }
 
-    /// Reduces metadata to its entries about current versions. Only a replica that has all of this
-    /// one's writes may serve the client then, because others may still hold the rest.
+    /// Shortens a client's metadata by dropping its entries about versions that are gone here. A
+    /// replica that is further behind may still hold those. So the caller has to let only replicas
+    /// with all of this one's writes serve the client.
     fn keep_current(&self, seen: &mut Seen) {
-        // A single write moves into the version vector if no current version lies between the two.
-        // So the client never counts as having seen a current version that it was not shown, unless
-        // a test has planted that flaw.
+        // A single write merges into the version vector if no current version lies between the two.
+        // Otherwise the client would count as having seen a version that it was not shown. Tests
+        // may plant that bug, to prove that their checks find it.
         let is_flawed = self.bounds.flaw == StoreFlaw::ClaimsUnseen;
         seen.absorb(|clock, single| {
             is_flawed || !self.table.is_any_live_between(clock.get(&single.replica), single)
         });
         seen.extra.retain(|single| self.table.is_live(single));
 
-        // Seals and the latest anchors stay, because they may stand for current versions of other
-        // replicas.
+        // Seals and anchors are writes without a version that imply many writes of other replicas,
+        // which may be current. So all seals stay, and the anchors of the latest makers.
         let anchors = self.anchor_makers().filter(|maker| seen.clock.get(maker) > 0);
         let anchors: Vec<&str> = anchors.take(MAX_ANCHORS).map(|maker| &**maker).collect();
         seen.clock.retain(|replica, count| {
@@ -371,11 +383,13 @@ impl StoreState {
         });
     }
 
-    /// Puts the writes of long metadata in the order of their last use, and drops those that do not
-    /// fit. `before` is the metadata that the client has sent, and `used` are the writes that the
-    /// request has shown or made.
+    /// Makes a client's metadata fit its size limit by dropping the writes that it has used least
+    /// recently. The rest stays in the order of last use, for the next call. `before` is the
+    /// metadata that the client has sent, and `used` are the writes that the request has shown or
+    /// made.
     fn forget_oldest(&self, seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) {
-        // The entries that matter most come first. A test may plant the opposite order.
+        // Highest rank first: seals and anchors, which each imply many writes, then the writes of
+        // this request, then earlier ones. Tests may plant the opposite order as a bug.
         let mut entries = take_ranked(seen, before, used);
         sort_by_key(&mut entries, |entry| Reverse(entry.clone()));
         if self.bounds.flaw == StoreFlaw::ForgetsNewest {
@@ -383,13 +397,12 @@ impl StoreState {
         }
 
         // If the writes of this request alone overflow the metadata, they would push out all that
-        // the client has seen before. So some earlier writes move ahead of them, behind the seals
-        // and anchors.
+        // the client has seen before. So up to `KEPT_BEFORE` earlier writes move ahead of them.
         let first_used = entries.iter().take_while(|entry| entry.rank == STANDS_FOR_MANY).count();
         let first_earlier = entries.iter().take_while(|entry| entry.rank >= USED_NOW).count();
         if self.room_for(seen, &entries) < first_earlier {
             let earlier = entries[first_earlier..].iter().take(KEPT_BEFORE);
-            let moved = earlier.take_while(|entry| entry.rank > 0).count();
+            let moved = earlier.take_while(|entry| entry.rank > NEVER_USED).count();
             entries[first_used..first_earlier + moved].rotate_right(moved);
         }
 
@@ -397,8 +410,8 @@ impl StoreState {
         Bound::MetadataWrites.note(kept < entries.len());
         entries.truncate(kept);
 
-        // `extra` lists all kept entries, the newest last. Those that came from the version vector
-        // stay in it too.
+        // Only `extra` has an order, so it lists all kept entries, the newest last. The version
+        // vector keeps those of its own entries that are among them.
         seen.extra = entries.into_iter().rev().map(|entry| entry.dot).collect();
         let of_clock = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
         seen.clock = of_clock.map(|dot| (dot.replica.clone(), dot.count)).collect();
@@ -416,12 +429,12 @@ fn last_dots(clock: &VersionVector) -> impl Iterator<Item = Dot> {
     clock.iter().map(|(replica, count)| Dot { replica: replica.clone(), count })
 }
 
-/// Takes the single writes out of `seen`, and returns them and the entries of its version vector,
-/// ranked by their last use. `before` is the metadata that the client has sent, and `used` are the
-/// writes that the request has shown or made.
+/// Ranks all entries of a client's new metadata `seen`, so that the caller can drop the lowest ones
+/// if not all fit. A more recent use gives a higher rank. Empties `seen.extra`. `before` is the
+/// metadata that the client has sent, and `used` are the writes that the request has shown or made.
 fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<RankedWrite> {
-    // The earlier metadata lists its writes in the order of their last use, so their places are
-    // their ranks.
+    // `before` lists its writes in the order of their last use, so their positions are their ranks.
+    // Its note is a marker in that list, and no write.
     let earlier = before
         .iter()
         .flat_map(|before| last_dots(&before.clock).chain(before.extra.iter().cloned()))
@@ -435,12 +448,15 @@ fn take_ranked(seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) -> Vec<Rank
         ranks.insert(Dot { count, ..dot }, rank);
     }
 
-    // A write that the client has only seen through another one has the rank 0.
+    // Seals and anchors are writes that each imply many others, so they rank highest.
     let dots = last_dots(&seen.clock).chain(std::mem::take(&mut seen.extra));
     let entries = dots.map(|dot| {
         let stands_for_many = is_seal_name(&dot.replica) || is_anchor_name(&dot.replica);
-        let rank =
-            if stands_for_many { STANDS_FOR_MANY } else { ranks.get(&dot).copied().unwrap_or(0) };
+        let rank = if stands_for_many {
+            STANDS_FOR_MANY
+        } else {
+            ranks.get(&dot).copied().unwrap_or(NEVER_USED)
+        };
         RankedWrite { rank, dot }
     });
     entries.collect()

@@ -86,14 +86,17 @@ impl StoreState {
         &self.anchors.chains
     }
 
-    /// Adds the anchors of a neighbour. They take effect as this replica gets their writes.
+    /// Adds the anchors that a neighbour has sent, since they are in no snapshot and on no disk.
+    ///
+    /// An *anchor* is a write that names a whole version vector, so that a client's metadata can
+    /// refer to that by one entry. A *chain* has the anchors of one replica: the first lists a
+    /// whole vector, and later ones only the changes. An anchor counts once its write is applied.
     #[doc(hidden)]
     pub fn learn_anchors(&mut self, chains: Vec<AnchorChain>) {
         let anchors = Arc::make_mut(&mut self.anchors);
 
-        // The room for anchors grows with the size of the context. A replica that starts has no
-        // context yet, but the first anchor of a chain is a whole one. So the largest of all these
-        // contexts sets the room.
+        // `shorten` below keeps more anchors for a larger context. A replica that starts has no
+        // context yet, and would keep too few. So the first anchor of a chain counts as one too.
         let mut largest = self.context.clone();
         for mut chain in chains.into_iter().rev() {
             for (_, writes) in &mut chain.anchors {
@@ -105,8 +108,8 @@ impl StoreState {
                 largest = first.clone();
             }
 
-            // New chains go before the known ones. The loop runs backwards, so they keep their
-            // order.
+            // The last chain counts as the latest, so unknown chains go to the front. The loop runs
+            // backwards, so they keep their order.
             match anchors.position(&chain.maker) {
                 Some(index) => {
                     for (number, writes) in &chain.anchors {

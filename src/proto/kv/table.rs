@@ -104,7 +104,8 @@ impl Table {
             let bytes = size_of(key, &before);
             self.bytes -= bytes;
             self.version_count -= before.len();
-            // A copy of the table still holds these versions, so their memory is not freed yet.
+            // A copy of the table keeps these versions in memory. The HTTP server reads this total
+            // to limit the memory that its open copies hold.
             if Arc::strong_count(&before) > 1 {
                 *self.replaced_while_shared += bytes as u64;
             }

@@ -149,7 +149,8 @@ impl Value {
         Self::from_text(&serde_json::to_vec(json).map_err(not_json)?)
     }
 
-    /// Like [`Value::new`], for JSON text. It also refuses an object that has a name twice.
+    /// Makes a value from JSON text, like [`Value::new`]. It also refuses an object that has a name
+    /// twice.
     pub(crate) fn from_text(text: &[u8]) -> Result<Self, ValueError> {
         let Rewritten { text, depth, forms_differ, begins_with_raw, .. } =
             rewrite(text, Form::Stored).map_err(not_json)?;
@@ -159,6 +160,7 @@ impl Value {
         if text.len() > MAX_VALUE {
             return Err(ValueError::TooLong);
         }
+        // serde_json would read an object that begins with this magic name as another value.
         if begins_with_raw {
             let what = format!("an object has the reserved name {RAW:?}; use another name");
             return Err(ValueError::NotJson(what));
@@ -173,7 +175,8 @@ impl Value {
         Ok(Self { text, cid, lifetime: None, is_checked: IgnoredInEq(true) })
     }
 
-    /// Checks that a received value matches its `cid`.
+    /// Checks that a received value matches its `cid`, the SHA-256 of its canonical JSON. A value
+    /// that this process has made from JSON needs no check.
     ///
     /// # Errors
     ///
@@ -188,8 +191,9 @@ impl Value {
 
         let canonical = match canonical(&self.text) {
             Ok(canonical) if !canonical.has_raw => canonical,
-            // The text may have a name twice, or the name `RAW`. Readers take the last of two equal
-            // names, and interpret `RAW`. So the JSON that they get is hashed.
+            // The quick rewrite fails if an object has a name twice, and does not interpret `RAW`,
+            // a magic name at which serde_json parses a string as JSON. Such a text is parsed in
+            // full, so that the hash is of the JSON that readers get.
             _ => canonical_of(&read(&self.text)?)?,
         };
         if canonical.depth > MAX_DEPTH {
