@@ -59,8 +59,9 @@ impl DeferredAction {
         }
     }
 
-    /// Gives up the action because of a stalled disk. A caller that waits for it gets an error.
-    /// Returns false if the action has to be kept.
+    /// Gives up an action that waits for the disk, because the disk has stopped answering. A client
+    /// or operator gets an error. Returns true if the action is dealt with, and false if it has to
+    /// stay in the queue.
     fn refuse(&self, turn: &mut PeerTurn<'_>, sent: &mut Payloads) -> bool {
         match self {
             Self::Answer(token, reply) => {
@@ -75,8 +76,8 @@ impl DeferredAction {
             // These are dropped. Otherwise each round of anti-entropy would add another one to the
             // queue.
             Self::Send(_, StoreSync::Context { .. } | StoreSync::Writes(_)) => {}
-            // The end is sent at once, because the neighbour declines other sources until it
-            // arrives.
+            // This signal ends a transfer of writes. It is sent at once, because the neighbour
+            // fetches from no other replica until it arrives.
             Self::EndOffer(conn) => sent.send_end(turn, *conn),
             _ => return false,
         }
@@ -127,7 +128,8 @@ impl DurableQueue {
     }
 
     /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
-    /// them. Stops at writes to push, and returns them. The next call continues after these.
+    /// them. Only the caller can push writes to the neighbours. So at such an action it returns the
+    /// writes, and has to be called again until it returns None.
     pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64) -> Option<Vec<Arc<Write>>> {
         while self.durable < batch.min(self.batches_used) {
             self.durable += 1;
@@ -142,7 +144,8 @@ impl DurableQueue {
             }
         }
 
-        // The pushes that still wait have the own writes that are not on disk yet.
+        // The pushes that are still queued have exactly the own writes that are not on disk yet. So
+        // the record of the first such write under each name is rebuilt from them.
         self.first_unpushed = VersionVector::new();
         for Deferred { action, .. } in &self.deferred {
             action.add_first_writes(&mut self.first_unpushed);
@@ -264,8 +267,11 @@ impl DurableQueue {
         self.sent.send(turn, conns, message, bytes);
     }
 
-    /// Runs an action whose changes are on disk. Only the replica can push writes, so for that
-    /// action the writes are returned.
+    /// Runs an action that has waited for the disk. This queue does not know the neighbours, so it
+    /// returns writes that are to be pushed, for the caller to send.
+    ///
+    /// `shown` records the writes that a program here gets to see, because its later messages and
+    /// lock releases depend on them.
     fn perform(
         &mut self,
         turn: &mut PeerTurn<'_>,

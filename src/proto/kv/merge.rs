@@ -42,15 +42,15 @@ pub(super) struct Merge {
     /// The dots of the versions that this replica had seen and the sender still holds, by replica.
     standing: SortedMap<Replica, Runs>,
     /// The keys of the snapshot that are not merged yet.
-    news: VecDeque<SharedEntry>,
+    incoming: VecDeque<SharedEntry>,
     /// Number of further keys that may lose a version. Each such key needs its own overwrite or
     /// delete that this replica has not seen. Without this bound, a malicious peer could wipe the
     /// store by claiming to have seen everything and hold nothing.
-    may_lose: u64,
+    removal_budget: u64,
     /// The seals that the snapshot adds.
     seals: Vec<Arc<Write>>,
     /// Writes that the store has applied since the beginning, and the result has not.
-    later: VecDeque<Arc<Write>>,
+    applied_meanwhile: VecDeque<Arc<Write>>,
 }
 
 /// One key with its versions on both sides of a merge.
@@ -59,13 +59,13 @@ struct MergedKey<'a> {
     /// The versions of this replica.
     held: &'a [Version],
     /// The versions that the snapshot carries.
-    news: Arc<[Version]>,
+    incoming: Arc<[Version]>,
 }
 
 impl Merge {
-    /// Begins to merge a snapshot into a copy of the store. The seals and the context are merged at
-    /// once, and the keys by [`Self::step`]. Takes the keys of the snapshot, which are in `news`,
-    /// only if it succeeds.
+    /// Begins to merge another replica's snapshot into a copy of the store. The version vector and
+    /// the seals (writes that replace its entries for stopped replicas) are merged at once. The
+    /// keys are in `incoming`, which is emptied only on success, and [`Self::step`] merges them.
     ///
     /// # Errors
     ///
@@ -73,12 +73,12 @@ impl Merge {
     pub fn begin(
         store: &StoreState,
         mut snapshot: Snapshot,
-        news: &mut VecDeque<SharedEntry>,
+        incoming: &mut VecDeque<SharedEntry>,
     ) -> Result<Self, WriteError> {
         let mut merged = store.fork();
 
-        // Each new seal must follow those that it depends on, and the sender's context may name no
-        // further seal.
+        // A valid snapshot has its seals in dependency order, and has each one that its context
+        // names and this replica lacks.
         let seals = snapshot.seals.iter().filter(|seal| !store.has(&seal.dot));
         let seals: Vec<Arc<Write>> = seals.cloned().collect();
         for seal in &seals {
@@ -96,7 +96,7 @@ impl Merge {
             return Err(WriteError::Replica);
         }
 
-        // The sender's context has to include each of its seals, and the writes that those end.
+        // Conversely, that context has to include each new seal, and the writes that those list.
         let theirs = merged.seals.view(&snapshot.context);
         let includes_seals = seals.iter().all(|seal| {
             theirs.contains(&seal.dot) && seal.replaces.iter().all(|last| theirs.contains(last))
@@ -105,9 +105,9 @@ impl Merge {
             return Err(WriteError::Metadata);
         }
 
-        // A snapshot has no single writes. So any of its writes may be a delete, and the log cannot
-        // pass them on.
-        merged.raise_deletes();
+        // A snapshot has only the resulting versions, and not the writes that led to them. So it is
+        // unknown which of those were deletes, and the log can no longer bring others up to date.
+        merged.reset_deletes_and_heads();
         let lamport = seals.iter().map(|seal| seal.lamport).fold(snapshot.lamport, u64::max);
         merged.raise_lamport(lamport);
         merged.clear_log();
@@ -118,11 +118,11 @@ impl Merge {
             cursor: Cursor::default(),
             ours: store.context.clone(),
             theirs: snapshot.context.clone(),
-            may_lose: unseen(store, &snapshot),
+            removal_budget: count_unseen_writes(store, &snapshot),
             standing: std::mem::take(&mut snapshot.standing).into_iter().collect(),
-            news: std::mem::take(news),
+            incoming: std::mem::take(incoming),
             seals,
-            later: VecDeque::new(),
+            applied_meanwhile: VecDeque::new(),
         })
     }
 
@@ -131,13 +131,13 @@ impl Merge {
         self.merged.get(key)
     }
 
-    /// Notes writes that the store has just applied.
+    /// Queues writes that the store has just applied, so that the result gets them too.
     pub fn note(&mut self, applied: &[Arc<Write>]) {
-        self.later.extend(applied.iter().cloned());
+        self.applied_meanwhile.extend(applied.iter().cloned());
     }
 
-    /// Does one step, and adds the keys whose versions may differ from the store's to `changed`.
-    /// Returns whether the result is complete.
+    /// Does one bounded step of merging a snapshot into a copy of the store. Adds the keys whose
+    /// versions may differ from the store's to `changed`. Returns whether the copy is complete.
     ///
     /// # Errors
     ///
@@ -148,7 +148,7 @@ impl Merge {
         // Once all keys are merged, the result catches up with the writes that the store has
         // applied meanwhile.
         while !Bound::Step.is_reached(work, MAX_STEP) {
-            let Some(write) = self.later.pop_front() else { return Ok(true) };
+            let Some(write) = self.applied_meanwhile.pop_front() else { return Ok(true) };
             if !self.merged.has(&write.dot) {
                 if !self.merged.context.has_room_for(&write.dot.replica) {
                     return Err(WriteError::Replica);
@@ -166,7 +166,8 @@ impl Merge {
         Ok(false)
     }
 
-    /// Merges the next keys of both sides, and adds those whose versions have changed to `changed`.
+    /// Merges the next keys of this replica and of a snapshot. For each key, `held` are the
+    /// versions here, and `incoming` those in the snapshot. Adds the keys that change to `changed`.
     /// Returns the work done, which is less than a step's only if no key is left.
     fn merge_keys(&mut self, changed: &mut Vec<Arc<str>>) -> Result<usize, WriteError> {
         let StoreState { seals, table, .. } = &mut self.merged;
@@ -175,54 +176,55 @@ impl Merge {
 
         let mut work = 0;
         while !Bound::Step.is_reached(work, MAX_STEP)
-            && let Some(MergedKey { key, held, mut news }) =
-                next_key(&self.held, &mut self.cursor, &mut self.news)
+            && let Some(MergedKey { key, held, mut incoming }) =
+                next_key(&self.held, &mut self.cursor, &mut self.incoming)
         {
             let key: &Arc<str> = &key;
             work += 1;
 
             // The keys of a valid snapshot ascend, and its context includes each of its versions
             // with their past.
-            let is_in_order = self.news.front().is_none_or(|(next, _)| key < next);
-            let is_within_context = news
+            let is_in_order = self.incoming.front().is_none_or(|(next, _)| key < next);
+            let is_within_context = incoming
                 .iter()
                 .all(|version| theirs.contains(&version.dot) && theirs.includes(&version.past));
             if !is_in_order || !is_within_context {
                 return Err(WriteError::Metadata);
             }
 
-            // A version of this replica is removed if the sender has seen it, and no longer holds
-            // it.
+            // A version here was overwritten or deleted at the sender if that has seen it, and no
+            // longer holds it. `standing` lists those that it holds and has not sent again.
             let survives = |Version { dot, .. }: &Version| {
                 !theirs.contains(dot)
                     || is_standing(&self.standing, dot)
-                    || news.iter().any(|version| version.dot == *dot)
+                    || incoming.iter().any(|version| version.dot == *dot)
             };
             let loses = !held.iter().all(survives);
-            let gains = news.iter().any(|version| !ours.contains(&version.dot));
+            let gains = incoming.iter().any(|version| !ours.contains(&version.dot));
             if !loses && !gains {
-                work += CHANGE * news.len();
+                work += CHANGE * incoming.len();
                 continue;
             }
 
-            // A snapshot may remove versions from no more keys than it names new writes. Otherwise
-            // a forged one could wipe the store.
+            // Each key that loses a version needs a write that is new to this replica. Without this
+            // budget, a forged snapshot could wipe the store by claiming to hold nothing.
             if loses {
-                self.may_lose = self.may_lose.checked_sub(1).ok_or(WriteError::Metadata)?;
+                self.removal_budget =
+                    self.removal_budget.checked_sub(1).ok_or(WriteError::Metadata)?;
             }
 
-            // A new key with one version keeps the memory in which it has arrived, so that an empty
-            // replica does not need room for two stores.
-            if !held.is_empty() || news.len() > 1 {
-                let unseen = news.iter().filter(|version| !ours.contains(&version.dot));
+            // The result is the unseen and the surviving versions. For a new key with one version
+            // that is `incoming` itself, and not copying it saves an empty replica a second store.
+            if !held.is_empty() || incoming.len() > 1 {
+                let unseen = incoming.iter().filter(|version| !ours.contains(&version.dot));
                 let surviving = held.iter().filter(|version| survives(version));
                 let mut all: Vec<Version> = unseen.chain(surviving).cloned().collect();
                 sort_versions(&mut all);
-                news = all.into();
+                incoming = all.into();
             }
 
-            work += CHANGE + size_of(key, &news) / BYTES_PER_VISIT;
-            Arc::make_mut(table).set(key, news);
+            work += CHANGE + size_of(key, &incoming) / BYTES_PER_VISIT;
+            Arc::make_mut(table).set(key, incoming);
             changed.push(key.clone());
         }
         Ok(work)
@@ -240,7 +242,7 @@ impl Merge {
     pub fn abandon(self, garbage: &mut Garbage) {
         garbage.add_table(self.merged.table);
         garbage.add_table(self.held);
-        garbage.add_entries(self.news);
+        garbage.add_entries(self.incoming);
     }
 }
 
@@ -258,8 +260,8 @@ impl StoreState {
 
         // The same steps as those of a running replica, without pauses.
         let keys: SortedMap<_, _> = std::mem::take(&mut snapshot.versions).into_iter().collect();
-        let mut news = keys.into_iter().map(|(key, versions)| (key, versions.into())).collect();
-        let mut merge = Merge::begin(self, snapshot, &mut news)?;
+        let mut incoming = keys.into_iter().map(|(key, versions)| (key, versions.into())).collect();
+        let mut merge = Merge::begin(self, snapshot, &mut incoming)?;
         let mut changed = Vec::new();
         while !merge.step(&mut changed)? {}
         let mut seals = merge.finish(self, &mut Garbage::default());
@@ -296,23 +298,23 @@ fn next_key<'a>(
     match order {
         Ordering::Less => {
             let (key, held) = table.versions().advance(cursor)?;
-            Some(MergedKey { key: Cow::Borrowed(key), held, news: Arc::default() })
+            Some(MergedKey { key: Cow::Borrowed(key), held, incoming: Arc::default() })
         }
         Ordering::Equal => {
             let (key, held) = table.versions().advance(cursor)?;
-            let (_, news) = entries.pop_front()?;
-            Some(MergedKey { key: Cow::Borrowed(key), held, news })
+            let (_, incoming) = entries.pop_front()?;
+            Some(MergedKey { key: Cow::Borrowed(key), held, incoming })
         }
         Ordering::Greater => {
-            let (key, news) = entries.pop_front()?;
-            Some(MergedKey { key: Cow::Owned(key), held: &[], news })
+            let (key, incoming) = entries.pop_front()?;
+            Some(MergedKey { key: Cow::Owned(key), held: &[], incoming })
         }
     }
 }
 
 /// Number of writes that the snapshot's sender has seen and the store has not. Writes of ended
 /// incarnations count too.
-fn unseen(store: &StoreState, snapshot: &Snapshot) -> u64 {
+fn count_unseen_writes(store: &StoreState, snapshot: &Snapshot) -> u64 {
     let ended = snapshot.seals.iter().flat_map(|seal| &seal.replaces);
     let all = snapshot.context.iter().chain(ended.map(|last| (&last.replica, last.count)));
     let unseen = all.map(|(replica, count)| count.saturating_sub(store.count(replica)));

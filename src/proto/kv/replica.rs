@@ -174,7 +174,7 @@ pub struct Replication {
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
     runs: continuity::Runs,
-    /// A number that changes whenever the store gets writes.
+    /// Rises whenever the store gets writes, so that a waiting caller knows when to check again.
     revision: u64,
     /// The last writes of this peer under its earlier names.
     earlier_runs: VersionVector,
@@ -186,16 +186,19 @@ pub struct Replication {
     is_stopping: bool,
     /// Number of older members, as far as it matters for anchors and seals.
     rank: usize,
-    /// Time at which a snapshot last made progress: a part arrived, or was merged.
-    last_part: Time,
+    /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
+    /// took a step.
+    transfer_progress_at: Time,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
     timers: Timers<ReplicaTimer>,
 }
 
 impl Replication {
+    /// A replica of `store` without neighbours, requests or timers. The caller then calls `start`.
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
+            // A store that has a name already counts as recovered from a disk with that name.
             is_name_kept: !store.name().is_empty(),
             runs: continuity::Runs::default(),
             revision: 0,
@@ -221,7 +224,7 @@ impl Replication {
             is_on_hold: false,
             is_stopping: false,
             rank: 0,
-            last_part: Time::default(),
+            transfer_progress_at: Time::default(),
             is_followed: false,
             timers: Timers::default(),
         }
@@ -240,10 +243,12 @@ impl Replication {
         self.timers.next()
     }
 
-    /// Time at which a snapshot last made progress: a part arrived, or was merged. Parts that
-    /// arrive while the disk lacks room do not count.
+    /// Time at which a transfer last made progress: bytes of a fetch arrived, or a snapshot's merge
+    /// took a step. Progress while the disk lacks room does not count.
     pub(crate) fn last_part(&self) -> Time {
-        self.shortage.as_ref().map_or(self.last_part, |shortage| shortage.since.min(self.last_part))
+        self.shortage.as_ref().map_or(self.transfer_progress_at, |shortage| {
+            shortage.since.min(self.transfer_progress_at)
+        })
     }
 
     /// The store as it is now. It may have writes that are not on disk yet.
@@ -315,8 +320,8 @@ impl Replication {
         }
     }
 
-    /// Persists writes that were just applied, as one batch, and schedules the work that follows
-    /// from them. Returns the keys that they change.
+    /// Persists writes that were just applied to the store, as one batch, and schedules their
+    /// announcement to the neighbours. Returns the keys that they change.
     fn persist_applied(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -332,6 +337,8 @@ impl Replication {
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
         self.durability.persist(turn, changes);
 
+        // A snapshot's merge works on a copy of the store, which needs these writes too. They may
+        // also have values that expire, or make the version vector so long that it is shortened.
         self.note_for_merge(applied);
         self.schedule_expiry_of(applied);
         self.schedule_anchor(turn.now);

@@ -72,10 +72,12 @@ impl StoreState {
         Snapshot { seals, ..self.snapshot_without_seals(seen) }
     }
 
-    /// Like [`Self::snapshot`], but without the seals, which may be many.
+    /// The present state for a replica with the context `seen`: the versions that it lacks, and the
+    /// dots of the others. Unlike [`Self::snapshot`], it leaves out the seals (the writes of clock
+    /// compaction), which may be many.
     pub fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
-        // A version that the receiver has seen is only named by its dot, which shows that it is
-        // still current.
+        // For a version that the receiver has seen, the dot is enough to show that it is still
+        // current (`standing`). The receiver removes those that are not listed.
         let mut standing: SortedMap<&Replica, Vec<u64>> = SortedMap::new();
         let mut versions = Vec::new();
         let theirs = self.seals.view(seen);

@@ -167,15 +167,16 @@ impl StoreState {
         for (key, mut versions) in versions {
             for version in &mut versions {
                 version.intern(&context);
-                // An earlier release may have stored a value that other replicas refuse.
+                // An earlier release may have stored JSON that other replicas refuse. It is
+                // converted.
                 version.value.make_readable();
             }
             sort_versions(&mut versions);
             table.set(&key, versions);
         }
 
-        // The disk does not record which writes are deletes, heads or named by anchors. So the
-        // whole context stands for each of these.
+        // `deletes`, `heads` and `unanchored` normally list only a few of the writes. The disk does
+        // not record which, so each starts as the whole context, which is safe but longer.
         Self {
             me,
             lamport,
@@ -592,15 +593,16 @@ impl StoreState {
         missing.fold(0, u64::saturating_add)
     }
 
-    /// Number of the writes in `writes` that a replica with the context `theirs` lacks, of the
-    /// replicas for which `is_counted` holds. A seal counts as the writes that it covers.
+    /// Counts how many of `writes` a replica with the context `theirs` lacks, as a measure of how
+    /// far it is behind. Only writers for which `is_counted` holds are included.
     pub(crate) fn count_unseen(
         &self,
         writes: &VersionVector,
         theirs: &VersionVector,
         is_counted: impl Fn(&str) -> bool,
     ) -> u64 {
-        // The seals that the other replica lacks are spelled out as the writes that they end.
+        // A seal is one entry that has replaced the entries of stopped replicas. If the other
+        // replica lacks a seal in `writes`, it may lack their writes too, so they are put back.
         let wanted = self.seals.view(writes);
         let mut spelled_out = writes.clone();
         for seal in self.seals.writes(&self.seals.unseen_by(theirs)) {
@@ -611,7 +613,7 @@ impl StoreState {
             }
         }
 
-        // Seals and anchors change no key, and are not counted themselves.
+        // Seals and anchors are bookkeeping writes that change no key, so they do not count.
         let theirs = self.seals.view(theirs);
         let mut unseen: u64 = 0;
         for (name, count) in spelled_out.iter() {
@@ -641,9 +643,9 @@ impl StoreState {
         self.log.starts_after = self.context.clone();
     }
 
-    /// Raises `deletes` to the context, because any write of a snapshot that was just merged may be
-    /// a delete. Any may also be a head, or be named by no anchor.
-    pub(super) fn raise_deletes(&mut self) {
+    /// Sets `deletes`, `heads` and `unanchored` to the whole context, after a snapshot was merged.
+    /// Any of its writes may be a delete, a head, or named by no anchor.
+    pub(super) fn reset_deletes_and_heads(&mut self) {
         self.heads = self.context.clone();
         self.unanchored = self.context.clone();
         self.deletes = self.context.clone();

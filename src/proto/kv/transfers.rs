@@ -297,9 +297,9 @@ pub(super) enum PartOutcome {
 }
 
 impl SnapshotTransfers {
-    /// Begins to fetch a snapshot that another replica has offered. Returns the request, with this
-    /// replica's context `seen`. None if another snapshot is being fetched that does not give way
-    /// to this one.
+    /// Begins to fetch a snapshot that the replica at `conn` has offered. Returns the request, with
+    /// this replica's context `seen`. None if a fetch is under way over the same link, or is fast
+    /// enough over another one.
     pub fn begin_fetch(
         &mut self,
         now: Time,
@@ -310,7 +310,8 @@ impl SnapshotTransfers {
             return None;
         }
 
-        // A fetch that is still under way is slow, and gives way.
+        // Any fetch that is still under way is too slow, and is replaced. Each such restart halves
+        // the pace that the next fetch needs, because the slow link may be this replica's own.
         let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
         self.give_up();
 
@@ -333,8 +334,9 @@ impl SnapshotTransfers {
         Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
     }
 
-    /// Takes the request for the first part of a snapshot beyond `seen`, or without `seen` for the
-    /// next part. Returns false if this snapshot is not being served, or if there are too many.
+    /// Accepts a neighbour's request for a part of the snapshot that it has numbered `round`. With
+    /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
+    /// Returns false if no new one may begin now, or if this one is not being served.
     pub fn request_part(
         &mut self,
         store: &StoreState,
@@ -353,11 +355,12 @@ impl SnapshotTransfers {
             self.begun.insert(conn, now);
         }
 
-        // Parts may be sent ahead of their requests. So a request for a snapshot that has been sent
-        // whole is not declined.
+        // Parts may be sent ahead of their requests, so a request may arrive after the last part
+        // has left. That is no reason to decline it.
         let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
         let Some(serving) = serving else { return self.finished.get(&conn) == Some(&round) };
 
+        // An empty draft marks the part as requested, and `continue_part` fills it in steps.
         serving.asked = now;
         serving.requested.get_or_insert_default();
         true
@@ -580,8 +583,9 @@ impl SnapshotServe {
 
     /// Adds as much to a part as one step allows. Returns whether the part is full.
     ///
-    /// A snapshot has first its seals, then the dots of the current versions that the receiver has
-    /// seen, and then the other versions.
+    /// A snapshot has first its seals (the writes of clock compaction). Then it has the bare dots
+    /// of the versions that the receiver has seen and that are still current (`standing`), and then
+    /// the versions that the receiver lacks.
     fn fill(&mut self, draft: &mut PartDraft, store: &StoreState, now: Time) -> bool {
         let mut seals = Vec::new();
         while draft.bytes < FRAME
@@ -609,11 +613,12 @@ impl SnapshotServe {
         is_full
     }
 
-    /// Adds the dot of the next current version that the receiver has seen, or goes on to the next
-    /// replica.
+    /// Adds one dot to the snapshot's `standing` list: the versions that the receiver has seen and
+    /// that are still current here. The receiver keeps those, and removes the others that this
+    /// replica has seen. The list is made writer by writer.
     fn add_standing(&mut self, draft: &mut PartDraft) {
-        // The dots of a replica ascend, so the first one that the receiver has not seen ends that
-        // replica's turn.
+        // A writer is put back in the queue only at the end, so an early return finishes it. Its
+        // dots ascend, so after one that the receiver has not seen, none is seen.
         let Some((replica, mut cursor)) = self.standing.pop_front() else { return };
         let next = self.table.live().get(&replica).and_then(|live| live.advance(&mut cursor));
         let Some((&count, ())) = next else { return };

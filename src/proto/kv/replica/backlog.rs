@@ -112,8 +112,8 @@ impl Replication {
     ) -> Result<Option<ReplicaMessage>, Breach> {
         let backlog = &mut self.backlog;
 
-        // An earlier message of this link was found invalid in a later turn, which could not close
-        // the link.
+        // A message from the backlog was invalid. A link can be closed only while one of its
+        // messages arrives, so that happens now.
         if backlog.breached.remove(&conn) {
             return Err(Breach);
         }

@@ -33,6 +33,7 @@ impl Replication {
         seen: Option<Seen>,
         paths: &OpenPaths,
     ) {
+        // An invalid request is refused in its turn, after the answers that wait for the disk.
         if let Err(error) = request.check(self.config.max_key) {
             let refused = DeferredAction::Answer(token, Err(error));
             return self.durability.when_durable(turn, refused);
@@ -44,7 +45,8 @@ impl Replication {
             return self.block(turn, token, BlockedRequest { request, seen }, paths);
         }
 
-        // A relayed write is a write of another replica, for which blocked requests may be waiting.
+        // A relayed write comes from a replica of another implementation. Like any write of another
+        // replica, it may be the one for which blocked requests wait.
         let is_relayed = matches!(request, Request::Relayed(..));
         self.serve(turn, token, request, seen.as_ref());
         if is_relayed {

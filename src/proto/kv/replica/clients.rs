@@ -45,7 +45,8 @@ impl Replication {
             "a client is served by a replica that lacks its past"
         );
 
-        // The request may first have to delete expired values.
+        // A read first deletes the expired values of its key. A write with a time to live helps to
+        // delete others if the timer lags.
         self.now = turn.now;
         self.expire_before(turn, &request);
 
@@ -74,7 +75,8 @@ impl Replication {
         self.answer(turn, token, reply);
     }
 
-    /// Checks and makes the writes of [`Self::restore`].
+    /// Writes the values of a backup, all or none. With `adds` they become siblings of the present
+    /// values, and otherwise replace them.
     fn write_restored(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -86,8 +88,8 @@ impl Replication {
         }
         self.check_can_write_now()?;
 
-        // A writer with empty metadata has seen nothing, and replaces nothing. A writer without
-        // metadata has seen everything.
+        // A write replaces the versions that its client has seen. Empty metadata means none, and no
+        // metadata means all. With `is_restore`, readers of the values inherit no past.
         let seen = adds.then(Seen::default);
         let knowledge = WriterKnowledge {
             is_restore: true,
@@ -183,7 +185,7 @@ impl Replication {
     }
 
     /// Checks whether a write can be made, apart from the size of the store.
-    fn check(
+    fn check_edit(
         &self,
         Edit { key, value }: &Edit,
         seen: Option<&Seen>,
@@ -222,7 +224,7 @@ impl Replication {
         // metadata lists.
         let matched = condition.names_versions().then_some(&*edit.key);
         let knowledge = self.store.writer_knowledge(seen, [&*edit.key], matched);
-        self.check(&edit, seen, &knowledge)?;
+        self.check_edit(&edit, seen, &knowledge)?;
 
         // Outside a batch, the delete of a missing key is an error.
         let done = self.write(turn, vec![edit], seen, knowledge)?;
@@ -265,13 +267,15 @@ impl Replication {
         let keys = edits.iter().map(|edit| &*edit.key);
         let knowledge = self.store.writer_knowledge(seen, keys, matched.iter().map(|key| &**key));
         for edit in &edits {
-            self.check(edit, seen, &knowledge).map_err(|error| error.of(&edit.key))?;
+            self.check_edit(edit, seen, &knowledge).map_err(|error| error.of(&edit.key))?;
         }
         self.write(turn, edits, seen, knowledge)
     }
 
-    /// Makes writes that have been checked, if the version vector, the disk and the store have room
-    /// for all of them. They are pushed to the neighbours once they are on disk.
+    /// Makes a client's edits, which the caller has checked, if the version vector, the disk and
+    /// the store have room for all of them. `seen` is the client's metadata, and `knowledge`
+    /// decides which versions are replaced. The writes are pushed to the neighbours once they are
+    /// on disk.
     fn write(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -283,9 +287,9 @@ impl Replication {
             return Err(StoreError::TooManyReplicas);
         }
         let values = edits.iter_mut().filter_map(|edit| Some((&*edit.key, edit.value.as_mut()?)));
-        self.admit(turn, values)?;
+        self.begin_ttls_and_check_disk(turn, values)?;
 
-        // A key has one version of this client after a write, and none after a delete.
+        // The number of versions that each key should have afterwards: 1, or 0 after a delete.
         let own_versions =
             edits.iter().map(|edit| (edit.key.clone(), usize::from(edit.value.is_some())));
         let own_versions: Vec<(Arc<str>, usize)> = own_versions.collect();
@@ -299,8 +303,8 @@ impl Replication {
         };
         self.push_own(turn, writes);
 
-        // Any further version is a sibling that the client has not seen. The answer names such
-        // keys.
+        // Any further version is a sibling that the client has not seen. The answer names such keys
+        // in `beside`, so that the client learns of the conflict.
         let beside = own_versions.into_iter().filter(|(key, own)| self.store.get(key).len() > *own);
         let beside = beside.map(|(key, _)| key).collect();
         Ok(Done { edited, beside, seen, ..Done::default() })
@@ -308,7 +312,7 @@ impl Replication {
 
     /// Begins the times to live of values that are about to be written, and checks that the disk
     /// has room for them. A delete needs none, so clients can always make room.
-    fn admit<'a>(
+    fn begin_ttls_and_check_disk<'a>(
         &mut self,
         turn: &mut PeerTurn<'_>,
         values: impl Iterator<Item = (&'a str, &'a mut Value)>,
@@ -341,7 +345,7 @@ impl Replication {
         if !self.store.has_room_for(clock) {
             return Err(StoreError::TooManyReplicas);
         }
-        self.admit(turn, value.iter_mut().map(|value| (&*key, value)))?;
+        self.begin_ttls_and_check_disk(turn, value.iter_mut().map(|value| (&*key, value)))?;
 
         // A write that was seen before changes nothing, and is confirmed again.
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
@@ -380,8 +384,9 @@ impl Replication {
         self.durability.shown.unwatch(prefix);
     }
 
-    /// Reports to the program that follows the store that these keys have just changed, once the
-    /// change is on disk. `earlier` is the number of changed keys that are not named.
+    /// Reports to the program that has subscribed to the store that these keys have just changed,
+    /// once the change is on disk. `earlier` is the number of further changed keys that the caller
+    /// has dropped. The report has the count of all dropped keys, so the program can read again.
     pub(super) fn notify_follower(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -397,7 +402,8 @@ impl Replication {
         let missed = keys.len().saturating_sub(MAX_CHANGES);
         let mut changes = Vec::with_capacity(keys.len() - missed);
         for key in keys.into_iter().skip(missed) {
-            // Each change has the metadata of a client that has read just this key.
+            // Each change has the metadata of a client that has read just this key. `fit` shortens
+            // it to the size of a header.
             let versions = exported(self.store.get(&key), turn.now);
             let mut seen = self.store.seen_with(&key, None);
             self.fit(turn, &mut seen);

@@ -108,8 +108,9 @@ pub(super) fn exported(mut writes: Vec<Arc<Write>>, now: Time) -> Vec<Arc<Write>
 }
 
 impl Replication {
-    /// Begins the time to live of values that were recovered without a deadline. The disk of this
-    /// crate has none of them, but that of an embedding program may.
+    /// At the start, gives a deadline to each recovered value that has a time to live but no
+    /// deadline. This crate's own storage keeps deadlines, but that of an embedding program may
+    /// not.
     pub(super) fn date_recovered(&mut self, turn: &mut PeerTurn<'_>) {
         if !self.store.table.has_undated() {
             return;
@@ -138,27 +139,30 @@ impl Replication {
         self.durability.persist(turn, changes);
     }
 
-    /// Notes the deletes of expired values among received writes that are not applied yet. While a
-    /// replica that comes earlier in the order deletes a writer's values, this replica puts its own
-    /// deletes off.
+    /// Looks in received writes, before they are applied, for signs that another replica is
+    /// deleting expired values, so that this one does not repeat that work.
+    ///
+    /// Each replica deletes a writer's expired values after a `delay` of its own. While one with a
+    /// shorter delay is doing so, this replica puts its deletes off (`deleted_elsewhere`).
     pub(super) fn note_deletes(&mut self, now: Time, writes: &[Arc<Write>]) {
         let me = self.store.name();
         for delete in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
             let Some(deleted) = delete.replaces.first() else { continue };
             let writer = &deleted.replica;
             let has_expiring_values = self.store.table.deadlines().contains_key(writer);
+            // One record for each writer is enough in this turn.
             if !has_expiring_values || self.expiries.deleted_elsewhere.get(writer) == Some(&now) {
                 continue;
             }
 
-            // The version is missing if this replica has deleted it too. Each replica has its own
-            // deadline, so a near one counts as passed.
+            // A client's delete of a live value does not count. A missing version may have expired
+            // here too. Deadlines differ a little between replicas, so a near one counts as passed.
             let version =
                 self.store.get(&delete.key).iter().find(|version| version.dot == *deleted);
             let is_expired = version
                 .is_none_or(|version| version.value.deadline().is_some_and(|at| at <= now + GRACE));
 
-            // The replicas are ordered by their delay for this writer, and then by name.
+            // Names break a tie, so that two replicas never wait for each other.
             let deleter = &delete.dot.replica;
             if is_expired && (delay(deleter, writer), deleter) < (delay(me, writer), me) {
                 self.expiries.deleted_elsewhere.insert(writer.clone(), now);
@@ -173,7 +177,7 @@ impl Replication {
         // The wait begins anew with each delete of an earlier replica. A snapshot under way may
         // bring the deletes too.
         let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
-        Some(self.due_at(deadline.max(elsewhere).max(self.last_part), writer))
+        Some(self.due_at(deadline.max(elsewhere).max(self.transfer_progress_at), writer))
     }
 
     /// The time at which this replica may delete a writer's value with this deadline.
@@ -293,8 +297,11 @@ impl Replication {
         first.map(|((deadline, _), _)| now.since(*deadline)).max().unwrap_or_default()
     }
 
-    /// Deletes the next expired values of one writer, if they are due here, and adds the deletes to
+    /// Deletes the expired values of the writer whose values are due first, and adds the deletes to
     /// `writes` until it has `most`. Returns whether it has added any.
+    ///
+    /// A value is due a `delay` after its deadline. That is zero at the writer's address and
+    /// differs between the other replicas, so that normally only one of them deletes.
     fn add_deletes(
         &mut self,
         turn: &PeerTurn<'_>,

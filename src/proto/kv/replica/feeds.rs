@@ -126,13 +126,17 @@ impl Feeds {
         }
     }
 
-    /// Decides how each neighbour that understands offers gets new writes, except the one that they
-    /// came `from`. They are queued for its stream, left to a push, or left to an offer.
+    /// Decides how each neighbour gets new writes, except the one that they came `from`, and those
+    /// of releases without offers:
+    ///
+    /// - A distant neighbour may want a *stream*: all writes in order. They are queued for it here.
+    /// - A neighbour on the broadcast tree gets a push from the caller, unless it `is_behind`.
+    /// - A neighbour in `owing` later gets an offer, which it may accept or decline.
     fn route(&mut self, from: Option<Conn>, writes: &[Arc<Write>], paths: &OpenPaths) {
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in self.links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
-            // A stream gets all writes in order. If its queue grows too long, the neighbour gets
-            // offers again.
+            // A queue that grows too long is dropped. The neighbour is then behind, and gets an
+            // offer below.
             if let Some(queue) = feed.stream.as_mut()
                 && !feed.is_behind
             {
@@ -147,8 +151,8 @@ impl Feeds {
                 }
             }
 
-            // Only small writes are pushed, and only along the tree. A neighbour that misses these
-            // could not apply later pushes.
+            // Only small writes are pushed, and only over the tree's (eager) links. A neighbour
+            // that does not get these is behind: it lacks the causal past of later pushes.
             let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
             feed.is_behind |= is_large || !is_eager;
 
@@ -224,11 +228,12 @@ impl Replication {
         }
     }
 
-    /// Sends the queued writes and the parts of snapshots for which long links have room. Such a
-    /// link gets data ahead of requests, so that it does not idle for a round trip after each part.
+    /// Sends data over distant links ahead of requests, as far as they have room, so that they do
+    /// not idle for a round trip after each part. The data is the queued writes of *streams* (links
+    /// that get all writes in order), and the parts of snapshots.
     pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
-        // Each stream sends parts while its writes are on disk and its link has room. It stays in
-        // the set while writes are left.
+        // Queued writes leave only once they are on disk. `end_part` counts each part against the
+        // link's room. `streams` keeps the links that still have writes queued.
         let Feeds { links, streams, .. } = &mut self.feeds;
         streams.retain(|conn| {
             let Some(queue) = links.get_mut(conn).and_then(|feed| feed.stream.as_mut()) else {
@@ -286,8 +291,10 @@ impl Replication {
         }
     }
 
-    /// Handles a step of an offer of writes, whether this replica or the neighbour has made that
-    /// offer. Returns a breach if the context in the step is invalid.
+    /// Handles a message of the exchange by which replicas fetch writes. One side sends `Offer`,
+    /// and the other answers `Accept` or `Decline`, each with its context. After `Accept` come the
+    /// writes, and `End`. This replica may be either side. Returns a breach if a context is
+    /// invalid.
     pub(super) fn on_exchange(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -300,7 +307,7 @@ impl Replication {
 
         match step {
             Exchange::Offer(theirs) => {
-                // The offer shows that the neighbour understands offers.
+                // An entry in `links` records that the neighbour's release understands offers.
                 self.feeds.links.entry(conn).or_default();
                 self.answer_offer(turn, conn, theirs);
             }
@@ -347,15 +354,16 @@ impl Replication {
         self.invite_offers(turn.now);
     }
 
-    /// Sends writes to a neighbour that has accepted an offer with its context `theirs`, and then
-    /// the end of that offer.
+    /// Sends missing writes to a neighbour that has accepted this replica's offer of them with its
+    /// context `theirs`. Then signals the end, so that the neighbour may accept other offers.
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
-        // Each offer is served once.
+        // Taking `offered` lets each offer be served once. `cwnd` is the bytes that a distant link
+        // needs in flight beyond one frame.
         let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
         let Some(cwnd) = feed.offered.take() else { return };
 
-        // Another link has taken this one's turn on the uplink since the offer. The neighbour gets
-        // a new offer later.
+        // `frame` is the bytes that this link may send now. It is None if other links have used up
+        // this peer's sending capacity since the offer. The neighbour then gets a new offer later.
         let Some(frame) = feed.frame else {
             self.feeds.owing.insert(conn);
             return self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
@@ -366,9 +374,8 @@ impl Replication {
         let is_fruitless = feed.accepted_with == Some(theirs.total());
         feed.accepted_with = Some(theirs.total());
 
-        // A neighbour that keeps nothing gets one frame, however much its link could carry. A
-        // stream gets all writes. Any other link gets a frame, and the `cwnd` bytes that it holds
-        // because of its length.
+        // A neighbour that keeps nothing gets only one frame. If a neighbour wants a stream (all
+        // writes in order, without offers), `queue_lacking` queues them all and returns true.
         let repaired = if is_fruitless {
             self.send_lacking(turn, conn, theirs, None, frame)
         } else if !self.is_disk_stalled() && self.queue_lacking(turn.now, conn, theirs) {

@@ -30,8 +30,9 @@ impl Replication {
         }
     }
 
-    /// Handles a neighbour's request for a snapshot beyond its context `seen`, or without `seen`
-    /// for the next part. Returns a breach if that context is invalid.
+    /// Serves a neighbour's request for a part of the snapshot that it has numbered `round`. With
+    /// its context `seen` the request begins a new snapshot, and otherwise asks for the next part.
+    /// Returns a breach if that context is invalid.
     pub(super) fn on_snapshot_ask(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -43,7 +44,8 @@ impl Replication {
             return Err(Breach);
         }
 
-        // A snapshot has no single writes, and so no anchors. They are sent before its first part.
+        // Anchors are writes without a key to which the metadata of clients refers. A snapshot has
+        // only versions, so they are sent before its first part.
         if seen.is_some() {
             self.send_anchors(turn, conn);
         }
@@ -73,20 +75,20 @@ impl Replication {
         more: bool,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
-        // Values that only an earlier release accepted are made readable before the check. Values
-        // that expire get a deadline by this replica's clock.
+        // JSON that only an earlier release accepted is converted, or the check would refuse it.
+        // Values that expire get a deadline by this replica's clock.
         let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
         for Version { value, .. } in versions {
             value.make_readable();
             value.import(turn.now);
         }
-        self.last_part = turn.now;
+        self.transfer_progress_at = turn.now;
         if !part.is_sane() {
             return Err(Breach);
         }
 
-        // The sender may have more writes of this replica than it has itself, if the disk here is
-        // an old copy.
+        // If the context or a seal (a list of last writes) names unknown writes of this very
+        // replica, the disk here is an old copy. Only a new name then avoids reusing dots.
         self.rename_if_behind(turn, &part.context);
         for seal in &part.seals {
             self.rename_if_ended(turn, seal);

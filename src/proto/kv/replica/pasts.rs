@@ -23,14 +23,15 @@ impl Replication {
         past
     }
 
-    /// The last writes of this peer's latest runs. Those runs have the present name, or a name with
-    /// its address or with that of the `next` name.
+    /// The last write under each of this peer's most recent names, just before it takes the `next`
+    /// name. Each start of a peer (a *run*) has a new name, `address@start`. The messages of its
+    /// programs still depend on the writes under the old ones, so `own_past` includes these.
     pub(super) fn last_own_runs(&self, next: &str) -> VersionVector {
         let present = self.store.name();
         let own_addresses = [address_of(present), address_of(next)];
 
-        // The name under which a run makes anchors has its address too, but no client writes under
-        // it.
+        // A name is this peer's if it has the present or the next address. Names for anchors are
+        // skipped: they have only bookkeeping writes, and none of a client.
         let mut runs = Vec::new();
         for (name, count) in self.store.context().iter() {
             let is_at_own_address = !replica_name::is_anchor_name(name)
@@ -40,7 +41,7 @@ impl Replication {
             }
         }
 
-        // `own_past` adds one entry, for the run under the next name.
+        // The latest runs are kept. One place stays free for the run under the next name.
         sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
         let latest = runs.into_iter().rev().take(MAX_OWN_PAST - 1);
         latest.map(|(name, count)| (name.clone(), count)).collect()

@@ -90,18 +90,21 @@ impl Replication {
         }
     }
 
-    /// Handles a neighbour's announcement of the writes that it has applied. Missing ones are
-    /// requested, at once or after a short wait.
+    /// Handles a neighbour's announcement of the writes that it has applied, which reveals writes
+    /// whose push to this replica was lost. Those are requested, at once or after a short wait.
     fn on_announced(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, announced: VersionVector) {
         if self.store.covers(&announced) {
             return;
         }
+
+        // Unknown writes under this replica's own name mean that its disk is an old copy.
         self.rename_if_behind(turn, &announced);
 
-        // If a check is pending already, these writes wait for the one after it.
+        // The timer requests the writes in `due` that are still missing then. If it is running
+        // already, these writes go to `later`, so that they get a full wait in its next round.
         let missing = self.announcements.missing.entry(conn).or_default();
         if self.timers.is_set(&ReplicaTimer::Missing(conn)) {
-            // Only a malicious neighbour announces more than a context can hold.
+            // `later` stops growing at the size limit of a context, against a malicious neighbour.
             if missing.later.is_sane() {
                 missing.later.merge(&announced);
             }
@@ -109,8 +112,8 @@ impl Replication {
         }
         missing.due = announced;
 
-        // While pushes arrive, these writes are probably on their way too. Requests to one
-        // neighbour are also spaced.
+        // While pushes arrive, these writes are probably on their way too. And a neighbour that was
+        // just asked is not asked again at once.
         if self.sources.is_pushed(turn.now) || self.neighbours.was_just_asked(turn.now, conn) {
             self.timers.set(ReplicaTimer::Missing(conn), turn.now + ANNOUNCE_DELAY);
         } else {

@@ -36,6 +36,8 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &OpenPaths,
     ) -> Result<(), Breach> {
+        // Even if the writes are dropped below, they show that another replica is deleting expired
+        // values, and that a fetch makes progress.
         self.note_deletes(turn.now, &writes);
         self.sources.count_received(conn, &writes);
 
@@ -65,8 +67,8 @@ impl Replication {
     }
 
     /// Gives writes from another replica to the store, up to the first one that is invalid or has
-    /// no room on the disk. Those beyond the allowance of this turn go to the backlog. The caller
-    /// persists the applied ones.
+    /// no room on the disk. One turn handles a limited number (its *allowance*), and the rest goes
+    /// to the backlog for later turns. The caller persists the applied ones.
     fn receive_all(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -92,8 +94,8 @@ impl Replication {
                     return received;
                 }
 
-                // The value gets a deadline by this replica's clock. A write that has waited here
-                // has one already.
+                // A value that expires gets a deadline by this replica's clock. `NO_LINK` marks a
+                // write that has waited here for its causal past, and has one already.
                 if conn != backlog::NO_LINK {
                     expiry::import(&mut write, turn.now);
                 }
@@ -110,9 +112,10 @@ impl Replication {
         received
     }
 
-    /// Gives one write from another replica to the store, and adds the result to `received`. Writes
-    /// that have waited for this one are applied with it, as far as the turn and the disk allow.
-    /// The others are added to `released`.
+    /// Gives one write from another replica to the store, and adds the result to `received`.
+    /// Buffered writes that have waited for this one are applied with it, as far as the turn's
+    /// limit and the disk allow. The others go to `released`, which the caller queues for later
+    /// turns.
     fn receive_one(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -121,21 +124,22 @@ impl Replication {
         received: &mut ReceivedWrites,
         released: &mut Vec<Arc<Write>>,
     ) {
-        // A seal beyond the neighbour's rate limit is dropped. Anti-entropy resends it later.
+        // Many seals (the writes of clock compaction) slow down comparisons, so each neighbour has
+        // a rate limit for them. One beyond it is dropped, and anti-entropy resends it later.
         let is_new_seal = write.is_seal() && !self.store.has(&write.dot);
         if is_new_seal && !self.neighbours.allows_seal(turn.now, conn) {
             turn.over_limit(Limit::Seals, None);
             return;
         }
 
-        // The write may show that other replicas have more writes of this one than it has
-        // itself.
+        // If the write names an unknown write of this very replica, the disk here is an old copy.
+        // Only a new name then avoids reusing dots.
         if write.is_sane() {
             self.rename_if_ended(turn, &write);
         }
 
-        // The write may release others that have waited for it. Unless all of those fit on the
-        // disk, they go to the backlog, which checks the room for each one.
+        // Buffered writes are applied now only if none is put off already, and the whole buffer
+        // fits on the disk, which stores each write twice. This write takes 1 of the turn's limit.
         let bytes_with_waiting = received.disk_bytes + 2 * self.store.waiting_bytes();
         let all_fit =
             released.is_empty() && self.durability.has_room_for_replica(bytes_with_waiting);
@@ -159,8 +163,8 @@ impl Replication {
         }
     }
 
-    /// Adds the store's result for one valid write to `received`, and counts it against the
-    /// allowance of this turn.
+    /// Adds the store's result for one valid write to `received`. Applied and buffered writes count
+    /// against the number that one turn may handle.
     fn count_received(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -170,13 +174,14 @@ impl Replication {
         match result {
             ReceiveResult::Applied(writes) => {
                 self.backlog.count(turn.now, writes.len());
-                // The first one is the received write, whose room the caller has checked. The
-                // others have waited for it.
+                // The first one is the received write, whose bytes the caller has added already.
+                // The others were buffered until it arrived, and now go to the disk too.
                 let released = writes.iter().skip(1);
                 received.disk_bytes += released.map(|write| disk_bytes_of(write)).sum::<usize>();
                 received.applied.extend(writes);
             }
             ReceiveResult::Known => self.counters.duplicates += 1,
+            // The write is buffered, because a write that it depends on is missing.
             ReceiveResult::Held => {
                 self.backlog.count(turn.now, 1);
                 received.has_gap = true;

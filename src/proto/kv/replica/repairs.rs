@@ -52,8 +52,9 @@ impl Replication {
         }
     }
 
-    /// Sends a neighbour that knows no offers the writes beyond its context `theirs`. If `had` is
-    /// given, sends only writes within that context.
+    /// Sends a neighbour the writes beyond its context `theirs` (a *repair*), without offering them
+    /// first, because its earlier release knows no offers. For a delayed repair, `had` is this
+    /// replica's context at the time of the request. Later writes were forwarded already.
     pub(super) fn repair_now(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -62,17 +63,20 @@ impl Replication {
         had: Option<&VersionVector>,
         paths: &OpenPaths,
     ) {
-        // The last repair is not even sent. A later announcement makes the neighbour request the
-        // writes again.
+        // The last repair still waits for the disk, or the link is congested. So this one is
+        // skipped, and a later announcement of the context makes the neighbour ask again.
         if self.durability.has_writes_for(conn) || paths.congested.contains(&conn) {
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
 
-        // The rate limit applies even if no write is sent.
+        // This starts the pause before the next repair, even if no write is sent below.
         self.neighbours.record_repair(turn.now, conn, 0);
+        // The neighbour may still list stopped replicas that this one has compacted away. It gets
+        // their counts, to see whether it lacks writes of those.
         self.send_ended_counts(turn, conn, theirs);
 
-        // One repair is bounded. The context makes the neighbour request the rest.
+        // One repair is bounded. If more is left, the neighbour gets this replica's context with a
+        // demand for its own, which begins the next repair.
         let repaired = self.send_lacking(turn, conn, theirs, had, MAX_REPAIRED_BYTES);
         if repaired == Repaired::Partly {
             self.send_context(turn, conn, true);
@@ -91,11 +95,12 @@ impl Replication {
     }
 
     /// Sends a neighbour the first writes beyond its context `theirs`, up to about `most` bytes. If
-    /// `had` is given, sends only writes within that context. If the log lacks some, offers a
-    /// snapshot instead.
+    /// the log lacks some, offers a snapshot instead. For a delayed request, `had` is this
+    /// replica's context of that time. Later writes were forwarded already, and are left out.
     ///
-    /// With a stalled disk, the confirmed writes leave at once, because no other replica may have
-    /// them. A snapshot would have the unconfirmed ones too, so none is offered.
+    /// Normally the writes wait until all is on disk. If the disk has stopped answering, that could
+    /// take for ever, and this may be their only copy. So they leave at once, except own writes
+    /// that are not on disk (not *confirmed*). A snapshot would have those, so none is offered.
     pub(super) fn send_lacking(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -144,8 +149,8 @@ impl Replication {
     }
 
     /// Handles a neighbour's context `theirs`. Sends or offers the writes that the neighbour lacks,
-    /// and requests those that this replica lacks. With `answer`, the neighbour wants that request
-    /// even if it was sent one just now.
+    /// and requests those that this replica lacks. Such requests are rate-limited, unless the
+    /// neighbour has demanded an `answer`.
     pub(super) fn on_context(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -154,9 +159,10 @@ impl Replication {
         answer: bool,
         paths: &OpenPaths,
     ) {
-        // The context may show that this replica's disk is an old copy, or that the neighbour no
-        // longer needs its snapshot.
+        // If the neighbour has more of this replica's writes than this replica, the disk here is an
+        // old copy, and only a new name avoids reusing dots.
         self.rename_if_behind(turn, theirs);
+        // A snapshot that is being sent to the neighbour ends if that has all its writes by now.
         self.transfers.end_needless(&self.store, conn, theirs);
 
         if !self.store.is_covered_by(theirs) {

@@ -70,9 +70,9 @@ impl Replication {
         self.shortage.as_ref().is_some_and(|shortage| !shortage.allows_attempt(now, room, None))
     }
 
-    /// Notes that the disk lacks the `needed` bytes of room for the `wanted` writes, after `wasted`
-    /// bytes were fetched in vain. Offers are then declined until there is that room, or a pause
-    /// has passed.
+    /// Records that a fetch of the `wanted` writes has failed, or would fail, because the disk
+    /// lacks the `needed` bytes of room. `wasted` bytes were fetched in vain. Offers of writes are
+    /// then declined until there is that room, or until a pause `expires`. Returns the record.
     pub(super) fn note_shortage(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -88,12 +88,15 @@ impl Replication {
         let mut next =
             Shortage { since, wanted, needed, expires: turn.now + pause, tried_size: None };
 
-        // A small write that has no room either must not shorten the wait for a snapshot.
+        // While an earlier pause runs, the stricter figures hold, and the size of its failed
+        // snapshot is kept. Otherwise a small write that fails too would shorten the wait for a
+        // large snapshot.
         if let Some(last) = self.shortage.as_ref().filter(|last| turn.now < last.expires) {
             next.needed = needed.max(last.needed);
             next.expires = next.expires.max(last.expires);
             next.tried_size = last.tried_size;
-            // Only malicious neighbours name more writes than a context can hold.
+            // The set stops growing at the size limit of a context. Only malicious neighbours reach
+            // that.
             if last.wanted.is_sane() {
                 next.wanted.merge(&last.wanted);
             }
@@ -131,8 +134,9 @@ impl Replication {
         );
     }
 
-    /// Handles the size of a neighbour's store, which precedes its offer of a snapshot or answers a
-    /// request of a replica without room. `writes` stand for the neighbour's context.
+    /// Decides from the `bytes` of a neighbour's store whether its snapshot can fit on this disk.
+    /// The size arrives before the offer of a snapshot, or on request while the disk here is full.
+    /// `writes` imply all that the neighbour has.
     pub(super) fn on_store_size(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -144,9 +148,11 @@ impl Replication {
         if has_snapshot_under_way || self.store.covers(&writes) {
             return;
         }
+        // If the snapshot fails, later sizes are compared with this one.
         self.offered_size = bytes;
 
-        // A store that certainly does not fit is not even tried.
+        // The reported room is a cautious estimate. So a snapshot is ruled out without an attempt
+        // only if the growth of the store exceeds the room by the factor `CERTAINLY`.
         let room = self.durability.room_for_replicas();
         let least_needed = bytes.saturating_sub(self.store.bytes() as u64) / CERTAINLY;
         if least_needed > room {
@@ -154,9 +160,9 @@ impl Replication {
             return;
         }
 
-        // The neighbour's store may have shrunk enough since the failed attempt. A snapshot is
-        // requested directly, because the neighbour would offer its log, which may still have the
-        // deleted values.
+        // Deletes may have shrunk the neighbour's store enough since the failed attempt. Then a
+        // snapshot is requested directly, because the neighbour would offer its log, which may
+        // still have the deleted values.
         let snapshot_may_fit = self
             .shortage
             .as_ref()
@@ -166,28 +172,29 @@ impl Replication {
         }
     }
 
-    /// Checks every second, while the disk lacks room for the writes of other replicas, whether
-    /// that is over or another attempt is allowed.
+    /// Runs every second while the disk lacks room for the writes of other replicas, and this
+    /// replica declines their offers. Ends that shortage, or invites offers for another attempt.
     pub(super) fn check_room(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) {
         let now = turn.now;
 
-        // The shortage is over if the writes have arrived, or if no attempt has failed for long.
-        // The missing writes may then be gone.
+        // `expires` is the time from which another attempt is allowed. If none has failed for long
+        // after that, the missing writes may no longer exist, so the shortage ends without them.
         let Some(shortage) = &mut self.shortage else { return };
-        let is_forgotten = now.since(shortage.expires) > FORGET_AFTER;
-        if is_forgotten || self.store.covers(&shortage.wanted) {
+        let is_outdated = now.since(shortage.expires) > FORGET_AFTER;
+        if is_outdated || self.store.covers(&shortage.wanted) {
             self.shortage = None;
             // Offers of further writes may have been declined meanwhile.
             return self.invite_offers(now);
         }
 
-        // An attempt is due, so `FORGET_AFTER` counts from now at the latest.
+        // Enough room allows an attempt early. `expires` then moves to now, so that the time limit
+        // above counts from this attempt.
         if shortage.allows_attempt(now, self.durability.room_for_replicas(), None) {
             shortage.expires = shortage.expires.min(now);
             self.invite_offers(now);
         }
 
-        // Deletes may have made a neighbour's store small enough.
+        // Deletes may have made a neighbour's store small enough, so the sizes are requested.
         if self.lacks_room(now) {
             turn.send_many(paths.all.clone(), Progress::AskSize);
         }

@@ -157,14 +157,18 @@ impl Sources {
         }
     }
 
-    /// Begins a fetch, and returns the time at which it ends unless bytes arrive.
+    /// Records that this replica has accepted the `offered` writes, and now fetches them from the
+    /// neighbour at `conn`. Returns the time at which the fetch is given up unless bytes arrive.
     fn begin_source(&mut self, now: Time, conn: Conn, offered: &VersionVector) -> Time {
+        // Fetches without a pause between them are one busy period. If that lasts, `outrun_at` lets
+        // an untried neighbour send too.
         let follows_last_fetch =
             !self.active.is_empty() || now.since(self.last_fetch_end) < ANNOUNCE_DELAY;
         if !follows_last_fetch {
             self.busy_since = now;
         }
 
+        // The time that bytes wait in the link's queues must not count as silence.
         let queueing = self.suppliers.entry(conn).or_default().queueing();
         let source = Source {
             offered: offered.clone(),
@@ -206,29 +210,29 @@ impl Sources {
             .all(|(other, source)| *other == conn || source.since + SOURCE_START <= pinged)
     }
 
-    /// The time from which all sources are much slower than the neighbour at `conn`, unless more of
-    /// their bytes arrive. That neighbour has then *outrun* them, and its offer may be accepted
-    /// beside theirs. None if the neighbour is unknown.
+    /// When the neighbour at `conn` may send writes beside the *sources*, the neighbours from which
+    /// this replica is fetching. That is once each source has proved much slower than it (is
+    /// *outrun*), so the time moves on as their bytes arrive. None if the neighbour is unknown.
     ///
-    /// Only a fetch shows the rate of a neighbour. So a neighbour of unknown rate that
-    /// `has_several` missing writes gets a trial.
+    /// Only a fetch shows the rate of a neighbour. So one of unknown rate gets a *trial*, a fetch
+    /// to measure it, if it `has_several` writes that are missing here.
     fn outrun_at(&self, conn: Conn, has_several: bool) -> Option<Time> {
         let Supplier { rate, round_trips, .. } = *self.suppliers.get(&conn)?;
         let slow_rate = rate.unwrap_or(LEAST_RATE) / u64::from(SLOW_FACTOR);
 
-        // The trial is due once fetches from others have followed each other for a while.
+        // The trial is due once this replica has fetched from others for a while without a pause.
         let gets_trial = rate.is_none() && has_several;
         let trial_at = self.busy_since + SOURCE_SILENCE;
 
         let mut latest = Time::default();
         for (other, source) in self.active.iter().filter(|(other, _)| **other != conn) {
-            // A source may seem far only because it limps. It gets no more time than this neighbour
-            // would need.
+            // A source gets time for its round trips before it is judged. Its slowness may inflate
+            // those, so it gets no more than this neighbour would need.
             let allowed_round_trips = self.suppliers.get(other)?.round_trips.min(round_trips);
             let start = source.since + SOURCE_START + allowed_round_trips;
 
-            // The source is outrun once a transfer at `slow_rate` would have brought its bytes. A
-            // trial may come earlier, but not before `start`.
+            // The source is outrun once even `slow_rate` would have brought its bytes so far. These
+            // count as at least half a large payload, so one that has sent nothing gets time too.
             let bytes = (source.bytes + source.arriving).max(LARGE as u64 / 2);
             let mut outrun = start + duration_of(bytes, slow_rate);
             if gets_trial {
@@ -364,16 +368,18 @@ impl Replication {
     /// way. So no write is on its way here twice.
     fn accepts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) -> bool {
         let now = turn.now;
+        // The time from which this neighbour counts as much faster than the fetches under way.
         let has_several = self.store.count_missing(theirs) > 1;
         let outrun_at = self.sources.outrun_at(conn, has_several);
 
-        // This offer answers any request for writes, and takes the place of the last offer.
+        // This offer answers any request for writes. `expected` and `awaited` are earlier offers
+        // that were declined below, in the hope that their writes would arrive in another way.
         let supplier = self.sources.suppliers.entry(conn).or_default();
         let expected = supplier.expected.take();
         supplier.asked = None;
         supplier.awaited.take_if(|awaited| self.store.covers(&awaited.context));
 
-        // A peer that holds no replica has no name.
+        // A peer that holds no replica has no name. `awaits_room` means that the disk is full.
         let takes_no_writes =
             self.store.name().is_empty() || self.is_stopping || self.awaits_room(now);
         if takes_no_writes || self.store.covers(theirs) {
@@ -388,12 +394,13 @@ impl Replication {
             }
             return false;
         }
+        // A snapshot that arrives fast enough, or is being merged, is finished first.
         if self.transfers.is_fetching_well(now, conn) || self.jobs.is_merging() {
             return false;
         }
 
-        // While pushes bring what the last offer had, they will bring these writes too. A blocked
-        // client does not wait for that.
+        // Neighbours also push writes unasked, along the broadcast tree. If that has brought all of
+        // the last offer, it will bring these too. A blocked client does not wait for that.
         let is_left_to_pushes = self.sources.is_pushed(now)
             && self.blocked.is_empty()
             && expected.is_none_or(|expected| self.store.covers(&expected));
@@ -406,7 +413,7 @@ impl Replication {
         // writes keep arriving in another way.
         let is_left_to_tree = supplier.is_left_to_tree(now, &self.store, theirs);
 
-        // These reasons are temporary, so the neighbours are invited to repeat their offers.
+        // These reasons, and a long queue for the disk, pass. So the offers are invited again.
         if is_left_to_pushes || is_left_to_tree || self.durability.is_far_behind() {
             self.invite_offers(now);
             return false;
@@ -414,9 +421,9 @@ impl Replication {
         true
     }
 
-    /// Whether the offer of the neighbour at `conn`, with its context `theirs`, has to wait for a
-    /// fetch from another neighbour. `outrun_at` is the time from which all those fetches are much
-    /// slower than this neighbour.
+    /// Whether to decline the offer of the neighbour at `conn`, with its context `theirs`, because
+    /// a fetch from another neighbour is under way and would bring the same writes. From
+    /// `outrun_at` on, all such fetches count as much slower than this neighbour.
     fn has_to_wait_for_source(
         &self,
         now: Time,
@@ -429,15 +436,15 @@ impl Replication {
             return false;
         }
 
-        // A much faster neighbour does not wait, once a ping has shown that this replica's own link
-        // is not the limit.
+        // A much faster neighbour does not wait, if it has answered a ping promptly during those
+        // fetches. A late answer would mean that this replica's own link is what slows them.
         let is_outrun = outrun_at.is_some_and(|at| at <= now);
         if is_outrun && self.sources.is_prompt(conn) {
             return false;
         }
 
-        // A neighbour that stops cannot wait for its turn. It is declined only if the other fetches
-        // bring all of its writes.
+        // A neighbour that is shutting down cannot wait for its turn. It is declined only if the
+        // other fetches bring all of its writes.
         let is_stopping =
             self.sources.suppliers.get(&conn).is_some_and(|supplier| supplier.is_stopping);
         if !is_stopping {
@@ -527,10 +534,10 @@ impl Replication {
         if let Some(source) = self.sources.active.get_mut(&conn) {
             source.progress = now;
             source.arriving = bytes as u64;
-            self.last_part = now;
+            self.transfer_progress_at = now;
         }
         if self.transfers.is_fetching_from(conn) {
-            self.last_part = now;
+            self.transfer_progress_at = now;
             self.timers.set(ReplicaTimer::FetchTimeout, now + FETCH_TIMEOUT);
         }
     }

@@ -58,7 +58,7 @@ struct Merging {
     /// The room on the disk before the first piece.
     room: u64,
     /// The batch with the last piece on its way to the disk. None before the first one.
-    piece: Option<u64>,
+    last_piece_batch: Option<u64>,
     /// The changes so far, for a disk that takes no pieces.
     changes: Vec<StoreChange>,
     /// The last changed keys, for the program that follows the store.
@@ -119,8 +119,9 @@ impl Replication {
         self.schedule_step(turn.now);
     }
 
-    /// Sends one frame of keys to the peer whose turn it is. After the last frame its connection is
-    /// closed.
+    /// Sends the next frame of keys to one of the peers that have requested a list of all keys.
+    /// Those peers take turns, and each list reads its own copy of the table. After the last frame
+    /// the connection is closed.
     fn continue_key_list(&mut self, turn: &mut PeerTurn<'_>) {
         let Some(KeyList { conn, table, mut cursor }) = self.jobs.key_lists.pop_front() else {
             return;
@@ -142,6 +143,7 @@ impl Replication {
         if more {
             self.jobs.key_lists.push_back(KeyList { conn, table, cursor });
         } else {
+            // Freeing a large copy at once would block this turn, so it is freed in steps.
             self.transfers.garbage.add_table(table);
             self.durability.when_durable(turn, DeferredAction::Close(conn));
         }
@@ -154,8 +156,9 @@ impl Replication {
         }
     }
 
-    /// Begins to merge a snapshot of which all parts have arrived. Returns a breach if the first
-    /// step finds it invalid.
+    /// Begins to merge a snapshot of which all parts have arrived, with its keys in `entries`. Does
+    /// the first step, and later turns do the rest. Returns a breach if the snapshot proves
+    /// invalid.
     pub(super) fn begin_merge(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -166,7 +169,7 @@ impl Replication {
         let context = snapshot.context.clone();
         let bytes = entries.iter().map(|(key, versions)| size_of(key, versions)).sum();
 
-        // A merge that begins takes the entries. Otherwise they are left, and are freed in steps.
+        // On failure the entries are left. Freeing them at once could block this turn.
         let merge = Merge::begin(&self.store, snapshot, &mut entries);
         self.transfers.garbage.add_entries(entries);
         let merge = match merge {
@@ -174,12 +177,13 @@ impl Replication {
             Err(error) => return refuse(turn, context.len(), &error),
         };
 
+        // If the disk fills up, `context`, `bytes` and `room` show what the next attempt needs.
         self.jobs.merging = Some(Merging {
             merge,
             context,
             bytes,
             room: self.durability.room_for_replicas(),
-            piece: None,
+            last_piece_batch: None,
             changes: Vec::new(),
             changed: VecDeque::new(),
             missed: 0,
@@ -187,17 +191,19 @@ impl Replication {
         self.continue_merge(turn, paths)
     }
 
-    /// Does one step of the merge of a snapshot, if one is under way, and gives its changes to the
-    /// disk. After the last step the result replaces the store. Returns a breach if the snapshot is
-    /// invalid.
+    /// Does one step of the merge of a snapshot, if one is under way. After the last step the
+    /// result replaces the store. Returns a breach if the snapshot is invalid.
+    ///
+    /// The changes of a step go to the disk as a *piece*: a batch that takes effect only with the
+    /// final one. One batch with all changes would make every later request wait for it.
     fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &OpenPaths) -> Result<(), Breach> {
         // The next step waits until the last piece is on disk.
         let due = self
             .jobs
             .merging
-            .take_if(|merging| self.durability.is_durable(merging.piece.unwrap_or(0)));
+            .take_if(|merging| self.durability.is_durable(merging.last_piece_batch.unwrap_or(0)));
         let Some(mut merging) = due else { return Ok(()) };
-        self.last_part = turn.now;
+        self.transfer_progress_at = turn.now;
 
         let mut keys = Vec::new();
         let is_complete = match merging.merge.step(&mut keys) {
@@ -222,16 +228,15 @@ impl Replication {
         }
         merging.note_changed(keys);
 
-        // The changes go to the disk as a piece, because one batch with all changes would make
-        // every later request wait for it. Those of the last step join the final batch. So do all
-        // changes if the host reports no room, since its disk takes no pieces.
+        // Only this crate's own hosts understand pieces, and only they report the disk's room. For
+        // any other disk, and in the last step, the changes are kept for the final batch.
         let takes_pieces = self.durability.room().is_some();
         if is_complete || changes.is_empty() || !takes_pieces {
             merging.changes.extend(changes);
         } else {
             let piece = [StoreChange::piece_mark()].into_iter().chain(changes).collect();
             self.durability.persist(turn, piece);
-            merging.piece = Some(self.durability.last_batch());
+            merging.last_piece_batch = Some(self.durability.last_batch());
         }
 
         if is_complete {
@@ -245,7 +250,7 @@ impl Replication {
     /// Gives up a merge. The store stays as it was.
     fn abandon_merge(&mut self, turn: &mut PeerTurn<'_>, merging: Merging) {
         // A batch with nothing but the mark makes the disk discard the pieces so far.
-        if merging.piece.is_some() {
+        if merging.last_piece_batch.is_some() {
             self.durability.persist(turn, vec![StoreChange::piece_mark()]);
         }
         merging.merge.abandon(&mut self.transfers.garbage);
@@ -258,18 +263,20 @@ impl Replication {
         let seals = merge.finish(&mut self.store, &mut self.transfers.garbage);
         self.counters.snapshots += 1;
 
-        // The batch ends with the new context, with which the earlier pieces take effect on the
-        // disk.
+        // Earlier steps may have written their changes to the disk provisionally. They take effect
+        // with the new context, which ends this batch. So a crash leaves all of the merge or none.
         let mut changes: Vec<StoreChange> = seals.into_iter().map(StoreChange::Write).collect();
         changes.extend(versions);
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
         self.durability.persist(turn, changes);
 
+        // The subscribed program gets the last changed keys, and the number of the others.
         let changed: SortedSet<Arc<str>> = changed.into_iter().collect();
         self.revision += 1;
         self.notify_follower(turn, changed, missed);
 
-        // The snapshot may have brought values that expire, and further entries of the context.
+        // The snapshot may have brought values that expire, and so many entries of the context that
+        // it has to be shortened.
         self.schedule_expiry();
         self.schedule_compaction(turn);
         self.schedule_anchor(turn.now);
@@ -278,8 +285,8 @@ impl Replication {
         self.retry_waiting(turn, paths);
         self.serve_blocked(turn);
 
-        // Neighbours further down the tree may lack these writes as well. The sender may have made
-        // further ones meanwhile.
+        // Contexts are compared with all neighbours. They may lack these writes as well, and the
+        // snapshot's sender may have further ones by now.
         for &conn in &paths.all {
             self.begin_sync(turn, conn);
         }

@@ -69,14 +69,15 @@ impl Replication {
         self.timers.set(ReplicaTimer::CompactClocks, turn.now + after);
     }
 
-    /// Seals the incarnations that looked ended in two consecutive checks, if there are enough.
+    /// Shortens the version vectors, on a timer. If at least `seal_from` replicas seem to have
+    /// stopped for good, makes a *seal*: one write that takes the place of all their entries.
     pub(super) fn compact_clocks(
         &mut self,
         turn: &mut PeerTurn<'_>,
         is_member: &impl Fn(SocketAddr) -> bool,
     ) {
-        // An incarnation counts only if the last check found it ended too, with the same number of
-        // writes.
+        // An incarnation counts only if the last check found it ended too, and it has not written
+        // since. One that still writes would get a new entry right after the seal.
         let ended = self.store.ended_lives(is_member);
         let before = std::mem::replace(&mut self.ended_lives, ended);
         let unchanged = self.ended_lives.iter().filter(|(name, count)| before.get(name) == *count);
