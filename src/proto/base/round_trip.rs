@@ -28,7 +28,7 @@ pub(crate) struct RoundTrip {
     /// Number of answers so far.
     samples: u8,
     /// Set while all answers are late, so that the least value is in doubt.
-    doubt: Option<LateAnswers>,
+    late_answers: Option<LateAnswers>,
 }
 
 /// Consecutive answers that all took clearly longer than the least round trip.
@@ -47,11 +47,11 @@ pub(crate) fn is_longer(one: Duration, other: Duration) -> bool {
 }
 
 impl RoundTrip {
-    /// Adds the round trip `sample` of one answer. It `is_quiet` if it cannot have waited behind
-    /// payloads at either end. Returns the new least value if that has risen.
+    /// Updates the estimate of a link's round trip with the `sample` of one answered ping. That
+    /// `is_quiet` if it cannot have waited behind payloads at either end.
     ///
-    /// The least value falls at once. It rises only on evidence of a longer route, because a queue
-    /// delays answers too.
+    /// The least round trip stands for the distance, and falls at once. It rises only on evidence
+    /// of a longer route, because a queue delays answers too. Returns it if it has risen.
     pub fn add(&mut self, now: Time, sample: Duration, is_quiet: bool) -> Option<Duration> {
         // The moving average is that of RFC 6298, section 2.
         self.smoothed = Some(self.smoothed.map_or(sample, |old| (old * 7 + sample) / 8));
@@ -59,10 +59,13 @@ impl RoundTrip {
         let least = self.least.map_or(sample, |least| least.min(sample));
         self.least = Some(least);
 
-        // This answer begins or continues a series of late ones. One answer in time ends the
-        // series.
-        let mut late =
-            self.doubt.take().unwrap_or(LateAnswers { since: now, quickest: sample, quiet: 0 });
+        // A late answer, clearly slower than the least, begins or continues a series. One answer in
+        // time ends the series, because the return below does not put it back.
+        let mut late = self.late_answers.take().unwrap_or(LateAnswers {
+            since: now,
+            quickest: sample,
+            quiet: 0,
+        });
         late.quickest = late.quickest.min(sample);
         late.quiet = late.quiet.saturating_add(is_quiet.into());
         if !is_longer(late.quickest, least) {
@@ -77,13 +80,18 @@ impl RoundTrip {
             return Some(late.quickest);
         }
 
-        self.doubt = Some(late);
+        self.late_answers = Some(late);
         None
     }
 
     /// Begins anew after a change of the route.
     pub fn set(&mut self, least: Duration) {
-        *self = Self { least: Some(least), smoothed: Some(least), samples: SAMPLES, doubt: None };
+        *self = Self {
+            least: Some(least),
+            smoothed: Some(least),
+            samples: SAMPLES,
+            late_answers: None,
+        };
     }
 
     pub fn least(&self) -> Option<Duration> {
@@ -110,7 +118,7 @@ impl RoundTrip {
     /// The quickest of the last answers, if all were late. Quiet answers are needed then, to decide
     /// between a longer route and a queue.
     pub fn doubt(&self) -> Option<Duration> {
-        self.doubt.map(|late| late.quickest)
+        self.late_answers.map(|late| late.quickest)
     }
 }
 

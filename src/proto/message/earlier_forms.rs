@@ -57,15 +57,16 @@ impl Envelope {
     /// release. None if the message has no other form there.
     fn in_version_13(&self) -> Option<Self> {
         Some(match self {
-            // Version 13 has no unordered deliveries. So a message is sent as plain gossip, and
-            // tags keep only their pasts.
+            // Version 13 cannot mark a message or tags as exempt from ordering. So the message is
+            // sent as plain gossip, and tags keep only their pasts: the writes that they depend on.
             Self::Ordered(message) => match &**message {
                 Ordered::Unordered(gossip) => Broadcast::Gossip(gossip.clone()).into(),
                 Ordered::PromptTags(tagged) => Ordered::tags_with_pasts(tagged.clone()).into(),
                 _ => return None,
             },
 
-            // Its release of a lock, and a seed's vote for the next holder, name no lost holders.
+            // In version 13, a lock's release and a seed's vote cannot name the holders whose lease
+            // has run out. `ReleaseAfter` and `VoteAfter` are the forms without that list.
             Self::ToVoter { list, message: ToVoter::ReleaseWith { name, release } } => {
                 let release = Release13::from(&**release);
                 let message = ToVoter::ReleaseAfter { name: name.clone(), release };
@@ -78,8 +79,9 @@ impl Envelope {
                 vote.into()
             }
 
-            // Its waiters do not learn whether a seed has voted for a mere candidate, or for a peer
-            // whose program has the lock.
+            // `Line` reports a lock's state to a waiting peer. `Candidate` means that the seed has
+            // voted for a peer whose program does not have the lock yet. Version 13 has only
+            // `Voted`.
             Self::ToClaimant(ToClaimant::Line {
                 name,
                 ticket,
@@ -93,9 +95,9 @@ impl Envelope {
         })
     }
 
-    /// A message of protocol version 13 without its *pasts*: the writes that a receiver needs
-    /// before its program gets the message. Earlier versions cannot carry them. None if the message
-    /// has no past.
+    /// A message of protocol version 13 in the form of earlier versions. Those cannot carry a
+    /// *past*: the writes that a receiver needs before its program gets the message, or the lock.
+    /// None if the message has no past.
     fn without_pasts(&self) -> Option<Self> {
         Some(match self {
             Self::Ordered(message) => match &**message {
@@ -107,14 +109,15 @@ impl Envelope {
                 _ => return None,
             },
 
-            // Only a lock that a program had is released with a past, so `held` is true.
+            // A plain release reports whether a program has `held` the lock. Only such a lock is
+            // released with a past.
             Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
                 let message =
                     ToVoter::Release { name: name.clone(), token: release.token, held: true };
                 Self::ToVoter { list: *list, message }
             }
 
-            // Only a vote that grants the lock names the last holders.
+            // `VoteAfter` has the past of the last holders, and is sent only to grant the lock.
             Self::ToClaimant(ToClaimant::VoteAfter { name, token, sent, .. }) => {
                 let vote = ClaimVote::Granted;
                 ToClaimant::Vote { name: name.clone(), token: *token, sent: *sent, vote }.into()

@@ -261,10 +261,13 @@ impl LastHolders13 {
         }
     }
 
-    /// The present form. The pasts of forgotten names become a release without a token.
+    /// Converts a seed's record of a lock's last holders from the form of protocol version 13. The
+    /// [`Gap`] is there if the seed may have missed a holder.
     pub(crate) fn read(self) -> (LastHolders, Option<Gap>) {
         let Self { release, lost, unknown, forgotten, is_partial } = self;
 
+        // `forgotten` has the writes of locks whose records the seed has dropped, and this may be
+        // one of them. The next holder needs those writes, so they become a release with token 0.
         let release = match release {
             Some(release) => Some(Release::from(release)),
             None if forgotten.is_empty() => None,
@@ -275,11 +278,13 @@ impl LastHolders13 {
             }),
         };
 
-        // Version 13 names no lost holder, so each of them counts as unknown.
+        // `lost` is the greatest token of a holder whose lease has run out, and `unknown` that of a
+        // holder without a name. Version 13 names no lost holder, so they all count as unknown.
         let holders =
             LastHolders { release, lost, lost_holders: Vec::new(), unknown: unknown.max(lost) };
 
-        // Version 13 has no age of a gap, so the gap counts as lasting until now.
+        // Version 13 does not report how long ago the seed may have missed one, so it counts as
+        // now.
         let gap = is_partial.then_some(Gap { age: Duration::ZERO, had_holders: true });
         (holders, gap)
     }

@@ -85,7 +85,7 @@ impl Envelope {
                 | Signal::Fetching(..)
                 | Signal::Evicted(_)
                 | Signal::Stream(_) => ahead(CONVERTED),
-                // A mark requests a receipt for the payloads before it.
+                // It requests a receipt for the payloads before it, so it must not pass them.
                 Signal::Mark { .. } => in_turn(CONVERTED),
                 Signal::Busy | Signal::RoundTrip(_) => ahead(VERSION_12),
             },
@@ -132,8 +132,8 @@ impl Envelope {
             Self::Numbered(message) => Row { since: VERSION_12, goes_ahead: message.goes_ahead() },
             Self::Progress(message) => match message {
                 Progress::Raised(_) | Progress::Heads { .. } => in_turn(VERSION_12),
-                // A replica needs the anchors before it serves clients, and the size before the
-                // offer.
+                // A replica needs the anchors to read its clients' metadata. The size of a store
+                // has to arrive before the offer of its snapshot.
                 Progress::Anchors(_) => ahead(VERSION_13),
                 Progress::Size { .. } => ahead(VERSION_14),
                 Progress::AskSize => in_turn(VERSION_14),
