@@ -23,9 +23,9 @@ use crate::net::stream::prepare_to_last;
 use crate::task;
 
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for each piece of a request, for the response headers, and for each chunk of the body. It exceeds the time
-/// that a replica waits for missing writes (`--causal-wait`).
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for each piece of a request, for the response headers, and for each chunk of the body.
+/// It exceeds the time that a replica waits for missing writes (`--causal-wait`).
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The reason of a request whose time is over.
 pub(crate) const TIMED_OUT: &str = "no answer in time";
@@ -62,8 +62,8 @@ impl fmt::Debug for Server {
     }
 }
 
-/// Why a request got no answer. It shows whether the server may have carried out the request, because
-/// a write must not be sent twice.
+/// Why a request got no answer. It shows whether the server may have carried out the request,
+/// because a write must not be sent twice.
 #[derive(Debug)]
 pub(super) enum ExchangeError {
     /// No connection could be opened.
@@ -80,7 +80,8 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// A stream that reports each write, so that a slow upload can be told from a silent server.
+/// A stream that reports each write, so that a slow upload can be distinguished from a silent
+/// server.
 struct ReportingStream {
     stream: Box<dyn ByteStream>,
     written: Arc<Notify>,
@@ -116,17 +117,20 @@ impl AsyncWrite for ReportingStream {
     }
 }
 
-/// A connection.
+/// An HTTP/1.1 connection, which carries one request at a time.
 pub(super) struct HttpConnection {
     sender: SendRequest<String>,
+    /// Notified whenever a piece of a request is written to the stream.
     written: Arc<Notify>,
+    /// When the connection was opened, or its last `send` ended.
     used: Instant,
 }
 
 impl HttpConnection {
-    pub async fn open(to: &Server) -> Result<Self, ExchangeError> {
+    /// Connects to a server within `CONNECT_TIMEOUT`.
+    pub async fn open(server: &Server) -> Result<Self, ExchangeError> {
         let open = async {
-            match to {
+            match server {
                 Server::Tcp(address) => {
                     let stream =
                         TcpStream::connect(address).await.map_err(ExchangeError::Unreachable)?;
@@ -137,33 +141,41 @@ impl HttpConnection {
                 Server::Within(connect) => Self::over(Box::new(connect())).await,
             }
         };
-        let late = |_| ExchangeError::Unreachable(io::ErrorKind::TimedOut.into());
-        timeout(CONNECT_TIMEOUT, open).await.map_err(late)?
+
+        match timeout(CONNECT_TIMEOUT, open).await {
+            Ok(opened) => opened,
+            Err(_) => Err(ExchangeError::Unreachable(io::ErrorKind::TimedOut.into())),
+        }
     }
 
+    /// Starts HTTP on an open stream.
     pub async fn over(stream: Box<dyn ByteStream>) -> Result<Self, ExchangeError> {
         let written = Arc::new(Notify::new());
         let stream = ReportingStream { stream, written: Arc::clone(&written) };
         let (sender, connection) =
             handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
+
         // The task ends when `sender` is dropped. Connection errors surface as failed requests.
         task::spawn(async { _ = connection.await });
         Ok(Self { sender, written, used: Instant::now() })
     }
 
-    /// Whether it can be used for another request.
+    /// Whether this connection can be used for another request.
     pub fn is_fresh(&self) -> bool {
         !self.sender.is_closed() && self.used.elapsed() < IDLE
     }
 
-    /// Sends a request, and waits for the response headers. `limit` begins anew whenever a piece of the request is sent.
+    /// Sends a request, and waits for the response headers. `limit` begins anew whenever a piece of
+    /// the request is sent.
     pub async fn send(
         &mut self,
         request: Request<String>,
         limit: Duration,
     ) -> Result<Response<Incoming>, ExchangeError> {
+        // This future ends once nothing has been written for `limit`.
         let written = Arc::clone(&self.written);
         let silence = async { while timeout(limit, written.notified()).await.is_ok() {} };
+
         let answer = tokio::select! {
             biased;
             answer = self.send_without_timeout(request) => answer,
@@ -179,11 +191,21 @@ impl HttpConnection {
         request: Request<String>,
     ) -> Result<Response<Incoming>, ExchangeError> {
         self.sender.ready().await.map_err(ExchangeError::Unsent)?;
+
+        // hyper returns the request with the error only if it has sent none of it.
         self.sender.try_send_request(request).await.map_err(|error| match error.message() {
             Some(_) => ExchangeError::Unsent(error.into_error()),
             None => ExchangeError::Unanswered(error.into_error().to_string()),
         })
     }
+}
+
+/// Opens a TCP connection for a request that may last long, within `CONNECT_TIMEOUT`.
+#[cfg(feature = "programs")]
+pub(super) async fn connect_to_last(address: String) -> io::Result<TcpStream> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    prepare_to_last(&stream)?;
+    Ok(stream)
 }
 
 /// Polls for the next chunk of a response body, or `None` at the end. There is no timeout.
@@ -192,26 +214,27 @@ pub(super) fn poll_bytes(
     cx: &mut Context<'_>,
 ) -> Poll<Result<Option<Bytes>, String>> {
     while let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) {
-        if let Ok(bytes) = frame.map_err(|error| error.to_string())?.into_data() {
+        // A frame without data, such as trailers, is skipped.
+        let frame = frame.map_err(|error| error.to_string())?;
+        if let Ok(bytes) = frame.into_data() {
             return Poll::Ready(Ok(Some(bytes)));
         }
     }
     Poll::Ready(Ok(None))
 }
 
-/// Reads the whole body of an answer.
-pub(super) async fn whole(mut body: Incoming) -> Result<Vec<u8>, String> {
+/// Reads the whole body of an answer. Each chunk has to arrive within `ANSWER_TIMEOUT`.
+pub(super) async fn read_body(mut body: Incoming) -> Result<Vec<u8>, String> {
     let mut all = Vec::new();
     loop {
-        match timeout(ANSWER_TIMEOUT, poll_fn(|cx| poll_bytes(&mut body, cx))).await {
-            Ok(Ok(Some(bytes))) if all.len() + bytes.len() <= MAX_ANSWER => {
-                all.extend_from_slice(&bytes);
-            }
-            Ok(Ok(Some(_))) => return Err(format!("the answer is longer than {MAX_ANSWER} bytes")),
-            Ok(Ok(None)) => return Ok(all),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => return Err("the answer does not go on".to_owned()),
+        let next = timeout(ANSWER_TIMEOUT, poll_fn(|cx| poll_bytes(&mut body, cx))).await;
+        let next = next.map_err(|_| "the answer does not go on".to_owned())?;
+        let Some(bytes) = next? else { return Ok(all) };
+
+        if all.len() + bytes.len() > MAX_ANSWER {
+            return Err(format!("the answer is longer than {MAX_ANSWER} bytes"));
         }
+        all.extend_from_slice(&bytes);
     }
 }
 

@@ -14,8 +14,8 @@ pub enum ClientError {
         /// The error.
         reason: String,
     },
-    /// A write was sent and not confirmed: the connection was lost, or the replica's disk has stalled. It may have been
-    /// carried out, or not.
+    /// A write was sent and not confirmed: the connection was lost, or the replica's disk has
+    /// stalled. It may have been carried out, or not.
     #[error("{address} did not answer: {reason}; it may have been done all the same")]
     Unanswered {
         /// The address of the replica.

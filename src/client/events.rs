@@ -15,8 +15,8 @@ use super::connection::poll_bytes;
 /// Maximum size of an event in bytes: a key with several of the largest values.
 const MAX_EVENT: usize = 64 << 20;
 
-/// Read timeout of an event stream. Servers send a keep-alive comment every 3 s, or up to every 15 s in
-/// older versions.
+/// Read timeout of an event stream. Servers send a keep-alive comment every 3 s. Older versions
+/// pause for up to 15 s.
 const SILENCE: Duration = Duration::from_secs(45);
 
 /// A server-sent event.
@@ -53,8 +53,14 @@ pub struct Events {
 
 impl Events {
     pub(super) fn new(body: Incoming) -> Self {
-        let (reader, silence, has_failed, last_id, is_resuming) = Default::default();
-        Self { body, reader, silence, has_failed, last_id, is_resuming }
+        Self {
+            body,
+            reader: Reader::default(),
+            silence: None,
+            has_failed: false,
+            last_id: None,
+            is_resuming: false,
+        }
     }
 
     /// Marks the stream as resumed after this id.
@@ -62,8 +68,8 @@ impl Events {
         Self { last_id: last.map(str::to_owned), is_resuming: last.is_some(), ..self }
     }
 
-    /// The id with which to resume after the events that were taken. Before the first id it is one that
-    /// no server knows, so the next stream begins with `missed`.
+    /// The id with which to resume after the events that were taken. Before the first id it is one
+    /// that no server knows, so the next stream begins with the event `missed`.
     pub(crate) fn resume_id(&self) -> String {
         self.last_id.as_deref().unwrap_or("0").to_owned()
     }
@@ -78,29 +84,43 @@ impl Events {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
+    /// The polled form of [`Events::next`]: reads from the body until an event is complete.
     pub(super) fn poll_event(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Event>, String>> {
         loop {
             if let Some(event) = self.reader.events.pop_front() {
-                // Release 0.1.1 begins a resumed stream with a new id, and reports the gap only then.
-                let is_early = std::mem::take(&mut self.is_resuming) && event.data.is_empty();
-                if !event.id.is_empty() && !is_early {
-                    self.last_id = Some(event.id.clone());
-                }
+                self.note_id(&event);
                 return Poll::Ready(Ok(Some(event)));
             }
+
+            // Servers send keep-alive comments, so a long silence means that the connection is
+            // lost.
             let Poll::Ready(bytes) = poll_bytes(&mut self.body, cx)? else {
                 let silence = self.silence.get_or_insert_with(|| Box::pin(sleep(SILENCE)));
                 ready!(silence.as_mut().poll(cx));
                 return Poll::Ready(Err("nothing comes any more".to_owned()));
             };
             self.silence = None;
+
             match bytes {
                 Some(bytes) => self.reader.take(&bytes)?,
                 None => return Poll::Ready(Ok(None)),
             }
+        }
+    }
+
+    /// Remembers the id of an event that the caller takes, so that a new stream can resume after
+    /// it.
+    fn note_id(&mut self, event: &Event) {
+        // Release 0.1.1 begins a resumed stream with a new id, and reports a gap only after it. If
+        // the connection broke between the two, resuming from that id would hide the gap.
+        let is_early_id = self.is_resuming && event.data.is_empty();
+        self.is_resuming = false;
+
+        if !event.id.is_empty() && !is_early_id {
+            self.last_id = Some(event.id.clone());
         }
     }
 }
@@ -124,17 +144,21 @@ impl Stream for Events {
 struct Reader {
     /// The start of a line that is not complete.
     line: Vec<u8>,
+    /// The event whose lines are being read.
     event: Event,
+    /// The complete events that the caller has not taken yet.
     events: VecDeque<Event>,
 }
 
 impl Reader {
+    /// Takes the next chunk of the body, which may end in the middle of a line.
     fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.line.extend_from_slice(part);
             if self.line.len() + self.event.data.len() > MAX_EVENT {
                 return Err(format!("an event is longer than {MAX_EVENT} bytes"));
             }
+
             if part.ends_with(b"\n") {
                 let line = std::mem::take(&mut self.line);
                 self.take_line(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']));
@@ -143,6 +167,8 @@ impl Reader {
         Ok(())
     }
 
+    /// Takes one line of the server-sent events format: a field `NAME: VALUE` of the current event,
+    /// or the empty line that ends the event.
     fn take_line(&mut self, line: &str) {
         if line.is_empty() {
             let event = std::mem::take(&mut self.event);
@@ -151,11 +177,13 @@ impl Reader {
             }
             return;
         }
+
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "id" => self.event.id = value.to_owned(),
             "event" => self.event.kind = value.to_owned(),
+            // An event may have several lines of data.
             "data" => {
                 if !self.event.data.is_empty() {
                     self.event.data.push('\n');

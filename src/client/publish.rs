@@ -9,41 +9,56 @@ use super::store::Client;
 
 /// Why not all payloads of a list were published.
 pub(crate) enum Unpublished {
-    /// The first `accepted` ones were published. The others were not, and a later request may succeed.
+    /// The first `accepted` ones were published. The others were not, and a later request may
+    /// succeed.
     Rest { accepted: usize, error: ClientError },
     /// The request was refused for good, or it is unknown what it has published.
     Failed(ClientError),
 }
 
 impl Client {
-    /// Sends one `POST /gossip` with these payloads.
+    /// Sends one `POST /gossip` with these payloads. After a failure, the error shows which
+    /// payloads the caller may send again without publishing any of them twice.
     pub(crate) async fn publish_all(
         &mut self,
         path: &str,
         topic: Option<&str>,
         payloads: &[String],
     ) -> Result<(), Unpublished> {
-        let (method, body) = (&Method::POST, json!({ "topic": topic, "payloads": payloads }));
-        let asked = ApiRequest { method, path, body: &body.to_string(), header: None };
-        let answer = self.servers.ask(asked).await.map_err(|error| match error {
+        let method = &Method::POST;
+        let body = json!({ "topic": topic, "payloads": payloads }).to_string();
+        let request = ApiRequest { method, path, body: &body, header: None };
+        let answer = self.servers.ask(request).await.map_err(|error| match error {
+            // No server has received the request.
             ClientError::Unreachable { .. } => Unpublished::Rest { accepted: 0, error },
             error => Unpublished::Failed(error),
         })?;
-        let (status, is_refused) = (answer.status(), is_refused_for_now(method, &answer));
+
+        let status = answer.status();
+        let may_be_repeated = is_refused_for_now(method, &answer);
         let answer = self.read(answer).await.map_err(Unpublished::Failed)?;
-        let accepted = answer.body["accepted"].as_u64().and_then(|count| count.try_into().ok());
-        match (status, accepted) {
-            _ if status.is_success() => Ok(()),
-            _ if is_refused => Err(Unpublished::Rest { accepted: 0, error: answer.refused() }),
-            (StatusCode::GATEWAY_TIMEOUT, Some(accepted)) if accepted < payloads.len() => {
-                Err(Unpublished::Rest { accepted, error: answer.refused() })
-            }
-            // A proxy's 502 or 504 does not show whether the peer had the request.
-            _ if status.is_server_error() => {
-                let (address, reason) = (self.address(), answer.refused().to_string());
-                Err(Unpublished::Failed(ClientError::Unanswered { address, reason }))
-            }
-            _ => Err(Unpublished::Failed(answer.refused())),
+        if status.is_success() {
+            return Ok(());
         }
+        if may_be_repeated {
+            return Err(Unpublished::Rest { accepted: 0, error: answer.refused() });
+        }
+
+        // A peer's own 504 reports how many of the first payloads it has published.
+        let accepted = answer.body["accepted"].as_u64().and_then(|count| count.try_into().ok());
+        if status == StatusCode::GATEWAY_TIMEOUT
+            && let Some(accepted) = accepted
+            && accepted < payloads.len()
+        {
+            return Err(Unpublished::Rest { accepted, error: answer.refused() });
+        }
+
+        // A proxy's 502 or 504 does not show whether the peer had the request.
+        if status.is_server_error() {
+            let address = self.address();
+            let reason = answer.refused().to_string();
+            return Err(Unpublished::Failed(ClientError::Unanswered { address, reason }));
+        }
+        Err(Unpublished::Failed(answer.refused()))
     }
 }

@@ -28,9 +28,17 @@ pub(super) struct ApiRequest<'a> {
     pub path: &'a str,
     /// JSON, or empty.
     pub body: &'a str,
-    pub header: Option<(&'a HeaderName, &'a str)>,
+    pub header: Option<ExtraHeader<'a>>,
 }
 
+/// A header that only some requests have, such as `If-Match`.
+#[derive(Clone, Copy)]
+pub(super) struct ExtraHeader<'a> {
+    pub name: &'a HeaderName,
+    pub value: &'a str,
+}
+
+/// The replicas of a client, and its connection to the current one.
 pub(super) struct Servers {
     all: Vec<Server>,
     /// The index of the current replica.
@@ -46,17 +54,16 @@ pub(super) struct Servers {
     pub answer_time: Duration,
 }
 
+/// A clone starts at the same replica, and opens its own connection.
 impl Clone for Servers {
     fn clone(&self) -> Self {
-        let (all, token) = (self.all.clone(), self.token.clone());
-        let (current, retry_time) = (self.current, self.retry_time);
         Self {
-            all,
-            current,
+            all: self.all.clone(),
+            current: self.current,
             connection: None,
             unanswered: None,
-            token,
-            retry_time,
+            token: self.token.clone(),
+            retry_time: self.retry_time,
             answer_time: self.answer_time,
         }
     }
@@ -70,18 +77,19 @@ impl fmt::Debug for Servers {
 
 impl Servers {
     pub fn new(all: Vec<Server>) -> Self {
-        let (connection, unanswered, token) = (None, None, None);
         Self {
             all,
             current: 0,
-            connection,
-            unanswered,
-            token,
+            connection: None,
+            unanswered: None,
+            token: None,
             retry_time: DEFAULT_RETRY_TIME,
             answer_time: ANSWER_TIMEOUT,
         }
     }
 
+    /// Sets the HTTP token of all requests. A byte order mark and white space around it are left
+    /// out.
     pub fn set_token(&mut self, token: &str) -> Result<(), ClientError> {
         let token = token.trim_start_matches('\u{feff}').trim();
         let mut header = HeaderValue::try_from(format!("Bearer {token}"))
@@ -111,27 +119,40 @@ impl Servers {
         }
     }
 
-    /// Tries the replicas in turn until one can serve the request or `retry_time` runs out.
-    pub async fn ask(&mut self, asked: ApiRequest<'_>) -> Result<Response<Incoming>, ClientError> {
+    /// Tries the replicas in turn until one can serve the request or `retry_time` runs out. Returns
+    /// the result of the last attempt.
+    ///
+    /// A request is repeated only if that is safe: it is a GET, or it cannot have taken effect.
+    pub async fn ask(
+        &mut self,
+        request: ApiRequest<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
         let begun = Instant::now();
         let mut pause = FIRST_PAUSE;
+
+        // A caller may cancel each request before its timeout. A hung replica is left all the same.
         if self.unanswered.is_some_and(|since| since.elapsed() >= ANSWER_TIMEOUT) {
             self.switch();
         }
+
         loop {
             let mut last = Err(ClientError::Nonsense("no address is given".to_owned()));
             for _ in 0..self.all.len() {
+                // If the caller drops this future during the exchange, `unanswered` stays set.
                 self.unanswered.get_or_insert_with(Instant::now);
-                last = self.exchange(asked).await;
+                last = self.exchange(request).await;
                 self.unanswered = None;
+
                 match &last {
                     // The replica lags behind or is stopping. Another one may be ahead.
-                    Ok(answer) if is_refused_for_now(asked.method, answer) => {}
+                    Ok(answer) if is_refused_for_now(request.method, answer) => {}
                     Err(ClientError::Unreachable { .. }) => {}
                     _ => return last,
                 }
                 self.switch();
             }
+
+            // All replicas have failed. Back off before the next round.
             if begun.elapsed() + pause > self.retry_time {
                 return last;
             }
@@ -140,63 +161,82 @@ impl Servers {
         }
     }
 
-    /// Sends the request to the current replica, without failover.
-    async fn exchange(&mut self, asked: ApiRequest<'_>) -> Result<Response<Incoming>, ClientError> {
+    /// Sends the request to the current replica, without failover. Reuses the connection of the
+    /// last request if possible, and otherwise opens a new one.
+    async fn exchange(
+        &mut self,
+        request: ApiRequest<'_>,
+    ) -> Result<Response<Incoming>, ClientError> {
         let Some(server) = self.all.get(self.current).cloned() else {
             return Err(ClientError::Nonsense("no address is given".to_owned()));
         };
-        let error = |trouble| error_of(&server, asked.method, trouble);
+        let client_error = |error| error_of(&server, request.method, error);
+
         if let Some(mut kept) = self.connection.take().filter(HttpConnection::is_fresh) {
-            match kept.send(self.request(&server, asked)?, self.answer_time).await {
-                // The server had closed the idle connection.
+            match kept.send(self.http_request(&server, request)?, self.answer_time).await {
+                // The server had closed the idle connection. Nothing was sent, so even a write may
+                // use a new one.
                 Err(ExchangeError::Unsent(_)) => {}
                 answer => {
                     self.connection = Some(kept);
-                    return answer.map_err(error);
+                    return answer.map_err(client_error);
                 }
             }
         }
-        let mut fresh = HttpConnection::open(&server).await.map_err(error)?;
-        let answer =
-            fresh.send(self.request(&server, asked)?, self.answer_time).await.map_err(error)?;
-        self.connection = Some(fresh);
+
+        let mut opened = HttpConnection::open(&server).await.map_err(client_error)?;
+        let http_request = self.http_request(&server, request)?;
+        let answer = opened.send(http_request, self.answer_time).await.map_err(client_error)?;
+        self.connection = Some(opened);
         Ok(answer)
     }
 
-    pub fn request(
+    /// Builds the HTTP request for one server, with all its headers.
+    pub fn http_request(
         &self,
         server: &Server,
-        asked: ApiRequest<'_>,
+        request: ApiRequest<'_>,
     ) -> Result<Request<String>, ClientError> {
-        let mut request = Request::builder().method(asked.method).uri(asked.path);
-        request = request.header(header::HOST, server.to_string());
-        request = request.header(header::ACCEPT, "application/json, text/event-stream");
-        if !asked.body.is_empty() {
-            request = request.header(header::CONTENT_TYPE, "application/json");
+        let mut builder = Request::builder()
+            .method(request.method)
+            .uri(request.path)
+            .header(header::HOST, server.to_string())
+            .header(header::ACCEPT, "application/json, text/event-stream");
+
+        if !request.body.is_empty() {
+            builder = builder.header(header::CONTENT_TYPE, "application/json");
         }
         if let Some(token) = &self.token {
-            request = request.header(header::AUTHORIZATION, token);
+            builder = builder.header(header::AUTHORIZATION, token);
         }
-        if let Some((name, value)) = asked.header {
-            request = request.header(name, value);
+        if let Some(ExtraHeader { name, value }) = request.header {
+            builder = builder.header(name, value);
         }
-        let request = request.body(asked.body.to_owned());
-        request.map_err(|error| ClientError::Nonsense(format!("invalid request: {error}")))
+
+        let built = builder.body(request.body.to_owned());
+        built.map_err(|error| ClientError::Nonsense(format!("invalid request: {error}")))
     }
 }
 
-/// Whether a request may be repeated after this answer. A peer's 503 has `Retry-After` unless a write had begun.
+/// Whether this answer is a 503 after which the request may be repeated.
 pub(super) fn is_refused_for_now(method: &Method, answer: &Response<Incoming>) -> bool {
+    if answer.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return false;
+    }
+
+    // A peer's 503 is JSON, and has `Retry-After` unless a write had begun.
     let headers = answer.headers();
-    let is_of_peer =
+    let is_from_peer =
         headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
-    let is_uncertain = is_of_peer && !headers.contains_key(header::RETRY_AFTER);
-    answer.status() == StatusCode::SERVICE_UNAVAILABLE && (method == Method::GET || !is_uncertain)
+    let may_have_begun = is_from_peer && !headers.contains_key(header::RETRY_AFTER);
+    method == Method::GET || !may_have_begun
 }
 
-pub(super) fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientError {
+/// Converts the error of one exchange into the caller's error. That is `Unreachable` if the request
+/// may be sent again, and otherwise `Unanswered`.
+pub(super) fn error_of(server: &Server, method: &Method, error: ExchangeError) -> ClientError {
     let address = server.to_string();
-    let reason = match trouble {
+    let reason = match error {
         // Only a GET is safe to retry. Any other request may already have taken effect.
         ExchangeError::Unanswered(reason) if *method != Method::GET => {
             return ClientError::Unanswered { address, reason };

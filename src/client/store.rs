@@ -3,6 +3,7 @@
 //! The causal metadata of each response is sent with the next request. Among error responses, only
 //! 404 and 412 update the metadata.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use serde_json::{Map, Value, json};
 #[cfg(feature = "programs")]
 use tokio::io::DuplexStream;
 
-use super::connection::{ANSWER_TIMEOUT, Server, whole};
+use super::connection::{ANSWER_TIMEOUT, Server, read_body};
 use super::error::ClientError;
 use super::events::Events;
-use super::servers::{ApiRequest, Servers};
+use super::servers::{ApiRequest, ExtraHeader, Servers};
 
 /// Maximum number of single writes that changes add to the metadata between two requests.
 const MAX_LEARNT: usize = 256;
@@ -68,7 +69,7 @@ pub enum Attempt {
     Holds(Option<Found>),
 }
 
-/// An answer.
+/// A server's answer that has been read to its end.
 pub(super) struct HttpAnswer {
     status: StatusCode,
     headers: HeaderMap,
@@ -86,14 +87,17 @@ impl HttpAnswer {
     fn found(mut self) -> Found {
         Found {
             tag: self.tag(),
-            siblings: taken(&mut self.body, "siblings"),
+            siblings: take_list(&mut self.body, "siblings"),
             value: self.body.get_mut("value").map(Value::take).unwrap_or_default(),
         }
     }
 
     fn written(&self) -> Written {
-        let siblings = self.body.get("siblings").is_some();
-        Written { created: self.status == StatusCode::CREATED, siblings, tag: self.tag() }
+        Written {
+            created: self.status == StatusCode::CREATED,
+            siblings: self.body.get("siblings").is_some(),
+            tag: self.tag(),
+        }
     }
 
     /// Returns the answer, or an error if it is a refusal.
@@ -101,18 +105,32 @@ impl HttpAnswer {
         if self.status.is_success() { Ok(self) } else { Err(self.refused()) }
     }
 
+    /// Converts a refusal into an error. The body's field `error` names the problem, and its field
+    /// `reason` may add advice.
     pub(super) fn refused(&self) -> ClientError {
-        let said = |name| self.body.get(name).and_then(Value::as_str);
-        let reason = match (said("error"), said("reason")) {
-            // The error says to try again, which does not help.
-            (_, Some(more)) if self.explains && self.body["lost_writes"] == true => more.to_owned(),
-            (Some(error), Some(more)) if self.explains => format!("{error}: {more}"),
-            (Some(error), Some(_)) => error.to_owned(),
-            (Some(reason), None) | (None, Some(reason)) => reason.to_owned(),
+        let error = self.body["error"].as_str();
+        let advice = self.body["reason"].as_str();
+        let has_lost_writes = self.body["lost_writes"] == true;
+
+        let reason = match (error, advice) {
+            // The error's text suggests another attempt, which does not help if writes are lost.
+            (_, Some(advice)) if self.explains && has_lost_writes => advice.to_owned(),
+            (Some(error), Some(advice)) if self.explains => format!("{error}: {advice}"),
+            (Some(error), _) => error.to_owned(),
+            (None, Some(advice)) => advice.to_owned(),
             (None, None) => format!("the answer is {}", self.status),
         };
         ClientError::Refused { status: self.status.as_u16(), reason }
     }
+}
+
+/// The copies that a write or delete waits for.
+#[derive(Clone, Copy, Debug)]
+struct Copies {
+    /// The number of replicas that must have it on disk.
+    count: usize,
+    /// The longest time that the server waits for them.
+    within: Duration,
 }
 
 /// A client of the store. A clone is a separate session that starts with what this one has seen.
@@ -138,10 +156,11 @@ pub struct Client {
     pub(super) servers: Servers,
     /// The metadata of the last answer.
     seen: Value,
-    /// The single writes that changes have added to it since, oldest first.
+    /// The names of the single writes that [`Client::learn`] has added to `seen` since that answer,
+    /// oldest first.
     learnt: VecDeque<String>,
-    /// The number of replicas that need a write, and the time to wait for them.
-    copies: Option<(usize, Duration)>,
+    /// Set by [`Client::copies`].
+    copies: Option<Copies>,
     /// Whether errors include the server's advice. Off by default, because programs match on the
     /// exact error text.
     explains: bool,
@@ -180,25 +199,25 @@ impl Client {
         self
     }
 
-    /// Lets each read and write of the store fail unless the grant with this token lasts.
+    /// Lets each read and write of the store fail unless the grant of the lock `name` with this
+    /// token lasts. `outer` is the JSON list of the locks around that one, or empty.
     #[cfg(feature = "programs")]
     pub(crate) fn fenced(self, name: &str, token: &str, outer: &str) -> Self {
-        let outer =
-            if outer.is_empty() { String::new() } else { format!("&outer={}", encoded(outer)) };
-        Self {
-            fence: Some(format!("claim={}&token={}{outer}", encoded(name), encoded(token))),
-            ..self
+        let mut fence = format!("claim={}&token={}", encoded(name), encoded(token));
+        if !outer.is_empty() {
+            fence += &format!("&outer={}", encoded(outer));
         }
+        Self { fence: Some(fence), ..self }
     }
 
-    /// The query parameters that name that claim.
+    /// The query parameters that name the claim of a [fenced](Client::fenced) client.
     #[cfg(feature = "programs")]
     pub(crate) fn fence(&self) -> Option<&str> {
         self.fence.as_deref()
     }
 
-    /// Sets the token to send with each request. It may be the whole text of `--http-token-file`: a byte order
-    /// mark and white space around the token are left out, as the programs do.
+    /// Sets the token to send with each request. It may be the whole text of `--http-token-file`: a
+    /// byte order mark and white space around the token are left out, as the programs do.
     ///
     /// # Errors
     ///
@@ -208,8 +227,8 @@ impl Client {
         Ok(self)
     }
 
-    /// Sets how long a request is retried. With zero, each replica is tried once. The default is 10
-    /// s.
+    /// Sets how long a request is retried. The default is 10 s. With zero, each replica is tried
+    /// once.
     #[must_use]
     pub fn retry_for(mut self, retry_time: Duration) -> Self {
         self.servers.retry_time = retry_time;
@@ -222,11 +241,11 @@ impl Client {
         self.seen = Value::Null;
     }
 
-    /// Lets each write and delete end only once `copies` replicas have it on disk: 2 or 3. After `within` it
-    /// fails with the status 504, and is not taken back.
+    /// Lets each write and delete end only once `copies` replicas have it on disk: 2 or 3. After
+    /// `within` it fails with the status 504, and is not taken back.
     #[must_use]
     pub fn copies(mut self, copies: usize, within: Duration) -> Self {
-        self.copies = Some((copies, within));
+        self.copies = Some(Copies { count: copies, within });
         self
     }
 
@@ -237,10 +256,10 @@ impl Client {
     /// If no replica answers in time, or one refuses.
     pub async fn get(&mut self, key: &str) -> Result<Option<Found>, ClientError> {
         let answer = self.store(Method::GET, &path_of(key), Map::new(), None).await?;
-        match answer.status {
-            StatusCode::NOT_FOUND => Ok(None),
-            _ => answer.done().map(|answer| Some(answer.found())),
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(None);
         }
+        Ok(Some(answer.done()?.found()))
     }
 
     /// Writes a value. It replaces all values of the key that this client has seen. Other values
@@ -290,24 +309,23 @@ impl Client {
         tag: Option<&str>,
     ) -> Result<Attempt, ClientError> {
         let condition = match tag {
-            Some(tag) => (&header::IF_MATCH, tag),
-            None => (&header::IF_NONE_MATCH, "*"),
+            Some(tag) => ExtraHeader { name: &header::IF_MATCH, value: tag },
+            None => ExtraHeader { name: &header::IF_NONE_MATCH, value: "*" },
         };
         let answer = self.put_with(key, value.into(), Some(condition)).await?;
-        Ok(match answer.status {
-            StatusCode::PRECONDITION_FAILED => {
-                let is_there = answer.body.get("value").is_some();
-                Attempt::Holds(is_there.then(|| answer.found()))
-            }
-            _ => Attempt::Done(answer.done()?.written()),
-        })
+
+        if answer.status == StatusCode::PRECONDITION_FAILED {
+            let key_exists = answer.body.get("value").is_some();
+            return Ok(Attempt::Holds(key_exists.then(|| answer.found())));
+        }
+        Ok(Attempt::Done(answer.done()?.written()))
     }
 
     async fn put_with(
         &mut self,
         key: &str,
         value: Value,
-        condition: Option<(&HeaderName, &str)>,
+        condition: Option<ExtraHeader<'_>>,
     ) -> Result<HttpAnswer, ClientError> {
         let body = Map::from_iter([("value".to_owned(), value)]);
         self.store(Method::PUT, &path_of(key), body, condition).await
@@ -321,10 +339,11 @@ impl Client {
     /// As [`Client::put`]; also if the key has only values that this client has not seen.
     pub async fn delete(&mut self, key: &str) -> Result<bool, ClientError> {
         let answer = self.store(Method::DELETE, &path_of(key), Map::new(), None).await?;
-        match answer.status {
-            StatusCode::NOT_FOUND => Ok(false),
-            _ => answer.done().map(|_| true),
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(false);
         }
+        answer.done()?;
+        Ok(true)
     }
 
     /// Writes and deletes several keys, all or none. `None` stands for a delete. Returns the result
@@ -337,14 +356,14 @@ impl Client {
         &mut self,
         writes: impl IntoIterator<Item = (K, Option<Value>)>,
     ) -> Result<Vec<String>, ClientError> {
-        let write = |(key, value): (K, Option<Value>)| match value {
+        let writes = writes.into_iter().map(|(key, value)| match value {
             Some(value) => json!({ "key": key.into(), "value": value }),
             None => json!({ "key": key.into(), "delete": true }),
-        };
-        let writes = writes.into_iter().map(write).collect();
-        let body = Map::from_iter([("writes".to_owned(), writes)]);
+        });
+        let body = Map::from_iter([("writes".to_owned(), writes.collect())]);
+
         let mut answer = self.store(Method::POST, "/kvs", body, None).await?.done()?;
-        let results = taken(&mut answer.body, "results").into_iter();
+        let results = take_list(&mut answer.body, "results").into_iter();
         Ok(results.filter_map(|result| Some(result.as_str()?.to_owned())).collect())
     }
 
@@ -356,17 +375,18 @@ impl Client {
     pub async fn keys(&mut self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let mut keys: Vec<String> = Vec::new();
         loop {
-            let after = keys.last().map(|last| format!("&after={}", encoded(last)));
-            let path = format!(
-                "/kvs?limit={PAGE}&prefix={}{}",
-                encoded(prefix),
-                after.unwrap_or_default()
-            );
+            // Each page continues after the last key of the page before it.
+            let mut path = format!("/kvs?limit={PAGE}&prefix={}", encoded(prefix));
+            if let Some(last) = keys.last() {
+                path += &format!("&after={}", encoded(last));
+            }
+
             let mut answer = self.store(Method::GET, &path, Map::new(), None).await?.done()?;
-            let page = taken(&mut answer.body, "keys");
-            let is_last = page.len() < PAGE;
+            let page = take_list(&mut answer.body, "keys");
             keys.extend(page.iter().filter_map(|key| Some(key.as_str()?.to_owned())));
-            if is_last {
+
+            let is_last_page = page.len() < PAGE;
+            if is_last_page {
                 return Ok(keys);
             }
         }
@@ -388,8 +408,8 @@ impl Client {
         let method = method.parse();
         let method = method.map_err(|_| ClientError::Nonsense("that is no method".to_owned()))?;
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let asked = ApiRequest { method: &method, path, body: &body, header: None };
-        Ok(self.send(asked).await?.done()?.body)
+        let request = ApiRequest { method: &method, path, body: &body, header: None };
+        Ok(self.send(request).await?.done()?.body)
     }
 
     /// The address of the current server.
@@ -413,33 +433,42 @@ impl Client {
     ///
     /// If no replica answers in time, or the server refuses.
     pub async fn follow(&mut self, path: &str, last: Option<&str>) -> Result<Events, ClientError> {
-        let header = HeaderName::from_static("last-event-id");
-        let header = last.map(|last| (&header, last));
-        let answer =
-            self.servers.ask(ApiRequest { method: &Method::GET, path, body: "", header }).await?;
+        let name = HeaderName::from_static("last-event-id");
+        let header = last.map(|last| ExtraHeader { name: &name, value: last });
+        let request = ApiRequest { method: &Method::GET, path, body: "", header };
+        let answer = self.servers.ask(request).await?;
         if !answer.status().is_success() {
             return Err(self.read(answer).await?.refused());
         }
-        // The stream keeps this connection.
+
+        // The stream keeps this connection, so the next request needs a new one.
         self.servers.drop_connection();
         Ok(Events::new(answer.into_body()).after(last))
     }
 
-    /// Reads the versions of a key. None if there is no such key. Short metadata goes in the header,
-    /// because some balancers refuse a GET with a body.
+    /// Reads the versions of a key, with this client's causal metadata. None if there is no such
+    /// key.
     #[cfg(feature = "programs")]
     pub(crate) async fn versions(&mut self, key: &str) -> Result<Option<Value>, ClientError> {
-        let (path, text) = (format!("{}?versions=true", path_of(key)), self.seen.to_string());
-        let (name, mut body) = (HeaderName::from_static(METADATA), String::new());
-        let header = (text.is_ascii() && text.len() <= HEADER_ROOM).then_some((&name, &*text));
-        if header.is_none() {
+        let path = format!("{}?versions=true", path_of(key));
+        let mut request = ApiRequest { method: &Method::GET, path: &path, body: "", header: None };
+
+        // Short metadata goes in a header, because some balancers refuse a GET with a body.
+        let metadata = self.seen.to_string();
+        let name = HeaderName::from_static(METADATA);
+        let body;
+        if metadata.is_ascii() && metadata.len() <= HEADER_ROOM {
+            request.header = Some(ExtraHeader { name: &name, value: &metadata });
+        } else {
             body = json!({ METADATA: self.seen }).to_string();
+            request.body = &body;
         }
-        let asked = ApiRequest { method: &Method::GET, path: &path, body: &body, header };
-        match self.send_in_session(asked).await? {
-            answer if answer.status == StatusCode::NOT_FOUND => Ok(None),
-            answer => Ok(answer.done()?.body.get_mut("versions").map(Value::take)),
+
+        let answer = self.send_in_session(request).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(None);
         }
+        Ok(answer.done()?.body.get_mut("versions").map(Value::take))
     }
 
     /// The metadata of the last answer.
@@ -448,100 +477,118 @@ impl Client {
         &self.seen
     }
 
-    /// Adds metadata to what this client has seen.
+    /// Merges the causal metadata of a streamed change into what this client has seen.
+    ///
+    /// Metadata is a JSON object, and most of its fields are counts of writes:
+    ///
+    /// - A field with a replica's name is that replica's entry of the version vector.
+    /// - A field with `#` in its name is a single write beyond the version vector (`Seen::extra`).
+    /// - A field with `^` in its name is a floor: the writes that a replica needs before it may
+    ///   serve this client (`Seen::floor`).
+    /// - A field with a text is a list of writes that the server has packed.
     pub(crate) fn learn(&mut self, change: &Value) {
-        let seen = std::mem::take(&mut self.seen);
-        let mut seen = if let Value::Object(seen) = seen { seen } else { Map::new() };
+        let mut seen = match std::mem::take(&mut self.seen) {
+            Value::Object(seen) => seen,
+            _ => Map::new(),
+        };
+
         for (name, count) in change.as_object().into_iter().flatten() {
             if count.is_string() {
                 // Two packed lists cannot be merged here, so an earlier one stays.
                 seen.entry(name).or_insert_with(|| count.clone());
             } else if seen.get(name).and_then(Value::as_u64) < count.as_u64() {
                 seen.insert(name.clone(), count.clone());
-                self.learnt.extend(name.contains('#').then(|| name.clone()));
+                if name.contains('#') {
+                    self.learnt.push_back(name.clone());
+                }
             }
         }
-        // The next replica still needs the oldest ones, but a write no longer replaces them.
-        for name in self.learnt.drain(..self.learnt.len().saturating_sub(MAX_LEARNT)) {
-            let Some(((replica, _), count)) = name.split_once('#').zip(seen.remove(&name)) else {
-                continue;
-            };
-            let floor = seen.entry(format!("{replica}^")).or_insert(Value::Null);
-            if floor.as_u64() < count.as_u64() {
-                *floor = count;
-            }
+
+        // The metadata is sent with each request, so the number of its single writes is limited.
+        let excess = self.learnt.len().saturating_sub(MAX_LEARNT);
+        for name in self.learnt.drain(..excess) {
+            move_to_floor(&mut seen, &name);
         }
-        // A field with `#` names a single write (`Seen::extra`), and one with `^` a required
-        // minimum (`Seen::floor`). Drop those that the replica's version vector entry already
-        // covers.
-        let counts: Map<String, Value> = seen
-            .iter()
-            .filter(|(name, _)| !name.contains(['#', '^']))
-            .map(|(name, count)| (name.clone(), count.clone()))
-            .collect();
-        seen.retain(|name, count| {
-            let all = name.split(['#', '^']).next().filter(|replica| replica.len() < name.len());
-            count.is_string()
-                || all.and_then(|replica| counts.get(replica)?.as_u64()) < count.as_u64()
-        });
+
+        drop_covered_fields(&mut seen);
         self.seen = Value::Object(seen);
     }
 
-    /// Sends a request to the store with this client's causal metadata.
+    /// Sends a request to the store with this client's causal metadata. A write or delete also
+    /// requests the copies that [`Client::copies`] has set.
     async fn store(
         &mut self,
         method: Method,
         path: &str,
         mut body: Map<String, Value>,
-        header: Option<(&HeaderName, &str)>,
+        header: Option<ExtraHeader<'_>>,
     ) -> Result<HttpAnswer, ClientError> {
         if !self.seen.is_null() {
             body.insert(METADATA.to_owned(), self.seen.clone());
         }
         let body = if body.is_empty() { String::new() } else { Value::Object(body).to_string() };
-        let (query, delay) = match self.copies {
-            Some((copies, within)) if method != Method::GET => {
-                (format!("?copies={copies}&timeout={}ms", within.as_millis()), within)
-            }
-            _ => Default::default(),
-        };
-        let path = &format!("{path}{query}");
-        self.servers.answer_time = ANSWER_TIMEOUT + delay;
-        let answer =
-            self.send_in_session(ApiRequest { method: &method, path, body: &body, header }).await;
+
+        // The server answers only after its wait for the copies, so this request gets that much
+        // more time.
+        let mut path = path.to_owned();
+        let mut answer_time = ANSWER_TIMEOUT;
+        if let Some(Copies { count, within }) = self.copies
+            && method != Method::GET
+        {
+            path += &format!("?copies={count}&timeout={}ms", within.as_millis());
+            answer_time += within;
+        }
+
+        let request = ApiRequest { method: &method, path: &path, body: &body, header };
+        self.servers.answer_time = answer_time;
+        let answer = self.send_in_session(request).await;
         self.servers.answer_time = ANSWER_TIMEOUT;
         answer
     }
 
-    /// Sends a request, and keeps the metadata of its answer.
-    async fn send_in_session(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        let mut answer = self.send(asked).await?;
-        // Keep metadata only from a success, 404, 412, or a write with too few copies. Other errors may cover values that the
-        // caller never receives. If those counted as seen, the next write would replace them.
-        let is_told = answer.status.is_success()
+    /// Sends a request, and keeps the causal metadata of its answer for the next request.
+    async fn send_in_session(
+        &mut self,
+        request: ApiRequest<'_>,
+    ) -> Result<HttpAnswer, ClientError> {
+        let mut answer = self.send(request).await?;
+
+        // Keep metadata only from a success, 404, 412, or a write with too few copies (504). Other
+        // errors may cover values that the caller never receives. If those counted as seen, the
+        // next write would replace them.
+        let counts_as_seen = answer.status.is_success()
             || matches!(
                 answer.status,
                 StatusCode::NOT_FOUND
                     | StatusCode::PRECONDITION_FAILED
                     | StatusCode::GATEWAY_TIMEOUT
             );
-        let seen = answer.body.get_mut(METADATA);
-        if let Some(seen) = seen.filter(|seen| is_told && seen.is_object()) {
-            self.seen = seen.take();
+        if counts_as_seen
+            && let Some(metadata) = answer.body.get_mut(METADATA)
+            && metadata.is_object()
+        {
+            self.seen = metadata.take();
             self.learnt.clear();
         }
         Ok(answer)
     }
 
-    async fn send(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
-        let fence = if asked.path.starts_with("/kvs") { self.fence.as_ref() } else { None };
-        let sign = if asked.path.contains('?') { '&' } else { '?' };
-        let fenced = fence.map(|fence| format!("{}{sign}{fence}", asked.path));
-        let answer = self
-            .servers
-            .ask(ApiRequest { path: fenced.as_deref().unwrap_or(asked.path), ..asked })
-            .await?;
+    /// Sends a request with failover, and reads its answer. The caller checks the status.
+    async fn send(&mut self, request: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
+        // A fenced client names its claim in each request to the store.
+        let mut path = Cow::Borrowed(request.path);
+        if let Some(fence) = &self.fence
+            && request.path.starts_with("/kvs")
+        {
+            let separator = if request.path.contains('?') { '&' } else { '?' };
+            path = Cow::Owned(format!("{}{separator}{fence}", request.path));
+        }
+
+        let answer = self.servers.ask(ApiRequest { path: &path, ..request }).await?;
         let answer = self.read(answer).await?;
+
+        // The write had begun, for example on a stalled disk. It may still take effect, so this is
+        // no refusal.
         if answer.body["uncertain"] == true {
             let reason = answer.body["error"].as_str().unwrap_or_default().to_owned();
             return Err(ClientError::Unanswered { address: self.servers.address(), reason });
@@ -549,25 +596,60 @@ impl Client {
         Ok(answer)
     }
 
-    /// Reads an answer to its end.
+    /// Reads an answer to its end. A body that is not JSON becomes a JSON string.
     pub(super) async fn read(
         &mut self,
         answer: Response<Incoming>,
     ) -> Result<HttpAnswer, ClientError> {
         let (head, body) = answer.into_parts();
-        let bytes = whole(body).await.map_err(|reason| {
-            self.servers.drop_connection();
-            ClientError::Unanswered { address: self.servers.address(), reason }
-        })?;
-        let text = || Value::from(String::from_utf8_lossy(&bytes));
-        let body = serde_json::from_slice(&bytes).unwrap_or_else(|_| text());
-        let (status, headers, explains) = (head.status, head.headers, self.explains);
-        Ok(HttpAnswer { status, headers, body, explains })
+        let bytes = match read_body(body).await {
+            Ok(bytes) => bytes,
+            Err(reason) => {
+                // A connection with a partly read answer cannot carry the next request.
+                self.servers.drop_connection();
+                return Err(ClientError::Unanswered { address: self.servers.address(), reason });
+            }
+        };
+
+        let body = serde_json::from_slice(&bytes)
+            .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&bytes)));
+        Ok(HttpAnswer { status: head.status, headers: head.headers, body, explains: self.explains })
     }
 }
 
-/// Takes a list out of an answer.
-pub(super) fn taken(body: &mut Value, name: &str) -> Vec<Value> {
+/// Removes the single write `name` from metadata, and raises its replica's floor to it. The next
+/// replica still needs that write, but a write of this client no longer replaces it.
+fn move_to_floor(seen: &mut Map<String, Value>, name: &str) {
+    let Some(count) = seen.remove(name) else { return };
+    let Some((replica, _)) = name.split_once('#') else { return };
+
+    let floor = seen.entry(format!("{replica}^")).or_insert(Value::Null);
+    if floor.as_u64() < count.as_u64() {
+        *floor = count;
+    }
+}
+
+/// Drops those single writes (`#`) and floors (`^`) from metadata that their replica's entry of the
+/// version vector already covers.
+fn drop_covered_fields(seen: &mut Map<String, Value>) {
+    let version_vector: Map<String, Value> = seen
+        .iter()
+        .filter(|(name, _)| !name.contains(['#', '^']))
+        .map(|(name, count)| (name.clone(), count.clone()))
+        .collect();
+
+    seen.retain(|name, count| {
+        let covered = match name.split_once(['#', '^']) {
+            Some((replica, _)) => version_vector.get(replica).and_then(Value::as_u64),
+            None => None,
+        };
+        let is_packed_list = count.is_string();
+        is_packed_list || covered < count.as_u64()
+    });
+}
+
+/// Takes the list in the field `name` out of an answer. Empty if there is no such list.
+pub(super) fn take_list(body: &mut Value, name: &str) -> Vec<Value> {
     match body.get_mut(name).map(Value::take) {
         Some(Value::Array(items)) => items,
         _ => Vec::new(),

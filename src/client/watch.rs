@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::error::ClientError;
 use super::events::{Event, Events};
-use super::store::{Client, METADATA, encoded, taken};
+use super::store::{Client, METADATA, encoded, take_list};
 use crate::task::Tasks;
 
 /// A change of a key.
@@ -36,11 +36,19 @@ pub struct Watch {
     path: String,
     /// `None` once the replica is lost.
     events: Option<Events>,
-    /// The index of the followed replica, and the id at which its stream was lost.
-    last: (usize, String),
+    last: Position,
     /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
     /// [`Watch::next`].
     resuming: Tasks<Result<Resumed, ClientError>>,
+}
+
+/// The place from which a lost stream is resumed.
+#[derive(Clone, Debug)]
+struct Position {
+    /// The index of the followed replica.
+    replica: usize,
+    /// The id at which its stream was lost.
+    id: String,
 }
 
 /// A stream that continues a lost one.
@@ -62,7 +70,7 @@ impl Client {
         let mut client = self.clone();
         let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
         let events = Some(client.follow(&path, None).await?);
-        let last = (client.servers.current, String::new());
+        let last = Position { replica: client.servers.current, id: String::new() };
         Ok(Watch { client, path, events, last, resuming: Tasks::new() })
     }
 
@@ -86,19 +94,26 @@ impl Watch {
         poll_fn(|cx| self.poll_change(cx)).await
     }
 
+    /// The polled form of [`Watch::next`]. Returns the next change, or `None` if changes were
+    /// missed. A lost stream is resumed on the way.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Change>, ClientError>> {
         loop {
             let Some(events) = &mut self.events else {
-                if ready!(self.poll_resume(cx))? {
+                let is_whole = ready!(self.poll_resume(cx))?;
+                if is_whole {
                     continue;
                 }
                 return Poll::Ready(Ok(None));
             };
+
+            // If the stream has failed or ended, the next pass of the loop resumes it.
             let Ok(Some(event)) = ready!(events.poll_event(cx)) else {
-                self.last.1 = events.resume_id();
+                self.last.id = events.resume_id();
                 self.events = None;
                 continue;
             };
+
+            // An event without JSON data, such as one that only has an id, is skipped.
             let Event { kind, data, .. } = event;
             if kind == "missed" {
                 return Poll::Ready(Ok(None));
@@ -112,14 +127,17 @@ impl Watch {
     /// Connects again. Returns false if changes may have been missed.
     fn poll_resume(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ClientError>> {
         if self.resuming.len() == 0 {
-            self.resuming.spawn(resumed(self.client.clone(), self.path.clone(), self.last.clone()));
+            self.resuming.spawn(resume(self.client.clone(), self.path.clone(), self.last.clone()));
         }
-        let stopped = || ClientError::Nonsense("the runtime has stopped".to_owned());
-        let resumed =
-            ready!(self.resuming.poll_join_next(cx)).and_then(Result::ok).ok_or_else(stopped)?;
+
+        let Some(Ok(resumed)) = ready!(self.resuming.poll_join_next(cx)) else {
+            return Poll::Ready(Err(ClientError::Nonsense("the runtime has stopped".to_owned())));
+        };
         let Resumed { client, events, is_whole } = resumed?;
-        self.last.0 = client.servers.current;
-        (self.client, self.events) = (client, Some(events));
+
+        self.last.replica = client.servers.current;
+        self.client = client;
+        self.events = Some(events);
         Poll::Ready(Ok(is_whole))
     }
 }
@@ -135,27 +153,28 @@ impl Stream for Watch {
 
 /// Reopens the stream after event `last` if the same replica answers. Otherwise the new stream
 /// starts from now.
-async fn resumed(
-    mut client: Client,
-    path: String,
-    position: (usize, String),
-) -> Result<Resumed, ClientError> {
-    let (replica, last) = position;
-    let events = client.follow(&path, Some(&last)).await?;
-    if client.servers.current == replica {
+async fn resume(mut client: Client, path: String, last: Position) -> Result<Resumed, ClientError> {
+    let events = client.follow(&path, Some(&last.id)).await?;
+    if client.servers.current == last.replica {
         return Ok(Resumed { client, events, is_whole: true });
     }
+
+    // The client has failed over. Follow again without the id, because a different replica does not
+    // recognise it and would replay its whole buffer.
     drop(events);
-    // Omit the id. A different replica would not recognise it and would replay its whole buffer.
     let events = client.follow(&path, None).await?;
     Ok(Resumed { client, events, is_whole: false })
 }
 
+/// Converts the data of an event into a change.
 fn change_of(mut data: Value) -> Change {
     let mut take = |name: &str| data.get_mut(name).map(Value::take).unwrap_or_default();
-    let (metadata, value) = (take(METADATA), take("value"));
+    let metadata = take(METADATA);
+    let value = take("value");
     let key = take("key").as_str().unwrap_or_default().to_owned();
-    let mut values = taken(&mut data, "siblings");
+
+    // `siblings` lists all values if there are several. The value of a deleted key is null.
+    let mut values = take_list(&mut data, "siblings");
     if values.is_empty() && !value.is_null() {
         values.push(value);
     }
