@@ -3,11 +3,12 @@
 //! rustyline has a printer for that. But with it, rustyline 18 stops reading after the first of
 //! several keys that arrive together, as pasted ones do. The fix in rustyline 19 needs Rust 1.95.
 
-use crate::proto::base::mutex::lock;
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
 
 use unicode_width::UnicodeWidthChar;
+
+use crate::proto::base::mutex::lock;
 
 /// Width in columns of a terminal that reports none. rustyline assumes the same.
 const DEFAULT_COLUMNS: usize = 80;
@@ -47,18 +48,35 @@ pub fn end_line() {
     *edited() = None;
 }
 
-/// The row in which the cursor is after `text`, and the line break that is due if the text ends at
-/// the right margin.
-fn end_of(text: &str, columns: usize) -> (usize, &'static str) {
-    let (mut row, mut column) = (0, 0);
+/// The place of the cursor after a text is printed.
+struct TextEnd {
+    /// The row, counted from 0 at the start of the text.
+    row: usize,
+    /// The line break that is due if the text ends at the right margin. Otherwise empty.
+    line_break: &'static str,
+}
+
+/// Computes where `text` ends on a terminal that wraps lines after `columns`.
+fn end_of(text: &str, columns: usize) -> TextEnd {
+    let mut row = 0;
+    let mut column = 0;
     for letter in text.chars() {
+        // A tab reaches to the next multiple of 8.
         let width = if letter == '\t' { 8 - column % 8 } else { letter.width().unwrap_or(0) };
         column += width;
+
+        // A letter that does not fit begins the next row.
         if letter == '\n' || column > columns {
-            (row, column) = (row + 1, width);
+            row += 1;
+            column = width;
         }
     }
-    if column == columns { (row + 1, "\n") } else { (row, "") }
+
+    if column == columns {
+        TextEnd { row: row + 1, line_break: "\n" }
+    } else {
+        TextEnd { row, line_break: "" }
+    }
 }
 
 /// Moves the cursor to the start of the row that is this many rows higher.
@@ -69,13 +87,18 @@ fn up(rows: usize) -> String {
 impl Edited {
     /// The output that erases the line, shows `text` in its place, and draws the line again below.
     fn below(&self, text: &str, columns: usize) -> String {
-        let before = self.line.get(..self.cursor).unwrap_or(&self.line);
-        let [whole, before] = [&self.line, before].map(|part| format!("{}{part}", self.prompt));
-        let (last_row, last_break) = end_of(&whole, columns);
-        let (cursor_row, cursor_break) = end_of(&before, columns);
-        let mut output = format!("{}\x1b[J{text}{whole}{last_break}", up(cursor_row));
-        if before != whole {
-            output += &format!("{}{before}{cursor_break}", up(last_row));
+        let before_cursor = self.line.get(..self.cursor).unwrap_or(&self.line);
+        let before_cursor = format!("{}{before_cursor}", self.prompt);
+        let whole = format!("{}{}", self.prompt, self.line);
+        let cursor = end_of(&before_cursor, columns);
+        let end = end_of(&whole, columns);
+
+        // Go to the start of the prompt. `ESC [ J` erases the screen from there on.
+        let mut output = format!("{}\x1b[J{text}{whole}{}", up(cursor.row), end.line_break);
+
+        // Printing the part before the cursor once more puts the cursor back in its place.
+        if before_cursor != whole {
+            output += &format!("{}{before_cursor}{}", up(end.row), cursor.line_break);
         }
         output
     }
@@ -88,11 +111,15 @@ impl Write for AbovePrompt {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         let size = terminal_size::terminal_size_of(io::stdout());
         let columns = size.map_or(DEFAULT_COLUMNS, |(width, _)| width.0.into());
-        let (text, edited) = (String::from_utf8_lossy(lines), edited());
+
+        let text = String::from_utf8_lossy(lines);
+        let edited = edited();
         let output = edited.as_ref().map(|edited| edited.below(&text, columns));
+
         let mut stdout = io::stdout().lock();
         stdout.write_all(output.as_deref().unwrap_or(&text).as_bytes())?;
-        stdout.flush().map(|()| lines.len())
+        stdout.flush()?;
+        Ok(lines.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -13,13 +13,14 @@ use crate::config::{CLAIM_FENCE, CLAIM_TOKEN};
 use crate::json::{MEMBER_FIELDS, printable};
 
 /// Pause before a lost stream is followed again.
-const AGAIN: Duration = Duration::from_millis(500);
-/// Longest time that `ready` waits for a process that has just started, and the pause between two
-/// requests.
+const RESUME_PAUSE: Duration = Duration::from_millis(500);
+/// Longest time that `ready` waits for a process that has just started.
 const STARTING: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(50);
+/// Pause between two requests during that wait.
+const READY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Characters of the longest cell to which others are aligned. A longer one shifts only its own row.
+/// Characters of the longest cell to which others are aligned. A longer one shifts only its own
+/// row.
 const MAX_COLUMN: usize = 200;
 
 /// Why a command failed.
@@ -35,13 +36,15 @@ impl Failure {
         Self { text: text.into(), is_mistake: true }
     }
 
+    /// Converts the error of a command. A seed lacks the paths of a peer and the reverse, so an
+    /// unknown path means the wrong kind of process.
     fn of(command: &Command, error: &ClientError) -> Self {
         match (error, command.asks_only()) {
-            (ClientError::Refused { status: 404, reason }, Some(who))
+            (ClientError::Refused { status: 404, reason }, Some(kind))
                 if reason == "no such path" =>
             {
                 let text =
-                    format!("this needs a {who}; connect to one with peer --attach HTTP-ADDR");
+                    format!("this needs a {kind}; connect to one with peer --attach HTTP-ADDR");
                 Self { text, is_mistake: false }
             }
             _ => error.into(),
@@ -50,6 +53,8 @@ impl Failure {
 }
 
 impl From<&ClientError> for Failure {
+    /// Adds advice for the user to the errors whose usual cause is known. Status 400 means that the
+    /// command itself is wrong.
     fn from(error: &ClientError) -> Self {
         let text = match error {
             // A frozen or overloaded process accepts the connection, so its address may be right.
@@ -62,6 +67,7 @@ impl From<&ClientError> for Failure {
             ClientError::Refused { status: 401, .. } => {
                 format!("{error}; name the file with its token: --http-token-file FILE")
             }
+            // The environment names a lock, but lacks the fencing token of its grant.
             ClientError::Refused { status: 400, reason } if reason.starts_with("token is the") => {
                 format!("{error}; pass {CLAIM_TOKEN} on together with {CLAIM_FENCE}")
             }
@@ -71,8 +77,8 @@ impl From<&ClientError> for Failure {
     }
 }
 
-/// Runs a command. Passes each result to `show`, which returns whether to continue: a stream has no
-/// end.
+/// Runs a command, and passes each result to `show`. A stream has no end of its own, so `show`
+/// returns whether to continue.
 ///
 /// # Errors
 ///
@@ -84,20 +90,24 @@ pub async fn execute(
 ) -> Result<(), Failure> {
     // Commands send no causal metadata, so a write replaces all values of its key.
     client.forget();
+
     let done = match command {
         Command::Watch(prefix) => {
             let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
             follow(client, &path, &mut |data| show(change(data))).await
         }
         Command::Events => follow(client, "/events", &mut |data| show(event(data))).await,
-        command => answer(client, command).await.map(|answer| {
-            answer.map(show);
+        command => answer(client, command).await.map(|output| {
+            if let Some(output) = output {
+                show(output);
+            }
         }),
     };
     done.map_err(|error| Failure::of(command, &error))
 }
 
-async fn get(client: &mut Client, path: &str) -> Result<Value, ClientError> {
+/// Sends a GET, and returns the JSON of its answer.
+pub(super) async fn get(client: &mut Client, path: &str) -> Result<Value, ClientError> {
     client.ask("GET", path, &Value::Null).await
 }
 
@@ -107,15 +117,20 @@ async fn versions_of(client: &mut Client, key: &str) -> Result<Value, ClientErro
     Ok(get(client, &path).await?["versions"].take())
 }
 
+/// Sends the HTTP request of a command, and formats its answer. None for a command that has no
+/// single answer: an empty line, `quit` or a stream.
 async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>, ClientError> {
     let answer = match command {
         Command::Put(key, value) => written(&client.put(key, value.clone()).await?),
         Command::Get(key) => values(versions_of(client, key).await?),
         Command::Versions(key) => versions(versions_of(client, key).await?),
-        Command::Delete(key) => match client.delete(key).await? {
-            true => Output::said("deleted", json!({ "result": "deleted" })),
-            false => return Err(no_key()),
-        },
+        Command::Delete(key) => {
+            let has_existed = client.delete(key).await?;
+            if !has_existed {
+                return Err(no_key());
+            }
+            Output::words("deleted", json!({ "result": "deleted" }))
+        }
         Command::Keys(prefix) => keys(client.keys(prefix).await?.into()),
         Command::GetPeer(peer, None) => {
             let path = format!("/view/{peer}/kvs");
@@ -128,7 +143,7 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
         Command::Members => members(get(client, "/members").await?),
         Command::Member(address) => member(get(client, &format!("/members/{address}")).await?),
         Command::Seeds => seeds(get(client, "/seeds").await?),
-        Command::Ready => ready(state_of(client).await?),
+        Command::Ready => ready(wait_until_ready(client).await?),
         Command::Topology => topology(get(client, "/topology").await?),
         Command::Publish(text) => {
             published(client.ask("POST", "/gossip", &json!({ "payload": text })).await?)
@@ -141,29 +156,31 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
             let path = format!("/claims/{}", encoded(name));
             let claim = client.ask("PUT", &path, &Value::Null).await?;
             let mark = if claim["incomplete"] == true { " incomplete=true" } else { "" };
-            Output::said(format!("claimed token={}{mark}", claim["token"]), claim)
+            Output::words(format!("claimed token={}{mark}", claim["token"]), claim)
         }
-        Command::Release(name) => {
-            let path = format!("/claims/{}", encoded(name));
-            let answer =
-                match client.ask("DELETE", &format!("{path}?force=true"), &Value::Null).await {
-                    // A peer before release 0.1.7 does not know the parameter.
-                    Err(error) if error.status() == Some(400) => {
-                        client.ask("DELETE", &path, &Value::Null).await
-                    }
-                    answer => answer,
-                };
-            Output::said("released", answer?)
-        }
+        Command::Release(name) => Output::words("released", force_release(client, name).await?),
         Command::Claims => claims(get(client, "/claims").await?),
         Command::Sync => {
             let synced = client.ask("POST", "/sync", &Value::Null).await?;
-            Output::said(format!("synced peers={}", synced["peers"]), synced)
+            Output::words(format!("synced peers={}", synced["peers"]), synced)
         }
-        Command::Help => Output::said(HELP, HELP.into()),
+        Command::Help => Output::words(HELP, HELP.into()),
         Command::Nothing | Command::Quit | Command::Watch(_) | Command::Events => return Ok(None),
     };
     Ok(Some(answer))
+}
+
+/// Takes a lock from its holder. `force=true` distinguishes this from a release by the holder
+/// itself, so the lock counts as lost.
+async fn force_release(client: &mut Client, name: &str) -> Result<Value, ClientError> {
+    let path = format!("/claims/{}", encoded(name));
+    match client.ask("DELETE", &format!("{path}?force=true"), &Value::Null).await {
+        // A peer before release 0.1.7 does not know the parameter.
+        Err(error) if error.status() == Some(400) => {
+            client.ask("DELETE", &path, &Value::Null).await
+        }
+        answer => answer,
+    }
 }
 
 /// Whether the process may have just started: it is not ready, or does not listen yet.
@@ -172,12 +189,12 @@ fn may_be_starting(error: &ClientError) -> bool {
 }
 
 /// Requests whether the process is ready, and waits for a moment if it has just started.
-async fn state_of(client: &mut Client) -> Result<Value, ClientError> {
+async fn wait_until_ready(client: &mut Client) -> Result<Value, ClientError> {
     let begun = Instant::now();
     loop {
         match get(client, "/ready").await {
             Err(error) if may_be_starting(&error) && begun.elapsed() < STARTING => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(READY_PAUSE).await;
             }
             state => return state,
         }
@@ -186,7 +203,7 @@ async fn state_of(client: &mut Client) -> Result<Value, ClientError> {
 
 pub fn written(written: &Written) -> Output {
     let result = if written.created { "created" } else { "replaced" };
-    Output::said(result, json!({ "result": result }))
+    Output::words(result, json!({ "result": result }))
 }
 
 /// The warning for a key with this list of values, if they are several.
@@ -196,11 +213,11 @@ pub fn about_siblings(values: &Value) -> Option<String> {
 }
 
 pub fn published(answer: Value) -> Output {
-    Output::said(format!("published id={}", plain(&answer["id"])), answer)
+    Output::words(format!("published id={}", plain(&answer["id"])), answer)
 }
 
 fn ready(state: Value) -> Output {
-    Output::said(plain(&state["reason"]), state)
+    Output::words(plain(&state["reason"]), state)
 }
 
 fn claims(mut answer: Value) -> Output {
@@ -222,15 +239,15 @@ fn seeds(list: Value) -> Output {
 fn messages(mut held: Value) -> Output {
     let messages = held["messages"].take();
     let mut fields = vec!["received", "origin", "message"];
-    fields.extend(used(&messages, "topic"));
-    fields.extend(used(&messages, "incomplete"));
-    fields.extend(used(&messages, "reason"));
+    fields.extend(optional_column(&messages, "topic"));
+    fields.extend(optional_column(&messages, "incomplete"));
+    fields.extend(optional_column(&messages, "reason"));
     let text = table(all(&messages), &fields);
     Output::data(messages, text)
 }
 
-/// Returns an optional column if any row has it.
-fn used(rows: &Value, field: &'static str) -> Option<&'static str> {
+/// Returns `field` as a column of a table, if any row has it.
+fn optional_column(rows: &Value, field: &'static str) -> Option<&'static str> {
     all(rows).iter().any(|row| row.get(field).is_some()).then_some(field)
 }
 
@@ -239,29 +256,38 @@ fn keys(keys: Value) -> Output {
     Output::data(keys, text)
 }
 
-/// Formats the members. A peer also lists its neighbours.
+/// Formats the answer of `GET /members` as a table with a row for each member.
 pub fn members(mut answer: Value) -> Output {
     let mut members = answer["members"].take();
     let mut fields = MEMBER_FIELDS.to_vec();
+
+    // A peer also lists its neighbours. That list becomes a field of each member.
     if let Some(neighbours) = answer.get("neighbours") {
         fields.insert(2, "neighbour");
         for member in members.as_array_mut().into_iter().flatten() {
             member["neighbour"] = all(neighbours).contains(&member["address"]).into();
         }
     }
-    fields.extend(used(&members, "tags"));
+    fields.extend(optional_column(&members, "tags"));
+
+    // The tag `name` gets its own column after the address. Only the table has it, and not the data
+    // for programs.
     let mut rows = members.clone();
     for row in rows.as_array_mut().into_iter().flatten() {
         if let Some(name) = row.pointer("/tags/name").cloned() {
             row["name"] = name;
         }
     }
-    fields.splice(1..1, used(&rows, "name"));
+    if let Some(column) = optional_column(&rows, "name") {
+        fields.insert(1, column);
+    }
+
     let text = table(all(&rows), &fields);
     Output::text(members, text)
 }
 
-/// Passes on events until `show` returns false. Reconnects if the connection is lost.
+/// Passes the JSON data of each event at `path` to `show`, until that returns false. If the
+/// connection is lost, the stream is resumed after its last event.
 async fn follow(
     client: &mut Client,
     path: &str,
@@ -277,8 +303,9 @@ async fn follow(
                 return Ok(());
             }
         }
+
         last = Some(events.resume_id());
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RESUME_PAUSE).await;
     }
 }
 
@@ -296,8 +323,10 @@ pub enum Style {
     People,
 }
 
+/// The answer to a command, in the forms from which each [`Style`] chooses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Output {
+    /// The JSON for programs.
     data: Value,
     /// A short text, if that is the whole answer.
     words: Option<String>,
@@ -311,7 +340,7 @@ pub struct Output {
 
 impl Output {
     /// Creates an answer of a few words, with the same as JSON.
-    pub fn said(words: impl Into<String>, data: Value) -> Self {
+    pub fn words(words: impl Into<String>, data: Value) -> Self {
         let words = words.into();
         Self {
             data,
@@ -338,18 +367,22 @@ impl Output {
 
     /// Formats the answer. `None` if there is nothing to print.
     pub fn shown(&self, style: Style) -> Option<String> {
-        let line = |value: &Value| printable(&value.to_string());
         let shown = match (style, &self.words, &self.data) {
             (Style::People, ..) => self.text.clone(),
             (Style::Screen, ..) if self.is_text_on_screen => self.text.clone(),
             (Style::Lines | Style::Screen, Some(words), _) => words.clone(),
             (Style::Screen, None, Value::Array(items)) if items.len() > 1 => {
-                items.iter().map(line).collect::<Vec<_>>().join("\n")
+                items.iter().map(json_line).collect::<Vec<_>>().join("\n")
             }
-            _ => line(&self.data),
+            _ => json_line(&self.data),
         };
         (!shown.is_empty()).then_some(shown)
     }
+}
+
+/// Formats a value as JSON on one line, with its control characters escaped.
+fn json_line(value: &Value) -> String {
+    printable(&value.to_string())
 }
 
 /// Formats a field for people: a string without quotes, and nothing for null.
@@ -367,134 +400,166 @@ pub fn plain(value: &Value) -> String {
 /// Formats rows as a table with these fields.
 pub fn table(rows: &[Value], fields: &[&str]) -> String {
     let head = fields.iter().map(|field| field.to_uppercase()).collect();
-    let cells = |row: &Value| fields.iter().map(|field| plain(&row[*field])).collect();
-    let lines: Vec<Vec<String>> = std::iter::once(head).chain(rows.iter().map(cells)).collect();
+    let mut lines: Vec<Vec<String>> = vec![head];
+    for row in rows {
+        lines.push(fields.iter().map(|field| plain(&row[*field])).collect());
+    }
     aligned(&lines)
 }
 
 /// Formats the present fields of a record, one a line.
-pub fn record(of: &Value, fields: &[&str]) -> String {
-    let there = fields.iter().filter(|field| !of[**field].is_null());
-    let lines: Vec<_> = there.map(|field| vec![(*field).to_owned(), plain(&of[*field])]).collect();
+pub fn record(record: &Value, fields: &[&str]) -> String {
+    let present = fields.iter().filter(|field| !record[**field].is_null());
+    let lines: Vec<_> =
+        present.map(|field| vec![(*field).to_owned(), plain(&record[*field])]).collect();
     aligned(&lines)
 }
 
-/// Aligns the cells of a table.
+/// Aligns the cells of a table, with two spaces between its columns.
 fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        let cells = lines.iter().filter_map(|line| line.get(column));
-        cells
-            .map(|cell| cell.chars().count())
-            .filter(|width| *width <= MAX_COLUMN)
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |cells: &Vec<String>| {
-        let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    let widths: Vec<usize> = (0..columns).map(|column| column_width(lines, column)).collect();
+
+    let rows = lines.iter().map(|cells| {
+        let padded = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    });
+    rows.collect::<Vec<_>>().join("\n")
+}
+
+/// The characters of the longest cell in a column. Cells beyond `MAX_COLUMN` do not count.
+fn column_width(lines: &[Vec<String>], column: usize) -> usize {
+    let cells = lines.iter().filter_map(|line| line.get(column));
+    let widths = cells.map(|cell| cell.chars().count());
+    widths.filter(|width| *width <= MAX_COLUMN).max().unwrap_or(0)
 }
 
 /// Formats the value of a key for people. If there are several concurrent values, each has a line.
 /// Programs get the versions with their metadata.
 pub fn values(versions: Value) -> Output {
-    let values = all(&versions).iter().map(|version| printable(&version["value"].to_string()));
+    let values = all(&versions).iter().map(|version| json_line(&version["value"]));
     let text = values.collect::<Vec<_>>().join("\n");
     Output { warning: about_siblings(&versions), ..Output::text(versions, text) }
 }
 
-/// Formats the versions of a key.
+/// Formats the versions of a key, with an empty line between them.
 pub fn versions(versions: Value) -> Output {
-    let shown = |version: &Value| {
-        // If the value is a string, its quotes are shown, because they are part of the JSON.
-        let value = ["value".to_owned(), printable(&version["value"].to_string())].join("    ");
-        let rest = record(version, &["lamport", "node_id", "ts", "cid"]);
-        [value, rest, format!("vc       {}", printable(&version["vc"].to_string()))].join("\n")
-    };
-    let text = versions.as_array().into_iter().flatten().map(shown).collect::<Vec<_>>();
-    Output::data(versions, text.join("\n\n"))
+    let texts: Vec<String> = all(&versions).iter().map(version_text).collect();
+    Output::data(versions, texts.join("\n\n"))
 }
 
-/// Formats the record of a member at a seed.
+/// Formats one version: its value, the record of its write, and its vector clock.
+fn version_text(version: &Value) -> String {
+    // If the value is a string, its quotes are shown, because they are part of the JSON.
+    let value = format!("value    {}", json_line(&version["value"]));
+    let write = record(version, &["lamport", "node_id", "ts", "cid"]);
+    let clock = format!("vc       {}", json_line(&version["vc"]));
+    [value, write, clock].join("\n")
+}
+
+/// Formats the record of a member at a seed: its fields, the seeds that have voted for it, and the
+/// history of decisions about it.
 pub fn member(member: Value) -> Output {
     let fields = [&MEMBER_FIELDS[..], &["identity"]].concat();
     let voters: Value = all(&member["votes"]).iter().map(|vote| vote["seed"].clone()).collect();
     let mut lines = vec![record(&member, &fields), format!("votes        {}", plain(&voters))];
+
+    // Each decision is a paragraph, with a line for each seed's vote.
     for decision in all(&member["history"]) {
-        let committed = if decision["committed"] == true { "committed" } else { "rejected" };
-        let [time, change, proposer] = ["time", "change", "proposer"].map(|f| plain(&decision[f]));
-        let reporters = plain(&decision["reporters"]);
-        let reported =
-            if reporters.is_empty() { reporters } else { format!(", reported by {reporters}") };
-        lines.push(format!("\n{time}  {change} {committed}, proposed by {proposer}{reported}"));
-        let votes = all(&decision["votes"]).iter().map(|vote| {
-            let word = if vote["accept"] == true { "accepts" } else { "refuses" };
-            format!("  {} {word}: {}", plain(&vote["seed"]), plain(&vote["reason"]))
-        });
-        lines.extend(votes);
+        lines.push(format!("\n{}", decision_heading(decision)));
+        for vote in all(&decision["votes"]) {
+            let verdict = if vote["accept"] == true { "accepts" } else { "refuses" };
+            lines.push(format!("  {} {verdict}: {}", plain(&vote["seed"]), plain(&vote["reason"])));
+        }
     }
     Output::data(member, lines.join("\n"))
+}
+
+/// Formats the first line of a decision in a member's history.
+fn decision_heading(decision: &Value) -> String {
+    let time = plain(&decision["time"]);
+    let change = plain(&decision["change"]);
+    let outcome = if decision["committed"] == true { "committed" } else { "rejected" };
+    let proposer = plain(&decision["proposer"]);
+    let mut heading = format!("{time}  {change} {outcome}, proposed by {proposer}");
+
+    let reporters = plain(&decision["reporters"]);
+    if !reporters.is_empty() {
+        heading += &format!(", reported by {reporters}");
+    }
+    heading
 }
 
 /// Formats the overlay, with the neighbours of each member.
 pub fn topology(topology: Value) -> Output {
     let links = all(&topology["links"]);
-    let row = |node: &Value| {
+    let mut rows = Vec::new();
+    for node in all(&topology["nodes"]) {
         let address = &node["address"];
-        let other = |link: &Value| match (&link[0], &link[1]) {
-            (one, other) if one == address => Some(other.clone()),
-            (one, other) if other == address => Some(one.clone()),
-            _ => None,
-        };
-        let neighbours: Value = links.iter().filter_map(other).collect();
-        let [status, degree] = ["status", "degree"].map(|field| node[field].clone());
-        json!({ "address": address, "status": status, "degree": degree, "neighbours": neighbours })
-    };
-    let rows: Vec<Value> = all(&topology["nodes"]).iter().map(row).collect();
+        let neighbours: Value = links.iter().filter_map(|link| other_end(link, address)).collect();
+        rows.push(json!({
+            "address": address,
+            "status": node["status"],
+            "degree": node["degree"],
+            "neighbours": neighbours,
+        }));
+    }
+
     let text = table(&rows, &["address", "status", "degree", "neighbours"]);
     Output::data(topology, text)
 }
 
+/// The other end of a link, which is a pair of addresses. None if `address` is at neither end.
+fn other_end(link: &Value, address: &Value) -> Option<Value> {
+    if link[0] == *address {
+        Some(link[1].clone())
+    } else if link[1] == *address {
+        Some(link[0].clone())
+    } else {
+        None
+    }
+}
+
 /// Formats a line of the log from a stream of events.
 pub fn event(event: Value) -> Output {
+    // The stream's report of a gap has no field `event`, which each line of the log has.
     if let Some(missed) = event.get("missed")
         && event.get("event").is_none()
     {
         let count = missed.as_u64().map_or("some".to_owned(), |count| count.to_string());
         return Output::data(event, format!("({count} lines were missed)"));
     }
+
+    // These fields come first, without their names. The others follow as `NAME=VALUE`.
     let head = ["time", "level", "who", "address", "event"];
-    let first = head.map(|field| plain(&event[field])).join(" ");
-    let rest =
-        event.as_object().into_iter().flatten().filter(|(name, _)| !head.contains(&name.as_str()));
-    let rest = rest.map(|(name, value)| {
+    let mut line = head.map(|field| plain(&event[field])).join(" ");
+    for (name, value) in event.as_object().into_iter().flatten() {
+        if head.contains(&name.as_str()) {
+            continue;
+        }
         let text = plain(value);
-        let is_quoted = text.is_empty() || text.contains(char::is_whitespace);
-        if is_quoted { format!(" {name}={text:?}") } else { format!(" {name}={text}") }
-    });
-    let text = first + &rest.collect::<String>();
-    Output::data(event, text)
+        let needs_quotes = text.is_empty() || text.contains(char::is_whitespace);
+        line += &if needs_quotes { format!(" {name}={text:?}") } else { format!(" {name}={text}") };
+    }
+    Output::data(event, line)
 }
 
-/// Formats the change of a key from a stream of events.
+/// Formats the change of a key from a stream of events, or that stream's report of a gap.
 pub fn change(change: Value) -> Output {
-    let json = |value: &Value| printable(&value.to_string());
-    let text = if let Some(missed) = change.get("missed") {
-        match missed.as_u64() {
+    if let Some(missed) = change.get("missed") {
+        let text = match missed.as_u64() {
             Some(missed) => format!("({missed} changes were missed)"),
             None => "(nobody knows which changes were missed)".to_owned(),
-        }
-    } else {
-        let key = plain(&change["key"]);
-        match (&change["value"], all(&change["siblings"])) {
-            (Value::Null, _) => format!("{key} deleted"),
-            (value, []) => format!("{key} {}", json(value)),
-            (_, several) => {
-                format!("{key} {}", several.iter().map(json).collect::<Vec<_>>().join(" | "))
-            }
+        };
+        return Output::data(change, text);
+    }
+
+    let key = plain(&change["key"]);
+    let text = match (&change["value"], all(&change["siblings"])) {
+        (Value::Null, _) => format!("{key} deleted"),
+        (value, []) => format!("{key} {}", json_line(value)),
+        (_, siblings) => {
+            format!("{key} {}", siblings.iter().map(json_line).collect::<Vec<_>>().join(" | "))
         }
     };
     Output::data(change, text)
@@ -518,7 +583,7 @@ mod tests {
         assert_eq!(list.shown(Style::Json), list.shown(Style::Lines));
         assert_eq!(list.shown(Style::Screen).unwrap(), "\"a\\u001b\"\n2");
         assert_eq!(list.shown(Style::People).unwrap(), "a\n2");
-        let said = Output::said("created", json!({"result": "created"}));
+        let said = Output::words("created", json!({"result": "created"}));
         assert_eq!(said.shown(Style::Lines).unwrap(), "created");
         assert_eq!(said.shown(Style::Json).unwrap(), r#"{"result":"created"}"#);
     }

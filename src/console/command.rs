@@ -1,5 +1,7 @@
 //! The commands of the console and their syntax.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::config::fleet_args::key_of_word;
@@ -46,8 +48,9 @@ pub const WORDS: [&str; 21] = [
     "watch",
 ];
 
+/// A command of the console, with its arguments.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)] // `HELP` says what each does
+#[allow(missing_docs)] // `HELP` describes each command
 pub enum Command {
     /// An empty line.
     Nothing,
@@ -79,7 +82,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Parses a line.
+    /// Parses a line of the console: the name of a command, and its arguments.
     ///
     /// # Errors
     ///
@@ -88,7 +91,49 @@ impl Command {
         let line = line.trim();
         let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let rest = rest.trim();
-        let bare = match name {
+
+        if let Some(command) = Self::without_arguments(name) {
+            if !rest.is_empty() {
+                return Err(format!("{name} takes nothing after it"));
+            }
+            return Ok(command);
+        }
+
+        match name {
+            "put" => parse_put(rest),
+            "get" => parse_get(rest),
+            "delete" => only_key(rest).map(Self::Delete),
+            "claim" | "release" if rest.is_empty() => Err("a NAME is missing; try help".to_owned()),
+            "claim" => only_key(rest).map(Self::Claim),
+            "release" => only_key(rest).map(Self::Release),
+            "keys" => prefix_of(rest).map(Self::Keys),
+            "watch" => prefix_of(rest).map(Self::Watch),
+            "getpeer" => {
+                let (address, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+                let key = if rest.trim().is_empty() { None } else { Some(only_key(rest)?) };
+                Ok(Self::GetPeer(address_of(name, address)?, key))
+            }
+            "member" => address_of(name, rest).map(Self::Member),
+            "lock" => {
+                Err("lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned())
+            }
+            "on" | "answer" | "export" | "import" | "give-up" => {
+                Err(format!("{name} runs from a shell: see peer --attach ADDR {name} --help"))
+            }
+            "publish" if rest.is_empty() => Err("a TEXT is missing: publish TEXT".to_owned()),
+            "publish" => Ok(Self::Publish(rest.to_owned())),
+            "messages" if rest.is_empty() => Ok(Self::Messages(None)),
+            "messages" => match rest.parse() {
+                Ok(last) => Ok(Self::Messages(Some(last))),
+                Err(_) => Err(format!("{rest:?} is no number of messages")),
+            },
+            other => Err(format!("there is no command {other:?}; try help")),
+        }
+    }
+
+    /// The command with this name, if it is one that takes no arguments.
+    fn without_arguments(name: &str) -> Option<Self> {
+        Some(match name {
             "" => Self::Nothing,
             "help" => Self::Help,
             "quit" | "exit" => Self::Quit,
@@ -99,54 +144,8 @@ impl Command {
             "events" => Self::Events,
             "sync" => Self::Sync,
             "claims" => Self::Claims,
-            "put" => return put_of(rest),
-            "get" => {
-                let (key, option) = key_of(rest)?;
-                return match option {
-                    "--versions" => Ok(Self::Versions(key)),
-                    _ if option == "--raw" || key == "--raw" && !option.is_empty() => {
-                        Err("--raw works only on the command line, after peer --attach".to_owned())
-                    }
-                    _ => only_key(rest).map(Self::Get),
-                };
-            }
-            "delete" => return only_key(rest).map(Self::Delete),
-            "claim" | "release" if rest.is_empty() => {
-                return Err("a NAME is missing; try help".to_owned());
-            }
-            "claim" => return only_key(rest).map(Self::Claim),
-            "release" => return only_key(rest).map(Self::Release),
-            "keys" => return prefix_of(rest).map(Self::Keys),
-            "watch" => return prefix_of(rest).map(Self::Watch),
-            "getpeer" => {
-                let (address, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-                let key = if rest.trim().is_empty() { None } else { Some(only_key(rest)?) };
-                return Ok(Self::GetPeer(address_of(name, address)?, key));
-            }
-            "member" => return address_of(name, rest).map(Self::Member),
-            "lock" => {
-                return Err(
-                    "lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned()
-                );
-            }
-            "on" | "answer" | "export" | "import" | "give-up" => {
-                return Err(format!(
-                    "{name} runs from a shell: see peer --attach ADDR {name} --help"
-                ));
-            }
-            "publish" if rest.is_empty() => {
-                return Err("a TEXT is missing: publish TEXT".to_owned());
-            }
-            "publish" => return Ok(Self::Publish(rest.to_owned())),
-            "messages" if rest.is_empty() => return Ok(Self::Messages(None)),
-            "messages" => {
-                let last =
-                    rest.parse().map_err(|_| format!("{rest:?} is no number of messages"))?;
-                return Ok(Self::Messages(Some(last)));
-            }
-            other => return Err(format!("there is no command {other:?}; try help")),
-        };
-        if rest.is_empty() { Ok(bare) } else { Err(format!("{name} takes nothing after it")) }
+            _ => return None,
+        })
     }
 
     /// Parses the words that a shell has split.
@@ -155,17 +154,17 @@ impl Command {
     ///
     /// The mistake in the words.
     pub fn of_words(words: &[String]) -> Result<Self, String> {
-        // If the word at this position has spaces, they belong to the key.
-        let key_at = match words.first().map(String::as_str) {
-            Some("put" | "get" | "delete" | "keys" | "watch" | "claim" | "release") => 1,
-            Some("getpeer") => 2,
-            _ => usize::MAX,
+        let key_index = match words.first().map(String::as_str) {
+            Some("put" | "get" | "delete" | "keys" | "watch" | "claim" | "release") => Some(1),
+            Some("getpeer") => Some(2),
+            _ => None,
         };
+
+        // The words are joined into a line. The key is quoted in it, because any spaces in that
+        // word belong to the key.
         let line = words.iter().enumerate().map(|(index, word)| {
-            match index == key_at && !word.is_empty() {
-                true => Value::from(key_of_word(word)).to_string(),
-                false => word.clone(),
-            }
+            let is_key = Some(index) == key_index && !word.is_empty();
+            if is_key { Value::from(key_of_word(word)).to_string() } else { word.clone() }
         });
         Self::parse(&line.collect::<Vec<_>>().join(" "))
     }
@@ -185,7 +184,7 @@ impl Command {
     }
 }
 
-/// Splits off the first word, which may be a JSON string.
+/// Splits off the first word, which may be a JSON string. Returns the word and the text after it.
 pub(super) fn word(text: &str) -> Result<(String, &str), String> {
     let text = text.trim_start();
     if text.starts_with('"') {
@@ -195,11 +194,12 @@ pub(super) fn word(text: &str) -> Result<(String, &str), String> {
             _ => Err("the quotes do not end, or their content is not a JSON string".to_owned()),
         };
     }
+
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     Ok((word.to_owned(), rest.trim_start()))
 }
 
-/// Splits off a key.
+/// Splits off a key. Returns the key and the text after it.
 fn key_of(text: &str) -> Result<(String, &str), String> {
     let (key, rest) = word(text)?;
     // Other peers may allow longer keys than this one. So only keys are refused that no peer takes.
@@ -218,6 +218,7 @@ fn only_key(text: &str) -> Result<String, String> {
     if rest.is_empty() { Ok(key) } else { Err(format!("unexpected text after the key: {rest:?}")) }
 }
 
+/// Parses a prefix of keys at the end of a line. It may be missing.
 fn prefix_of(text: &str) -> Result<String, String> {
     if text.is_empty() { Ok(String::new()) } else { only_key(text) }
 }
@@ -226,17 +227,25 @@ fn address_of(command: &str, text: &str) -> Result<Addr, String> {
     text.parse().map_err(|_| format!("{text:?} is no IP:PORT; such as {command} 127.0.0.1:6000"))
 }
 
-/// A warning if the JSON of a line `put KEY JSON` has a number that is stored in another spelling.
+/// Returns a warning if the JSON of a line `put KEY JSON` has a number that is stored in another
+/// spelling. For example, 1.10 is stored as 1.1.
 pub(crate) fn respelling(line: &str) -> Option<String> {
-    let plain = without_ttl(line).ok()?;
-    let line = plain.as_ref().map_or(line, |(_, plain)| plain);
-    let (key, mut rest) = key_of(line.trim().strip_prefix("put")?).ok()?;
-    while key != "--text"
-        && let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit())
-    {
+    let put_with_ttl = split_off_ttl(line).ok()?;
+    let line = put_with_ttl.as_ref().map_or(line, |put| &put.plain_line);
+    let (first_word, mut rest) = key_of(line.trim().strip_prefix("put")?).ok()?;
+    // A text is stored as it is.
+    if first_word == "--text" {
+        return None;
+    }
+
+    // Visit each number of the JSON. Strings are parsed too, so that the digits inside them are
+    // skipped.
+    while let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()) {
         rest = &rest[start..];
         let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
-        let (value, given) = (values.next()?.ok()?, rest.get(..values.byte_offset())?);
+        let value = values.next()?.ok()?;
+        let given = rest.get(..values.byte_offset())?;
+
         let stored = value.to_string();
         if value.is_number() && stored != given {
             return Some(format!(
@@ -248,29 +257,61 @@ pub(crate) fn respelling(line: &str) -> Option<String> {
     None
 }
 
-/// Takes `--ttl DUR` out of a line `put --ttl DUR ...` or `put --text --ttl DUR ...`. None for any other line.
-pub(super) fn without_ttl(line: &str) -> Result<Option<(std::time::Duration, String)>, String> {
+/// A line `put --ttl DUR ...`, taken apart.
+pub(super) struct PutWithTtl {
+    pub ttl: Duration,
+    /// The line without `--ttl DUR`.
+    pub plain_line: String,
+}
+
+/// Takes `--ttl DUR` out of a line `put --ttl DUR ...` or `put --text --ttl DUR ...`. None for any
+/// other line.
+pub(super) fn split_off_ttl(line: &str) -> Result<Option<PutWithTtl>, String> {
     let Some(("put", rest)) = line.trim().split_once(char::is_whitespace) else { return Ok(None) };
-    let rest = rest.trim_start();
-    let (option, rest) =
-        rest.strip_prefix("--text ").map_or(("", rest), |rest| ("--text", rest.trim_start()));
+    let mut rest = rest.trim_start();
+
+    let mut text_option = "";
+    if let Some(after_option) = rest.strip_prefix("--text ") {
+        text_option = "--text";
+        rest = after_option.trim_start();
+    }
+
     let Some(rest) = rest.strip_prefix("--ttl ") else { return Ok(None) };
     let (time, rest) = word(rest)?;
     let ttl = json::parse_duration(&time)
         .map_err(|error| format!("--ttl takes a time such as 30s: {error}"))?;
-    Ok(Some((ttl, format!("put {option} {rest}"))))
+    Ok(Some(PutWithTtl { ttl, plain_line: format!("put {text_option} {rest}") }))
 }
 
-fn put_of(text: &str) -> Result<Command, String> {
-    let as_text = text.strip_prefix("--text").filter(|rest| rest.starts_with(char::is_whitespace));
-    let (key, text) = key_of(as_text.unwrap_or(text))?;
-    if text.is_empty() {
+/// Parses the arguments of `get`: `KEY` or `KEY --versions`.
+fn parse_get(arguments: &str) -> Result<Command, String> {
+    let (key, option) = key_of(arguments)?;
+    if option == "--versions" {
+        return Ok(Command::Versions(key));
+    }
+
+    // `--raw` by itself is a key.
+    let is_raw_before_key = key == "--raw" && !option.is_empty();
+    if option == "--raw" || is_raw_before_key {
+        return Err("--raw works only on the command line, after peer --attach".to_owned());
+    }
+    only_key(arguments).map(Command::Get)
+}
+
+/// Parses the arguments of `put`: `KEY JSON` or `--text KEY TEXT`.
+fn parse_put(arguments: &str) -> Result<Command, String> {
+    let after_text_option =
+        arguments.strip_prefix("--text").filter(|rest| rest.starts_with(char::is_whitespace));
+    let (key, value) = key_of(after_text_option.unwrap_or(arguments))?;
+    if value.is_empty() {
         return Err("a value is missing: put KEY JSON".to_owned());
     }
-    if as_text.is_some() {
-        return Ok(Command::Put(key, text.into()));
+    if after_text_option.is_some() {
+        return Ok(Command::Put(key, value.into()));
     }
-    let json: Value = json::exactly(text.as_bytes()).map_err(|error| match error {
+
+    // JSON that would lose something when it is parsed, such as a duplicate object key, is refused.
+    let json: Value = json::exactly(value.as_bytes()).map_err(|error| match error {
         NotExactly::NotJson(error) => {
             format!("that is no JSON ({error}); a text is written in quotes, as \"blue\", or with put --text")
         }

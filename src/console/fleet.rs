@@ -1,10 +1,11 @@
-//! Runs the commands for tags, queries, topics, links and keys, and formats their answers.
+//! Runs the *fleet* commands, and formats their answers. These are an operator's commands for tags,
+//! queries, topics, links and network keys.
 
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::answer::{Failure, Output, all, members, plain, published, table};
+use super::answer::{Failure, Output, all, get, members, plain, published, table};
 use super::command::word;
 use crate::client::{Client, ClientError, TIMED_OUT, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, Order, TagChange};
@@ -16,71 +17,83 @@ const NO_TEXT: &str = "a TEXT is missing: publish --topic NAME TEXT";
 /// Time beyond the timeout of a query in which the peer has to begin its answer.
 const LATE_ANSWER: Duration = Duration::from_secs(2);
 
-/// Parses a line at a prompt. None if it is another kind of command.
+/// Parses a line at a prompt. None if it is not a fleet command.
 pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
     let (name, rest) = word(line.trim()).ok()?;
     if name == "publish" {
-        return publish_of(rest);
+        return parse_publish(rest);
     }
+
+    // Without `--tag`, `members` is a basic command.
     let selects_members = matches!(name.as_str(), "members" | "peers") && rest.starts_with("--tag");
-    (selects_members || FLEET_WORDS.contains(&name.as_str())).then(|| {
-        let (mut words, mut rest) = (vec![name], rest);
-        while !rest.is_empty() {
-            let (next, after) = word_or_tag(rest)?;
-            words.push(next);
-            rest = after;
-        }
-        FleetCommand::of_words(words)
-    })
+    if !selects_members && !FLEET_WORDS.contains(&name.as_str()) {
+        return None;
+    }
+    Some(split_words(name, rest).and_then(FleetCommand::of_words))
 }
 
-/// Parses the options and the text of `publish`. None if it has no option.
-fn publish_of(mut text: &str) -> Option<Result<FleetCommand, String>> {
-    let (mut topic, mut order) = (None, Order::default());
-    loop {
-        match word(text) {
-            Ok((option, rest)) if option == "--topic" && topic.is_none() => {
-                let (name, rest) = word(rest).unwrap_or_default();
-                (topic, text) = (Some(name), rest);
-            }
-            Ok((option, rest)) if option == "--unordered" && !order.unordered => {
-                (order.unordered, text) = (true, rest)
-            }
-            _ if topic.is_none() && !order.unordered => return None,
-            _ if text.is_empty() => return Some(Err(NO_TEXT.to_owned())),
-            _ => {
-                return Some(Ok(FleetCommand::Publish {
-                    topic,
-                    text: vec![text.to_owned()],
-                    lines: false,
-                    wait: None,
-                    order,
-                }));
-            }
+/// Returns the name of a command, followed by the words of its arguments.
+fn split_words(name: String, mut arguments: &str) -> Result<Vec<String>, String> {
+    let mut words = vec![name];
+    while !arguments.is_empty() {
+        let (next, rest) = word_or_tag(arguments)?;
+        words.push(next);
+        arguments = rest;
+    }
+    Ok(words)
+}
+
+/// Parses the arguments of `publish`: its options, and then the text. None if it has no option,
+/// because then it is a basic command.
+fn parse_publish(mut text: &str) -> Option<Result<FleetCommand, String>> {
+    // Each option is taken at most once. The text begins with the first other word, and stays as it
+    // was typed.
+    let mut topic = None;
+    let mut order = Order::default();
+    while let Ok((option, rest)) = word(text) {
+        if option == "--topic" && topic.is_none() {
+            let (name, after_name) = word(rest).unwrap_or_default();
+            topic = Some(name);
+            text = after_name;
+        } else if option == "--unordered" && !order.unordered {
+            order.unordered = true;
+            text = rest;
+        } else {
+            break;
         }
     }
+
+    let has_option = topic.is_some() || order.unordered;
+    if !has_option {
+        return None;
+    }
+    if text.is_empty() {
+        return Some(Err(NO_TEXT.to_owned()));
+    }
+
+    let text = vec![text.to_owned()];
+    Some(Ok(FleetCommand::Publish { topic, text, lines: false, wait: None, order }))
 }
 
-/// Splits off a word. The value of a `NAME=VALUE` may be quoted by itself.
+/// Splits off a word. The value of a `NAME=VALUE` may be quoted by itself, as in `a="b c"`.
 fn word_or_tag(text: &str) -> Result<(String, &str), String> {
-    match text.split_once('=') {
-        Some((name, rest))
-            if rest.starts_with('"') && !name.contains(|c: char| c == '"' || c.is_whitespace()) =>
-        {
-            word(rest).map(|(value, rest)| (format!("{name}={value}"), rest))
+    if let Some((name, after_name)) = text.split_once('=') {
+        let is_plain_name = !name.contains(|c: char| c == '"' || c.is_whitespace());
+        if is_plain_name && after_name.starts_with('"') {
+            let (value, rest) = word(after_name)?;
+            return Ok((format!("{name}={value}"), rest));
         }
-        _ => word(text),
     }
+    word(text)
 }
 
 /// The query parameters that select members, each with a leading `&`.
 pub fn parameters_of(filter: &Filter) -> String {
-    let parameter =
-        |(name, value): &(String, String)| format!("&tag={}", encoded(&format!("{name}={value}")));
-    filter.tags.iter().map(parameter).collect()
+    let tags = filter.tags.iter();
+    tags.map(|(name, value)| format!("&tag={}", encoded(&format!("{name}={value}")))).collect()
 }
 
-/// Runs a command, and passes its answer to `show`.
+/// Runs a fleet command at the server of `client`, and passes its answer to `show`.
 ///
 /// # Errors
 ///
@@ -96,20 +109,32 @@ pub async fn execute(
         }
         check_topic(topic.as_deref())?;
     }
+
     let answer = request(client, command).await.map_err(|error| failure_of(&error))?;
-    let (output, failure) = match command {
-        FleetCommand::Query { .. } => (answers(&answer), unanswered(&answer)),
-        FleetCommand::Tag { .. } => (tags(&answer["tags"]), None),
-        FleetCommand::Publish { .. } => (published(answer), None),
-        FleetCommand::Members { .. } => (members(answer), None),
-        FleetCommand::Fingerprints => (fingerprints(&answer["keys"]), None),
-        FleetCommand::Links => (links(&answer["links"]), None),
+
+    // A query shows the answers that it has, even if it fails because others are missing.
+    let mut failure = None;
+    let output = match command {
+        FleetCommand::Query { .. } => {
+            failure = unanswered(&answer);
+            answers(&answer)
+        }
+        FleetCommand::Tag { .. } => tags(&answer["tags"]),
+        FleetCommand::Publish { .. } => published(answer),
+        FleetCommand::Members { .. } => members(answer),
+        FleetCommand::Fingerprints => fingerprints(&answer["keys"]),
+        FleetCommand::Links => links(&answer["links"]),
     };
     show(output);
-    failure.map_or(Ok(()), |text| Err(Failure { text, is_mistake: false }))
+
+    match failure {
+        Some(text) => Err(Failure { text, is_mistake: false }),
+        None => Ok(()),
+    }
 }
 
-/// Refuses an empty topic, such as an unset variable of a script. The peer would publish without a topic.
+/// Refuses an empty topic, such as an unset variable of a script. The peer would publish without a
+/// topic.
 pub fn check_topic(topic: Option<&str>) -> Result<(), Failure> {
     match topic {
         Some("") => Err(Failure::mistake(TopicError::Length.to_string())),
@@ -117,16 +142,11 @@ pub fn check_topic(topic: Option<&str>) -> Result<(), Failure> {
     }
 }
 
-/// The failure of a request that seeds and earlier releases do not know.
+/// Converts the error of a request that seeds and earlier releases do not know. If the server is
+/// one of those, the failure explains that.
 pub fn failure_of(error: &ClientError) -> Failure {
-    let is_unknown = |reason: &str| {
-        ["no such path", "this path does not take", "unknown query parameter", "unknown field"]
-            .iter()
-            .any(|start| reason.starts_with(start))
-            || reason.ends_with("ask a peer")
-    };
     match error {
-        ClientError::Refused { reason, .. } if is_unknown(reason) => {
+        ClientError::Refused { reason, .. } if is_unknown_request(reason) => {
             let text = "that node does not know this command: it is a seed, or of an earlier release; attach to a peer, or upgrade it";
             Failure { text: text.to_owned(), is_mistake: false }
         }
@@ -134,55 +154,72 @@ pub fn failure_of(error: &ClientError) -> Failure {
     }
 }
 
-async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {
-    let (method, path, body) = match command {
-        FleetCommand::Query { query, text, filter, timeout, order } => {
-            let (query, millis) = (encoded(query), timeout.as_millis());
-            let path = in_order(
-                &format!("/queries/{query}?timeout={millis}ms{}", parameters_of(filter)),
-                *order,
-            );
-            let body = json!({ "payload": text.join(" ") });
-            let answer = client.waiting_for(*timeout + LATE_ANSWER).ask("POST", &path, &body).await;
-            let silent = "the peer has not answered in time; is it stopped or overloaded?";
-            return answer.map_err(|error| match error {
-                ClientError::Unanswered { reason, .. } if reason == TIMED_OUT => {
-                    ClientError::Nonsense(silent.to_owned())
-                }
-                error => error,
-            });
-        }
-        FleetCommand::Tag { change: None } => ("GET", "/tags".to_owned(), Value::Null),
-        FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl, order }) } => {
-            let patch = tags.iter().map(|(name, value)| (name.clone(), json!(value)));
-            let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
-            ("PATCH", in_order(&format!("/tags{ttl}"), *order), patch.collect::<Map<_, _>>().into())
-        }
-        FleetCommand::Tag { change: Some(TagChange::Unset { names, order }) } => {
-            let patch = names.iter().map(|name| (name.clone(), Value::Null));
-            ("PATCH", in_order("/tags", *order), patch.collect::<Map<_, _>>().into())
-        }
-        FleetCommand::Publish { topic, text, order, .. } => (
-            "POST",
-            in_order("/gossip", *order),
-            json!({ "topic": topic, "payload": text.join(" ").trim() }),
-        ),
-        FleetCommand::Members { filter } => {
-            ("GET", format!("/members?former=false{}", parameters_of(filter)), Value::Null)
-        }
-        FleetCommand::Links => ("GET", "/links".to_owned(), Value::Null),
-        FleetCommand::Fingerprints => ("GET", "/fingerprints".to_owned(), Value::Null),
-    };
-    client.ask(method, &path, &body).await
+/// Whether this reason of a refusal shows that the server does not know the request.
+fn is_unknown_request(reason: &str) -> bool {
+    let starts =
+        ["no such path", "this path does not take", "unknown query parameter", "unknown field"];
+    starts.iter().any(|start| reason.starts_with(start)) || reason.ends_with("ask a peer")
 }
 
-/// Adds the parameter for `--unordered` to a path.
-pub fn in_order(path: &str, order: Order) -> String {
-    match (order.unordered, path.contains('?')) {
-        (false, _) => path.to_owned(),
-        (true, false) => format!("{path}?unordered=true"),
-        (true, true) => format!("{path}&unordered=true"),
+/// Sends the HTTP request of a fleet command, and returns the JSON of its answer.
+async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {
+    match command {
+        FleetCommand::Query { query, text, filter, timeout, order } => {
+            let name = encoded(query);
+            let millis = timeout.as_millis();
+            let path = format!("/queries/{name}?timeout={millis}ms{}", parameters_of(filter));
+            let body = json!({ "payload": text.join(" ") });
+            send_query(client, &in_order(&path, *order), &body, *timeout).await
+        }
+        FleetCommand::Tag { change: None } => get(client, "/tags").await,
+        FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl, order }) } => {
+            let patch: Map<_, _> =
+                tags.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
+            let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
+            client.ask("PATCH", &in_order(&format!("/tags{ttl}"), *order), &patch.into()).await
+        }
+        FleetCommand::Tag { change: Some(TagChange::Unset { names, order }) } => {
+            // In a patch, null removes a tag.
+            let patch: Map<_, _> = names.iter().map(|name| (name.clone(), Value::Null)).collect();
+            client.ask("PATCH", &in_order("/tags", *order), &patch.into()).await
+        }
+        FleetCommand::Publish { topic, text, order, .. } => {
+            let body = json!({ "topic": topic, "payload": text.join(" ").trim() });
+            client.ask("POST", &in_order("/gossip", *order), &body).await
+        }
+        FleetCommand::Members { filter } => {
+            get(client, &format!("/members?former=false{}", parameters_of(filter))).await
+        }
+        FleetCommand::Links => get(client, "/links").await,
+        FleetCommand::Fingerprints => get(client, "/fingerprints").await,
     }
+}
+
+/// Sends a query, for which the peer collects the members' answers for up to `timeout`. Fails if
+/// the peer has not begun its own answer soon after that.
+async fn send_query(
+    client: &Client,
+    path: &str,
+    body: &Value,
+    timeout: Duration,
+) -> Result<Value, ClientError> {
+    let answer = client.waiting_for(timeout + LATE_ANSWER).ask("POST", path, body).await;
+    answer.map_err(|error| match error {
+        ClientError::Unanswered { reason, .. } if reason == TIMED_OUT => {
+            let text = "the peer has not answered in time; is it stopped or overloaded?";
+            ClientError::Nonsense(text.to_owned())
+        }
+        error => error,
+    })
+}
+
+/// Adds the parameter for `--unordered` to a path, if that option is given.
+pub fn in_order(path: &str, order: Order) -> String {
+    if !order.unordered {
+        return path.to_owned();
+    }
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{separator}unordered=true")
 }
 
 fn tags(tags: &Value) -> Output {
@@ -210,28 +247,33 @@ fn member_of(result: &Value) -> String {
     format!("{} {}", plain(&result["member"]), plain(&result["name"])).trim_end().to_owned()
 }
 
-/// Formats each line of each answer behind its member.
+/// Formats the results of a query. Each line of an answer is printed behind its member.
 fn answers(results: &Value) -> Output {
-    let lines = all(&results["answers"]).iter().flat_map(|result| {
-        let (member, text) = (member_of(result), result["answer"].as_str().unwrap_or_default());
-        let lines = text.strip_suffix('\n').unwrap_or(text).split('\n');
-        lines.map(move |line| format!("{member}: {}", printable(line)))
-    });
-    Output::text(results.clone(), lines.collect::<Vec<_>>().join("\n"))
+    let mut lines = Vec::new();
+    for result in all(&results["answers"]) {
+        let member = member_of(result);
+        let text = result["answer"].as_str().unwrap_or_default();
+        let text = text.strip_suffix('\n').unwrap_or(text);
+        lines.extend(text.split('\n').map(|line| format!("{member}: {}", printable(line))));
+    }
+    Output::text(results.clone(), lines.join("\n"))
 }
 
-/// Names the members without an answer, by reason. None if all have answered.
+/// The text of a query's failure: the members without an answer, grouped by reason, or that no
+/// member was selected. None if all selected members have answered.
 fn unanswered(results: &Value) -> Option<String> {
-    let (answers, unanswered) = (all(&results["answers"]), all(&results["unanswered"]));
+    let unanswered = all(&results["unanswered"]);
     if unanswered.is_empty() {
-        return answers
-            .is_empty()
+        let has_selected_nobody = all(&results["answers"]).is_empty();
+        return has_selected_nobody
             .then(|| "no member has these tags; members lists them".to_owned());
     }
+
     let mut by_reason: SortedMap<String, Vec<String>> = SortedMap::new();
     for result in unanswered {
         by_reason.entry(plain(&result["reason"])).or_default().push(member_of(result));
     }
+
     let groups =
         by_reason.iter().map(|(reason, members)| format!("{} ({reason})", members.join(", ")));
     Some(format!("no answer from {}", groups.collect::<Vec<_>>().join("; ")))

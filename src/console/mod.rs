@@ -57,13 +57,15 @@ pub enum Commands {
     Lines,
 }
 
-/// Decides whether there is a console, and where the log goes. `wanted` is the user's choice, if
-/// there is one.
+/// Decides whether a peer has a console, and where its log goes. `wanted` is the user's choice, if
+/// there is one. Without a choice, a peer has a console if it runs at a terminal.
 pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
     let at_terminal = is_at_terminal();
     if !wanted.unwrap_or(at_terminal) {
         return (None, Screen::Stdout);
     }
+
+    // The line editor needs a terminal for both its input and its output.
     if at_terminal
         && io::stdout().is_terminal()
         && let Ok((editor, modes)) = prompt()
@@ -72,36 +74,47 @@ pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
         let log = Box::new(AbovePrompt);
         return (Some(Commands::Terminal(Box::new(editor), modes)), Screen::Prompt(log));
     }
-    // With an explicit `--console`, stdout is reserved for answers. Otherwise keep the log on
-    // stdout, which the user may have redirected to a log file.
+
+    // Commands are plain lines. With an explicit `--console`, stdout is reserved for answers.
+    // Otherwise keep the log on stdout, which the user may have redirected to a log file.
     let screen = if wanted == Some(true) { Screen::Stderr } else { Screen::Stdout };
     (Some(Commands::Lines), screen)
 }
 
 /// A command that runs until Ctrl-C.
 #[derive(Clone, Debug, Default)]
-pub struct Foreground(Arc<(AtomicBool, Notify)>);
+pub struct Foreground(Arc<ForegroundState>);
+
+#[derive(Debug, Default)]
+struct ForegroundState {
+    /// Whether a command runs, and has not been ended yet.
+    is_running: AtomicBool,
+    /// Notified when Ctrl-C ends that command.
+    ended: Notify,
+}
 
 impl Foreground {
     /// Ends the running command. Returns false if there is none.
     pub fn end(&self) -> bool {
-        let (goes_on, ended) = &*self.0;
-        let was_on = goes_on.swap(false, Ordering::Relaxed);
-        if was_on {
+        let ForegroundState { is_running, ended } = &*self.0;
+        let was_running = is_running.swap(false, Ordering::Relaxed);
+        if was_running {
             ended.notify_one();
         }
-        was_on
+        was_running
     }
 
     /// Runs a command that Ctrl-C ends. Returns `None` if it was ended.
     async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let (goes_on, ended) = &*self.0;
-        goes_on.store(true, Ordering::Relaxed);
+        let ForegroundState { is_running, ended } = &*self.0;
+        is_running.store(true, Ordering::Relaxed);
         let done = tokio::select! {
             done = work => Some(done),
             () = ended.notified() => None,
         };
-        if !goes_on.swap(false, Ordering::Relaxed) && done.is_some() {
+
+        let was_ended = !is_running.swap(false, Ordering::Relaxed);
+        if was_ended && done.is_some() {
             // Ctrl-C arrived just as the command finished. Consume the notification, or it would
             // cancel the next command.
             ended.notified().await;
@@ -118,7 +131,8 @@ pub struct Console {
 }
 
 impl Console {
-    /// Starts the console on a separate thread, because a read from a terminal cannot be cancelled.
+    /// Starts the console of `peer` on a separate thread, because a read from a terminal cannot be
+    /// cancelled. The console runs its commands through `client`.
     ///
     /// # Errors
     ///
@@ -131,39 +145,47 @@ impl Console {
     ) -> io::Result<Self> {
         let (end, ended) = oneshot::channel();
         let runtime = Handle::current();
+
+        // The line editor changes the settings of the terminal. `modes` has those to restore.
         let modes = match &commands {
             Commands::Terminal(_, modes) => Some(modes.clone()),
             Commands::Lines => None,
         };
-        let style = if modes.is_some() || io::stdout().is_terminal() {
-            Style::Screen
-        } else {
-            Style::Lines
-        };
-        if modes.is_some() {
+        let has_editor = modes.is_some();
+        let style =
+            if has_editor || io::stdout().is_terminal() { Style::Screen } else { Style::Lines };
+
+        // With the editor, `prepare` has blocked SIGINT, so a thread has to receive it. Ctrl-C ends
+        // a running stream, and otherwise stops the peer.
+        if has_editor {
             let foreground = foreground.clone();
             os::receive_interrupts(move || foreground.end())?;
         }
-        let desk = CommandLoop {
+
+        let command_loop = CommandLoop {
             runtime,
             client,
             style,
             foreground: foreground.clone(),
             peer: Some(peer),
-            is_guest: false,
+            is_attached: false,
         };
         std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
+            // The editor notices a new size of the window only if the signal interrupts its own
+            // thread.
             os::receive_resizes();
             // If stdin or stdout fails, the console ends, as at the end of its input.
-            let _ = desk.serve(commands);
+            let _ = command_loop.serve(commands);
             let _ = end.send(());
         })?;
         Ok(Self { ended, modes, foreground })
     }
 
-    /// Waits for `quit` or the end of the input. A console that has panicked leaves its peer running.
+    /// Waits for `quit` or the end of the input. A console that has panicked leaves its peer
+    /// running.
     pub async fn ended(&mut self) {
-        if (&mut self.ended).await.is_err() {
+        let has_panicked = (&mut self.ended).await.is_err();
+        if has_panicked {
             if let Some(modes) = &self.modes {
                 os::restore_terminal(modes);
             }
@@ -191,43 +213,49 @@ impl Drop for Console {
 /// If stdin or stdout fails.
 pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()> {
     let foreground = Foreground::default();
-    let ends = foreground.clone();
-    // This handler has to be installed before the line editor starts, because the editor restores
-    // the handler that it finds.
+
+    // Ctrl-C ends the running command, and not this process. The handler has to be installed before
+    // the line editor starts, because the editor restores the handler that it finds.
     let mut interrupts = {
         let _within = runtime.enter();
         SignalListener::new(Signal::Interrupt)?
     };
+    let running_command = foreground.clone();
     task::spawn_on(&runtime, async move {
         // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
         while interrupts.recv().await.is_some() {
-            ends.end();
+            running_command.end();
         }
     });
+
     let at_terminal = is_at_terminal() && io::stdout().is_terminal();
     let commands = match prompt() {
         Ok((editor, modes)) if at_terminal => Commands::Terminal(Box::new(editor), modes),
         _ => Commands::Lines,
     };
-    CommandLoop { runtime, client, style, foreground, peer: None, is_guest: true }.serve(commands)
+    CommandLoop { runtime, client, style, foreground, peer: None, is_attached: true }
+        .serve(commands)
 }
 
-/// A command of either kind. [`Command`] cannot gain variants, because programs may match on it.
+/// Any command of the console. It wraps [`Command`], which cannot gain variants, because programs
+/// may match on it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum AnyCommand {
     Basic(Command),
+    /// A command for tags, queries, topics, links or network keys.
     Fleet(FleetCommand),
-    /// `put --ttl`.
+    /// `put --ttl`, with the key, the value and its time to live.
     PutFor(String, serde_json::Value, Duration),
 }
 
 impl AnyCommand {
     fn parse(line: &str) -> Result<Self, String> {
-        if let Some((ttl, rest)) = command::without_ttl(line)?
-            && let Command::Put(key, value) = Command::parse(&rest)?
+        if let Some(put) = command::split_off_ttl(line)?
+            && let Command::Put(key, value) = Command::parse(&put.plain_line)?
         {
-            return Ok(Self::PutFor(key, value, ttl));
+            return Ok(Self::PutFor(key, value, put.ttl));
         }
+
         match fleet::parse(line) {
             Some(command) => command.map(Self::Fleet),
             None => Command::parse(line).map(Self::Basic),
@@ -238,6 +266,8 @@ impl AnyCommand {
         matches!(self, Self::Basic(command) if command.is_stream())
     }
 
+    /// Runs the command, and passes each answer to `show`, which returns whether a stream
+    /// continues.
     async fn execute(
         &self,
         client: &mut Client,
@@ -247,9 +277,11 @@ impl AnyCommand {
             Self::Basic(command) => answer::execute(client, command, show).await,
             Self::Fleet(command) => fleet::execute(client, command, show).await,
             Self::PutFor(key, value, ttl) => {
+                // Commands send no causal metadata, so a write replaces all values of its key.
                 client.forget();
                 let written = client.put_for(key, value.clone(), *ttl).await;
-                show(answer::written(&written.map_err(|error| Failure::from(&error))?));
+                let written = written.map_err(|error| Failure::from(&error))?;
+                show(answer::written(&written));
                 Ok(())
             }
         }
@@ -265,27 +297,36 @@ pub async fn run_one(client: &mut Client, command: &Command, style: Style) -> Re
     run_any(client, &AnyCommand::Basic(command.clone()), style).await.map(drop)
 }
 
-/// As [`run_one`]. Returns the data of the last answer.
+/// Runs one command at another process, and prints its answers to stdout and its warnings to
+/// stderr. Returns the data of the last answer.
 pub(crate) async fn run_any(
     client: &mut Client,
     command: &AnyCommand,
     style: Style,
 ) -> Result<serde_json::Value, Failure> {
-    let (mut data, mut written) = (serde_json::Value::Null, Ok(()));
+    let mut data = serde_json::Value::Null;
+    let mut written = Ok(());
+    // A stream continues only while its answers can be printed.
     let mut show = |answer: answer::Output| {
         let shown = answer.shown(style);
         if let Some(warning) = &answer.warning {
             let _ = writeln!(io::stderr(), "peer: {warning}");
         }
         data = answer.into_data();
-        written = shown.map_or(Ok(()), |shown| writeln!(io::stdout(), "{shown}"));
+        written = match shown {
+            Some(shown) => writeln!(io::stdout(), "{shown}"),
+            None => Ok(()),
+        };
         written.is_ok()
     };
+
+    // A stream has no end of its own, so Ctrl-C ends it with success.
     let done = command.execute(client, &mut show);
     tokio::select! {
         done = done => done?,
         _ = tokio::signal::ctrl_c(), if command.is_stream() => {}
     }
+
     match written {
         // A reader may close the pipe early, as `head` does.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -305,19 +346,22 @@ struct CommandLoop {
     peer: Option<PeerHandle>,
     /// True for `peer --attach`, where Ctrl-C cancels any command. In a peer's own console, Ctrl-C
     /// cancels a streaming command, and otherwise stops the peer.
-    is_guest: bool,
+    is_attached: bool,
 }
 
 impl CommandLoop {
+    /// Reads and runs commands until `quit` or the end of the input. Fails if stdin or stdout does.
     fn serve(mut self, commands: Commands) -> io::Result<()> {
-        let (mut editor, _) = match commands {
-            Commands::Terminal(editor, modes) => (editor, modes),
-            Commands::Lines => return lines(|line| self.serve_line(line)),
+        let mut editor = match commands {
+            Commands::Terminal(editor, _) => editor,
+            Commands::Lines => return serve_plain_lines(|line| self.serve_line(line)),
         };
         editor.set_helper(Some(Completion::new(self.client.clone(), self.runtime.clone())));
+
         loop {
             let read = editor.readline(PROMPT);
             above_prompt::end_line();
+
             match read {
                 Ok(lines) => {
                     // Pasted text may have several lines.
@@ -327,6 +371,7 @@ impl CommandLoop {
                         }
                     }
                 }
+                // Ctrl-D or Ctrl-C at the prompt.
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return Ok(()),
                 // An invalid byte affects only its line.
                 Err(error) => writeln!(io::stdout(), "error: {error}")?,
@@ -334,11 +379,13 @@ impl CommandLoop {
         }
     }
 
-    /// Runs one line. Returns false if the console ends.
+    /// Runs the command in one line, and prints its answer or its error. Returns false if the
+    /// console ends.
     fn serve_line(&mut self, line: &str) -> io::Result<bool> {
         let done = match AnyCommand::parse(line) {
             Ok(AnyCommand::Basic(Command::Quit)) => return Ok(false),
             Ok(AnyCommand::Basic(Command::Nothing)) => return Ok(true),
+            // A panic fails only its own command, and the console continues.
             Ok(command) => match catch_unwind(AssertUnwindSafe(|| self.execute(&command))) {
                 Ok(done) => done?,
                 Err(_) => Err(Failure {
@@ -348,26 +395,32 @@ impl CommandLoop {
             },
             Err(mistake) => Err(Failure::mistake(mistake)),
         };
+
         let mut stdout = io::stdout();
         if let Err(Failure { text, .. }) = done {
             // Escape control characters, because the error may quote arbitrary input.
             writeln!(stdout, "error: {}", printable(&text))?;
         } else if let Some(warning) = respelling(line) {
+            // A `put` has stored a number in another spelling, such as 1.10 as 1.1.
             writeln!(io::stderr(), "warning: {warning}")?;
         }
         stdout.flush()?;
         Ok(true)
     }
 
+    /// Runs a command on the console's thread, and prints its answers. The outer error is a failure
+    /// of stdout, which ends the console. The inner one is the failure of the command.
     fn execute(&mut self, command: &AnyCommand) -> io::Result<Result<(), Failure>> {
-        let Self { runtime, client, style, foreground, peer, is_guest } = self;
-        if *command != AnyCommand::Basic(Command::Help)
-            && let Some(peer) = peer.take()
-        {
-            // Wait for the initial sync, so that a command right after startup does not see an
-            // empty replica.
+        let Self { runtime, client, style, foreground, peer, is_attached } = self;
+
+        // The first command that needs the peer waits for the initial sync, so that a command right
+        // after startup does not see an empty replica.
+        let needs_peer = *command != AnyCommand::Basic(Command::Help);
+        if needs_peer && let Some(peer) = peer.take() {
             let _ = runtime.block_on(async { timeout(JOINING, peer.ready()).await });
         }
+
+        // A stream continues only while its answers can be printed.
         let mut printed = Ok(());
         let mut show = |answer: answer::Output| {
             if let Some(shown) = answer.shown(*style) {
@@ -379,32 +432,45 @@ impl CommandLoop {
             printed.is_ok()
         };
         let work = unless_silent(client.clone(), command.execute(client, &mut show));
-        let done = match *is_guest || command.is_stream() {
-            true => runtime.block_on(foreground.run(work)).unwrap_or(Ok(())),
-            false => runtime.block_on(work),
+
+        // A command that Ctrl-C has ended counts as a success.
+        let ends_at_ctrl_c = *is_attached || command.is_stream();
+        let done = if ends_at_ctrl_c {
+            runtime.block_on(foreground.run(work)).unwrap_or(Ok(()))
+        } else {
+            runtime.block_on(work)
         };
+
         printed?;
         Ok(done)
     }
 }
 
-/// Runs commands from plain lines.
-fn lines(mut answer: impl FnMut(&str) -> io::Result<bool>) -> io::Result<()> {
+/// Passes each line of stdin to `serve_line`, until that returns false or the input ends. A line
+/// that is too long or not UTF-8 gets an error as its answer.
+fn serve_plain_lines(mut serve_line: impl FnMut(&str) -> io::Result<bool>) -> io::Result<()> {
     let mut stdin = io::stdin().lock();
     let mut bytes = Vec::new();
     loop {
         bytes.clear();
-        let read = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut bytes)?;
-        if bytes.len() as u64 == MAX_LINE && !bytes.ends_with(b"\n") {
+        let length = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut bytes)?;
+        if length == 0 {
+            return Ok(());
+        }
+
+        let is_too_long = bytes.len() as u64 == MAX_LINE && !bytes.ends_with(b"\n");
+        if is_too_long {
+            // The rest of the line must not run as a command of its own.
             stdin.skip_until(b'\n')?;
             writeln!(io::stdout(), "error: a command has at most {MAX_LINE} bytes")?;
             continue;
         }
+
         let Ok(line) = std::str::from_utf8(&bytes) else {
             writeln!(io::stdout(), "error: a command is UTF-8 text")?;
             continue;
         };
-        if read == 0 || !answer(line)? {
+        if !serve_line(line)? {
             return Ok(());
         }
     }

@@ -57,61 +57,81 @@ impl Completion {
     /// Fetches the array in field `name` from `path`. Empty if the request fails or times out.
     fn ask(&self, path: &str, name: &str) -> Vec<Value> {
         let mut client = self.client.clone();
-        let asked = async {
-            timeout(COMPLETION_TIMEOUT, client.ask("GET", path, &Value::Null)).await.ok()?.ok()
-        };
-        let answer = self.runtime.block_on(asked).unwrap_or_default();
-        all(&answer[name]).to_vec()
+        let request = client.ask("GET", path, &Value::Null);
+        match self.runtime.block_on(async { timeout(COMPLETION_TIMEOUT, request).await }) {
+            Ok(Ok(answer)) => all(&answer[name]).to_vec(),
+            _ => Vec::new(),
+        }
     }
 
     fn members(&self) -> Vec<String> {
         let members = self.ask("/members", "members");
-        members.iter().filter_map(|of| Some(of["address"].as_str()?.to_owned())).collect()
+        members.iter().filter_map(|member| Some(member["address"].as_str()?.to_owned())).collect()
     }
 
+    /// Fetches the keys that may complete the word `begun`, each as the user has to type it.
     fn keys(&self, begun: &str) -> Vec<String> {
         // A quote starts a JSON string.
         let prefix = begun.strip_prefix('"').unwrap_or(begun);
         let keys = self.ask(&format!("/kvs?limit={SHOWN}&prefix={}", encoded(prefix)), "keys");
-        let is_quoted = |key: &str| begun.starts_with('"') || key.contains(char::is_whitespace);
-        let keys = keys.iter().filter_map(|key| {
+
+        let words = keys.iter().filter_map(|key| {
             let text = key.as_str()?;
-            Some(if is_quoted(text) { key.to_string() } else { text.to_owned() })
+            let needs_quotes = begun.starts_with('"') || text.contains(char::is_whitespace);
+            Some(if needs_quotes { key.to_string() } else { text.to_owned() })
         });
-        keys.collect()
+        words.collect()
     }
 }
 
-/// Returns the byte offset of a line's last word, and the number of words before it. A quoted
-/// string counts as one word.
-fn last_word(line: &str) -> (usize, usize) {
-    let (mut begins, mut index, mut is_quoted, mut before) = (0, 0, false, ' ');
+/// The place of the last word of a line.
+struct LastWord {
+    /// The byte offset at which it begins.
+    start: usize,
+    /// The number of words before it.
+    index: usize,
+}
+
+/// Finds the last word of a line. A quoted string counts as one word. After a final space, the last
+/// word is empty.
+fn last_word(line: &str) -> LastWord {
+    let mut word = LastWord { start: 0, index: 0 };
+    let mut is_quoted = false;
+    let mut previous = ' ';
     for (at, letter) in line.char_indices() {
-        if letter == '"' && before != '\\' {
+        if letter == '"' && previous != '\\' {
             is_quoted = !is_quoted;
         }
+
         if letter.is_whitespace() && !is_quoted {
-            index += usize::from(!before.is_whitespace());
-            begins = at + letter.len_utf8();
+            // Several spaces in a row end only one word.
+            if !previous.is_whitespace() {
+                word.index += 1;
+            }
+            word.start = at + letter.len_utf8();
         }
-        before = letter;
+        previous = letter;
     }
-    (begins, index)
+    word
 }
 
 impl Completer for Completion {
     type Candidate = String;
 
+    /// Called at Tab. Returns the byte offset of the word before the cursor, and the words that may
+    /// replace it.
     fn complete(
         &self,
         line: &str,
-        at: usize,
+        cursor: usize,
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<String>)> {
-        let line = line.get(..at).unwrap_or_default().trim_start();
-        let skipped = at - line.len();
-        let (begins, index) = last_word(line);
-        let begun = line.get(begins..).unwrap_or_default();
+        let line = line.get(..cursor).unwrap_or_default().trim_start();
+        let leading_space = cursor - line.len();
+        let LastWord { start, index } = last_word(line);
+        let begun = line.get(start..).unwrap_or_default();
+
+        // The first word is a command. It determines which of the later words are keys or members.
         let command = line.split_whitespace().next().unwrap_or_default();
         let mut words = match (index, command) {
             (0, _) => WORDS.iter().chain(&FLEET_WORDS).map(|word| (*word).to_owned()).collect(),
@@ -120,7 +140,7 @@ impl Completer for Completion {
             _ => Vec::new(),
         };
         words.retain(|word| word.starts_with(begun));
-        Ok((skipped + begins, words))
+        Ok((leading_space + start, words))
     }
 }
 
@@ -164,7 +184,8 @@ mod tests {
             ("put \"a \\\" b\" 1", (13, 2)),
             ("getpeer 127.0.0.1:1 k", (20, 2)),
         ] {
-            assert_eq!(last_word(line), expected, "{line}");
+            let LastWord { start, index } = last_word(line);
+            assert_eq!((start, index), expected, "{line}");
         }
     }
 }

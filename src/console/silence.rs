@@ -1,7 +1,8 @@
 //! Ends a command whose peer has stopped answering.
 //!
-//! A plain request has a time limit. An import, a stream and a wait that the user has chosen may rightly take long, so
-//! their own connection cannot show whether the peer is busy or frozen. `/health` can, because no load delays it.
+//! A plain request has a time limit. An import, a stream and a wait that the user has chosen may
+//! rightly take long, so their own connection cannot show whether the peer is busy or frozen.
+//! `/health` can, because no load delays it.
 
 use std::time::Duration;
 
@@ -16,18 +17,23 @@ use crate::task::Tasks;
 const PAUSE: Duration = Duration::from_secs(2);
 /// Time for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Number of unanswered probes in a row that end a command. One may be late because this process was suspended.
+/// Number of unanswered probes in a row that end a command. One may be late because this process
+/// was suspended.
 const MISSED_PROBES: u32 = 2;
 
-/// Runs `work`, unless the peer of `client` answers no probe meanwhile.
+/// Runs `work`, and meanwhile probes the peer of `client`. If the peer stops answering the probes,
+/// `work` is cancelled and the result is a failure.
 ///
-/// The probes have a task of their own, because `work` blocks its task while it prints to a slow reader.
+/// The probes have a task of their own, because `work` blocks its task while it prints to a slow
+/// reader.
 pub async fn unless_silent<T>(
     client: Client,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let (address, mut probes) = (client.address(), Tasks::new());
+    let address = client.address();
+    let mut probes = Tasks::new();
     probes.spawn(until_silent(client));
+
     tokio::select! {
         biased;
         done = work => done,
@@ -40,19 +46,24 @@ pub async fn unless_silent<T>(
     }
 }
 
+/// Probes `/health`, and returns once `MISSED_PROBES` probes in a row have had no answer.
 async fn until_silent(mut client: Client) {
     let mut missed = 0;
     while missed < MISSED_PROBES {
         sleep(PAUSE).await;
-        // A refusal is an answer too.
-        let answered = async {
-            while let Err(ClientError::Unreachable { .. }) =
-                client.ask("GET", "/health", &Value::Null).await
-            {
-                sleep(PAUSE).await;
-            }
-        };
-        missed = if timeout(PROBE_TIMEOUT, answered).await.is_ok() { 0 } else { missed + 1 };
+        match timeout(PROBE_TIMEOUT, until_answered(&mut client)).await {
+            Ok(()) => missed = 0,
+            Err(_) => missed += 1,
+        }
+    }
+}
+
+/// Requests `/health` until the peer is reached. A refusal is an answer too.
+async fn until_answered(client: &mut Client) {
+    while let Err(ClientError::Unreachable { .. }) =
+        client.ask("GET", "/health", &Value::Null).await
+    {
+        sleep(PAUSE).await;
     }
 }
 
