@@ -46,7 +46,7 @@ pub trait Sink: fmt::Debug + Send + Sync {
     /// afterwards.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]);
 
-    /// The same for lines that each have a time of their own.
+    /// As [`Sink::write`], for lines that each have a time of their own.
     #[doc(hidden)]
     fn write_timed(&self, role: Role, me: Addr, lines: &[(Time, Event)]) {
         for (at, event) in lines {
@@ -60,15 +60,16 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 }
 
-/// Passes lines to the logger that the process has installed, if there is one. Their advice names the methods of the
-/// library.
+/// Passes lines to the logger that the process has installed, if there is one. Their advice names
+/// the methods of the library.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogCrate;
 
 impl Sink for LogCrate {
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
+        let node = Node { role, address: me };
         for event in events {
-            record(log::logger(), (role, me), at, event.severity(), &InLibraryTerms(event));
+            record(log::logger(), node, at, event.severity(), &InLibraryTerms(event));
         }
     }
 }
@@ -83,25 +84,37 @@ pub(crate) fn level_of(severity: Severity) -> log::Level {
     }
 }
 
-/// Passes a record to a logger. Formats nothing if the logger ignores such records.
+/// The node that writes a line. A process may run several.
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    role: Role,
+    address: Addr,
+}
+
+/// Passes a line to a logger, behind the role and the address of its node. Formats nothing if the
+/// logger ignores such records.
 fn record(
-    to: &dyn log::Log,
-    (role, me): (Role, Addr),
+    logger: &dyn log::Log,
+    node: Node,
     at: Time,
     severity: Severity,
     line: &dyn fmt::Display,
 ) {
     let level = level_of(severity);
     let metadata = log::Metadata::builder().target(TARGET).level(level).build();
-    if !to.enabled(&metadata) {
+    if !logger.enabled(&metadata) {
         return;
     }
-    let who = match role {
-        Role::Seed => "seed",
-        Role::Peer => "peer",
-    };
+
+    // The record carries the time of its event, so that the logger can print that instead of its
+    // own clock.
     let keys = [(AT, at.micros())];
     let mut record = log::Record::builder();
     record.metadata(metadata).key_values(&keys);
-    to.log(&record.args(format_args!("{who} {me} {line}")).build());
+
+    let role = match node.role {
+        Role::Seed => "seed",
+        Role::Peer => "peer",
+    };
+    logger.log(&record.args(format_args!("{role} {} {line}", node.address)).build());
 }

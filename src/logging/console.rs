@@ -19,7 +19,7 @@ pub(super) const QUEUE: usize = 128 * 1_024;
 
 /// Maximum number of bytes in one write. Beyond `PIPE_BUF` (4,096), another process could write to
 /// the same pipe in between.
-const TOGETHER: usize = 4_096;
+const MAX_WRITE: usize = 4_096;
 
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;
@@ -31,7 +31,10 @@ const RETRY: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct ConsoleOutput {
     state: Mutex<ConsoleQueue>,
+    /// Wakes the idle thread when lines are added, and the callers of `flush` when lines are
+    /// written.
     changed: Condvar,
+    /// Whether the level of each line is coloured.
     colour: bool,
     /// Capacity of the queue in bytes.
     capacity: usize,
@@ -57,6 +60,7 @@ impl ConsoleOutput {
     pub(super) fn on(screen: Screen, capacity: usize) -> io::Result<Arc<Self>> {
         let may_colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
             && os::enable_colours();
+
         // The descriptor is copied, because std's stdout stays locked while a write is stuck.
         match screen {
             Screen::Stdout => {
@@ -71,6 +75,7 @@ impl ConsoleOutput {
         }
     }
 
+    /// Creates a queue of `capacity` bytes, and starts the thread that writes its lines to `to`.
     pub(super) fn start(
         to: impl Write + Send + 'static,
         colour: bool,
@@ -78,6 +83,7 @@ impl ConsoleOutput {
     ) -> io::Result<Arc<Self>> {
         let state = Mutex::new(ConsoleQueue::default());
         let console = Arc::new(Self { state, changed: Condvar::new(), colour, capacity });
+
         let shared = Arc::clone(&console);
         thread::Builder::new()
             .name("console".into())
@@ -96,10 +102,12 @@ impl ConsoleOutput {
         at_most: Duration,
     ) -> MutexGuard<'a, ConsoleQueue> {
         let waited = self.changed.wait_timeout(state, at_most);
-        waited.unwrap_or_else(|poisoned| poisoned.into_inner()).0
+        let (state, _) = waited.unwrap_or_else(|poisoned| poisoned.into_inner());
+        state
     }
 
-    /// Main loop of the writer thread. Runs until the reader closes the pipe.
+    /// Main loop of the writer thread: takes all queued lines, and writes them to the console. Runs
+    /// until a write fails, as it does when the reader has closed the pipe.
     fn write_all_lines(&self, mut to: impl Write) {
         const FOREVER: Duration = Duration::from_secs(3_600);
         let mut lines = String::new();
@@ -111,18 +119,25 @@ impl ConsoleOutput {
                 state.idle = false;
                 continue;
             }
+
+            // The write may never return, so it must not hold the lock. The queue gets this
+            // thread's empty buffer meanwhile.
             std::mem::swap(&mut state.lines, &mut lines);
             state.writing = true;
             drop(state);
             let written = write_lines(&mut to, lines.as_bytes());
             lines.clear();
             lines.shrink_to(QUEUE);
+
             state = self.lock();
             state.writing = false;
             if written.is_err() {
                 state.closed = true;
                 state.lines = String::new();
             }
+
+            // The callers of `flush` are woken after a failure too, because nothing is left to wait
+            // for.
             if state.flushing > 0 {
                 self.changed.notify_all();
             }
@@ -143,12 +158,14 @@ impl ConsoleOutput {
         }
     }
 
-    /// Queues lines, dropping those that do not fit.
+    /// Queues lines for the writer thread, and never waits for the console. Lines that do not fit
+    /// are dropped and counted.
     pub(super) fn write(&self, lines: &str) {
         let mut state = self.lock();
         if state.closed || lines.is_empty() {
             return;
         }
+
         for line in lines.split_inclusive('\n') {
             if state.lines.len() + line.len() <= self.capacity {
                 state.lines.push_str(line);
@@ -156,10 +173,11 @@ impl ConsoleOutput {
                 state.dropped += 1;
             }
         }
+
         // Notify the thread only if it is idle, because each notification costs a system call.
-        let wake = state.idle;
+        let is_idle = state.idle;
         drop(state);
-        if wake {
+        if is_idle {
             self.changed.notify_all();
         }
     }
@@ -178,6 +196,8 @@ impl ConsoleOutput {
     pub(super) fn flush(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut state = self.lock();
+
+        // The writer thread notifies only while this count is above zero.
         state.flushing += 1;
         while state.writing || !state.lines.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -187,6 +207,7 @@ impl ConsoleOutput {
             state = self.wait(state, left);
         }
         state.flushing -= 1;
+
         !state.writing && state.lines.is_empty()
     }
 }
@@ -194,16 +215,20 @@ impl ConsoleOutput {
 /// Writes batches of whole lines, each small enough for an atomic pipe write.
 fn write_lines(to: &mut impl Write, mut lines: &[u8]) -> io::Result<()> {
     while !lines.is_empty() {
-        let most = lines.get(..TOGETHER).unwrap_or(lines);
-        let end = most.iter().rposition(|byte| *byte == b'\n').map_or(most.len(), |end| end + 1);
-        let (some, rest) = lines.split_at_checked(end).unwrap_or((lines, &[]));
-        write_all(to, some)?;
+        // A batch ends at the last newline that fits.
+        let fitting = lines.get(..MAX_WRITE).unwrap_or(lines);
+        let last_newline = fitting.iter().rposition(|byte| *byte == b'\n');
+        let end = last_newline.map_or(fitting.len(), |newline| newline + 1);
+
+        let (batch, rest) = lines.split_at_checked(end).unwrap_or((lines, &[]));
+        write_all(to, batch)?;
         lines = rest;
     }
     Ok(())
 }
 
-/// Writes all bytes. Nearly always one `write` is enough.
+/// Writes all bytes. Nearly always one `write` is enough. Unlike [`Write::write_all`], this waits
+/// for a non-blocking console that is full.
 fn write_all(to: &mut impl Write, mut lines: &[u8]) -> io::Result<()> {
     while !lines.is_empty() {
         match to.write(lines) {
@@ -226,6 +251,8 @@ fn coloured(line: &str) -> String {
     let (Some(time), Some(level), Some(rest)) = (words.next(), words.next(), words.next()) else {
         return line.to_owned();
     };
+
+    // The ANSI codes of red, yellow, green, cyan and magenta.
     let colour = match level {
         "ERROR" => 31,
         "WARN" => 33,
@@ -283,7 +310,7 @@ mod tests {
         assert!(console.flush(LONG));
         let writes: Vec<String> = written.try_iter().collect();
         assert!(writes.len() < 20, "{} writes", writes.len());
-        assert!(writes.iter().all(|write| write.len() <= TOGETHER && write.ends_with('\n')));
+        assert!(writes.iter().all(|write| write.len() <= MAX_WRITE && write.ends_with('\n')));
         let whole = writes.concat();
         assert!(whole.starts_with(&lines.concat()));
         assert_eq!(whole.lines().last().unwrap().len() + 1, CONSOLE_LINE_LIMIT);

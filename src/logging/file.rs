@@ -62,7 +62,8 @@ pub(super) trait LineWriter: Write {
     /// Undoes the partial line in the last `bytes` bytes written. Returns false on failure.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool;
 
-    /// Blanks a line that a killed process has left unfinished before the last `bytes` bytes written.
+    /// Blanks a line that a killed process has left unfinished before the last `bytes` bytes
+    /// written.
     fn mend_before(&mut self, _path: &Path, _bytes: usize) {}
 
     /// Creates the file anew if it was deleted.
@@ -79,11 +80,14 @@ impl LineWriter for File {
     ///
     /// If another process has already appended, the partial line is blanked.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
-        let (Some(written), Ok(here)) = (last_written(self, bytes), self.metadata()) else {
-            return false;
-        };
+        let written = last_written(self, bytes);
+        let metadata = self.metadata();
+        let Some(written) = written else { return false };
+        let Ok(metadata) = metadata else { return false };
+
         let again = open_again(self, path);
-        if here.len() == written.end {
+        let is_at_end = metadata.len() == written.end;
+        if is_at_end {
             // Windows does not shorten a file through a handle for appending.
             return again.as_ref().unwrap_or(self).set_len(written.start).is_ok();
         }
@@ -102,14 +106,14 @@ impl LineWriter for File {
         }
     }
 
-    /// Before a write, this check would race with the writes of other processes. After it, the
-    /// earlier bytes are final.
+    /// This runs after a write, when the earlier bytes are final. Before a write, the check would
+    /// race with the writes of other processes.
     fn mend_before(&mut self, path: &Path, bytes: usize) {
         let Some(Range { start, .. }) = last_written(self, bytes) else { return };
-        if start > 0
-            && start.is_multiple_of(PAGE.into())
-            && let Some(again) = open_again(self, path)
-        {
+
+        // The write of a killed process can stop only at the end of a page.
+        let may_follow_cut_line = start > 0 && start.is_multiple_of(PAGE.into());
+        if may_follow_cut_line && let Some(again) = open_again(self, path) {
             // After a failure the two lines stay merged, and the node goes on.
             let _ = cut_line_before(&again, start).and_then(|bytes| blank(&again, start, bytes));
         }
@@ -125,34 +129,41 @@ fn last_written(file: &mut File, bytes: usize) -> Option<Range<u64>> {
 /// A descriptor that can read, and write at an offset, as one in append mode cannot. None if the
 /// path leads to another file by now.
 fn open_again(file: &File, path: &Path) -> Option<File> {
-    let here = file.metadata().ok().filter(Metadata::is_file)?;
+    let original = file.metadata().ok().filter(Metadata::is_file)?;
     let again = OpenOptions::new().read(true).write(true).open(path).ok()?;
-    os::is_same_file(&again.metadata().ok()?, &here).then_some(again)
+    os::is_same_file(&again.metadata().ok()?, &original).then_some(again)
 }
 
-/// The length of the unfinished log line that ends at this offset, or 0. Text that begins otherwise
-/// is not from a node, and does not count.
+/// The length of the unfinished log line that ends at this offset, or 0. Text that does not begin
+/// with a time, or is too long for a line, is not from a node, and does not count.
 fn cut_line_before(mut file: &File, end: u64) -> io::Result<usize> {
     let start = file.seek(SeekFrom::Start(end.saturating_sub(FILE_LINE_LIMIT as u64)))?;
     let mut before = Vec::new();
     file.take(end - start).read_to_end(&mut before)?;
+
     let line = before.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-    let is_log = line
-        .iter()
-        .zip(LINE_START)
-        .all(|(byte, like)| byte == like || byte.is_ascii_digit() && like.is_ascii_digit());
-    Ok(if is_log && line.len() < FILE_LINE_LIMIT { line.len() } else { 0 })
+    let is_from_node = begins_like_log_line(line) && line.len() < FILE_LINE_LIMIT;
+    Ok(if is_from_node { line.len() } else { 0 })
 }
 
-/// Overwrites the `bytes` bytes before this offset with a line of spaces. A newline alone would leave
-/// a cut value, such as port 60 for 6000.
+/// Whether a text matches `LINE_START`, as far as it goes. A line may have been cut within its
+/// time.
+fn begins_like_log_line(text: &[u8]) -> bool {
+    text.iter().zip(LINE_START).all(|(byte, pattern)| {
+        let are_digits = byte.is_ascii_digit() && pattern.is_ascii_digit();
+        are_digits || byte == pattern
+    })
+}
+
+/// Overwrites the `bytes` bytes before this offset with a line of spaces. A newline alone would
+/// leave a cut value, such as port 60 for 6000.
 fn blank(file: &File, end: u64, bytes: usize) -> io::Result<()> {
     let Some(spaces) = bytes.checked_sub(1) else { return Ok(()) };
     os::write_all_at(file, (" ".repeat(spaces) + "\n").as_bytes(), end - bytes as u64)
 }
 
-/// Append mode keeps the lines of several processes apart: the system puts each write at the
-/// present end of the file.
+/// Opens or creates a file in append mode. That keeps the lines of several processes apart: the
+/// system puts each write at the present end of the file.
 fn append(path: &Path) -> Result<File, LogError> {
     let opened = OpenOptions::new().append(true).create(true).open(path);
     opened.map_err(|source| LogError::Open { path: path.to_owned(), source })
@@ -169,63 +180,90 @@ impl<W: LineWriter> LogFile<W> {
         line_format::line(record, FILE_LINE_LIMIT - 1, lines);
     }
 
-    /// Writes lines. The first failure is reported on stderr; further ones only after the file is
-    /// reopened. The node continues without its log. Returns the number of lines that are lost.
+    /// Appends whole lines to the file, normally in one `write`. Returns the number of lines that
+    /// are lost.
+    ///
+    /// A failure does not stop the node, which continues without its log. The first failure is
+    /// reported on stderr; further ones only after the file is reopened.
     pub(super) fn write(&self, lines: &str) -> usize {
-        let mut lost = 0;
         let mut open = self.lock();
         let mut lines = lines.as_bytes();
         if !lines.is_empty() {
             open.to.revive(&self.path);
         }
+
+        let mut lost = 0;
         while !lines.is_empty() {
-            let end = if open.torn { 1 } else { 0 };
-            let done = match end {
-                0 => write_once(&mut open.to, lines),
-                _ => write_once(&mut open.to, &[b"\n", lines].concat()),
-            };
-            let wrong = match done {
-                Ok(n) => {
-                    if n > 0 {
-                        open.to.mend_before(&self.path, n);
-                    }
-                    let (done, rest) =
-                        lines.split_at_checked(n.saturating_sub(end)).unwrap_or((lines, &[]));
-                    let whole = done.last().is_none_or(|last| *last == b'\n');
-                    if !whole {
-                        let half = done.iter().rev().take_while(|byte| **byte != b'\n').count();
-                        // Undo only this partial line. Keep any newline that terminated an earlier
-                        // one.
-                        open.torn = !open.to.take_back(&self.path, half);
-                    } else if n > 0 {
-                        open.torn = false;
-                    }
-                    if rest.is_empty() {
-                        break;
-                    }
-                    // Skip the rest of a partial line, because another process may have appended
-                    // since. If nothing was written, skip the first line. Then retry the remaining
-                    // lines.
-                    let skips = done.is_empty() || !whole;
-                    lines = if skips { after_a_line(rest) } else { rest };
-                    lost += usize::from(skips);
-                    io::Error::from(io::ErrorKind::StorageFull)
-                }
+            let length = match open.write_some(&self.path, lines) {
+                Ok(length) => length,
                 Err(error) => {
                     lost += lines.iter().filter(|byte| **byte == b'\n').count();
-                    lines = &[];
-                    error
+                    open.report_first_failure(&self.path, &error);
+                    break;
                 }
             };
-            if !open.failed {
-                open.failed = true;
-                let path = self.path.display();
-                open.to.report(&format!(
-                    "cannot write the log {path}: {wrong}; the node goes on, free space and send SIGUSR1"
-                ));
+            let (written, rest) = lines.split_at(length);
+            if rest.is_empty() {
+                break;
+            }
+
+            // The write was short, which counts as a full disk. The remaining lines are retried.
+            open.report_first_failure(&self.path, &io::ErrorKind::StorageFull.into());
+            lines = rest;
+
+            // Skip the rest of a partial line, because another process may have appended since. If
+            // nothing was written, skip the first line, so that this loop ends.
+            if !written.ends_with(b"\n") {
+                lines = after_a_line(rest);
+                lost += 1;
             }
         }
         lost
+    }
+}
+
+impl<W: LineWriter> OpenFile<W> {
+    /// Makes one `write`, and undoes a partial line at its end. Returns how many bytes of `lines`
+    /// the write has taken, including those of that partial line.
+    fn write_some(&mut self, path: &Path, lines: &[u8]) -> io::Result<usize> {
+        // A partial line that could not be undone is terminated by a newline in the same write.
+        let added_newlines = usize::from(self.torn);
+        let length = if self.torn {
+            write_once(&mut self.to, &[b"\n", lines].concat())?
+        } else {
+            write_once(&mut self.to, lines)?
+        };
+        if length == 0 {
+            return Ok(0);
+        }
+
+        // A killed process may have left a partial line in front of these bytes.
+        self.to.mend_before(path, length);
+
+        // If this write has ended within a line, undo only that line. Keep any newline that
+        // terminated an earlier one.
+        let written = lines.get(..length - added_newlines).unwrap_or(lines);
+        let partial = written.iter().rev().take_while(|byte| **byte != b'\n').count();
+        if partial > 0 {
+            let is_undone = self.to.take_back(path, partial);
+            self.torn = !is_undone;
+        } else {
+            self.torn = false;
+        }
+        Ok(written.len())
+    }
+
+    /// Reports a failed write, unless one was reported since the file was opened.
+    fn report_first_failure(&mut self, path: &Path, error: &io::Error) {
+        if self.failed {
+            return;
+        }
+        self.failed = true;
+
+        let path = path.display();
+        self.to.report(&format!(
+            "cannot write the log {path}: {error}; the node goes on, free space and send SIGUSR1"
+        ));
     }
 }
 
@@ -235,6 +273,7 @@ fn after_a_line(lines: &[u8]) -> &[u8] {
     end.and_then(|end| lines.get(end + 1..)).unwrap_or_default()
 }
 
+/// Makes one `write`, which is repeated only if a signal has interrupted it.
 fn write_once(to: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
     loop {
         match to.write(bytes) {

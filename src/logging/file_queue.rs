@@ -1,8 +1,9 @@
 //! Writes the log file in a thread of its own, so that its volume cannot stop the node.
 //!
-//! A node waits until its lines are in the file, because other processes may see their events right afterwards. But it
-//! waits only briefly. If the volume is frozen or slow, the lines wait in a queue, and further ones are dropped and
-//! counted. Lines are also dropped to leave the last part of a volume to the node's data.
+//! A node waits until its lines are in the file, because other processes may see their events right
+//! afterwards. But it waits only briefly. If the volume is frozen or slow, the lines wait in a
+//! queue, and further ones are dropped and counted. Lines are also dropped to leave the last part
+//! of a volume to the node's data.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -16,13 +17,14 @@ use crate::proto::base::mutex::lock;
 
 /// Maximum bytes of the lines that wait for the file.
 pub(super) const MAX_QUEUED: usize = 4 << 20;
-/// Longest time for which a node waits for the file. It is well below the shortest lease. Each wait uses some of it
-/// up, and it comes back in four times that time. So a slow volume costs the node at most a quarter of its time.
+/// Longest time for which a node waits for the file. It is well below the shortest lease. Each wait
+/// uses some of it up, and it comes back in four times that time. So a slow volume costs the node
+/// at most a quarter of its time.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// Time of a write that uses no patience.
+/// Time that a usual write takes. A wait of this length uses no patience, and is always allowed.
 const USUAL: Duration = Duration::from_millis(2);
-/// Maximum free bytes that the log leaves to the data, a quarter of a small volume. Warnings and errors may use half
-/// of them. Both are more than the store needs to accept writes.
+/// Maximum free bytes that the log leaves to the data, a quarter of a small volume. Warnings and
+/// errors may use half of them. Both are more than the store needs to accept writes.
 const MAX_LEFT_TO_DATA: u64 = 256 << 20;
 /// Time after which the free space is measured again.
 const MEASURE_AFTER: Duration = Duration::from_secs(1);
@@ -44,36 +46,54 @@ pub(super) struct FileQueue {
 
 #[derive(Debug)]
 struct State {
-    /// Whole lines, each item for one `write`.
+    /// The batches that wait for the thread. Each has whole lines for one `write`.
     queued: VecDeque<String>,
+    /// The bytes of those batches, and of the one that is being written.
     bytes: usize,
-    /// Number of items that were added, and of those that were written.
+    /// Number of batches that were added. It is also the number of the last one.
     added: u64,
+    /// Number of batches that the thread has finished.
     written: u64,
-    /// The patience that was left at some time.
-    patience: (Duration, Instant),
-    /// The item that a caller has waited for in vain. Until it is written, no caller waits.
+    patience: Patience,
+    /// The number of the batch that a caller has waited for in vain. Until it is written, no caller
+    /// waits.
     overdue: u64,
     /// Number of lines dropped.
     dropped: u64,
+    /// The directory for whose data the log leaves room.
     data_dir: Option<PathBuf>,
 }
 
+/// The time that callers may still spend waiting for the file. See [`PATIENCE`].
+#[derive(Clone, Copy, Debug)]
+struct Patience {
+    left: Duration,
+    /// The moment at which that much was left.
+    at: Instant,
+}
+
+impl Patience {
+    /// The patience that is left now. A quarter of the time that has passed has come back.
+    fn left_at(self, now: Instant) -> Duration {
+        (self.left + now.duration_since(self.at) / 4).min(PATIENCE)
+    }
+}
+
 impl FileQueue {
+    /// Creates an empty queue, and starts the thread that writes its lines to `file`.
     pub fn start(file: LogFile) -> io::Result<Arc<Self>> {
-        let (queued, bytes, added, written, overdue, dropped, data_dir) = Default::default();
-        let patience = (PATIENCE, Instant::now());
         let state = Mutex::new(State {
-            queued,
-            bytes,
-            added,
-            written,
-            patience,
-            overdue,
-            dropped,
-            data_dir,
+            queued: VecDeque::new(),
+            bytes: 0,
+            added: 0,
+            written: 0,
+            patience: Patience { left: PATIENCE, at: Instant::now() },
+            overdue: 0,
+            dropped: 0,
+            data_dir: None,
         });
         let queue = Arc::new(Self { file, state, added: Condvar::new(), written: Condvar::new() });
+
         let shared = Arc::clone(&queue);
         thread::Builder::new()
             .name("log".into())
@@ -101,7 +121,8 @@ impl FileQueue {
         self.lock().bytes <= MAX_QUEUED / 2
     }
 
-    /// Adds lines for one `write`.
+    /// Adds a batch of lines for one `write`. If the queue is full, this waits briefly for the
+    /// thread. If there is still no room, the lines are dropped and counted.
     pub fn add(&self, lines: String) {
         let mut state = self.lock();
         if state.bytes + lines.len() > MAX_QUEUED {
@@ -111,6 +132,7 @@ impl FileQueue {
             state.dropped += lines.lines().count() as u64;
             return;
         }
+
         state.bytes += lines.len();
         state.added += 1;
         state.queued.push_back(lines);
@@ -123,21 +145,33 @@ impl FileQueue {
         drop(self.wait_briefly(self.lock()));
     }
 
+    /// Waits until the batches so far are written, but only for the patience that is left. So a
+    /// slow or frozen volume cannot stop the node.
     fn wait_briefly<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        if state.written == state.added || state.written < state.overdue {
+        let is_all_written = state.written == state.added;
+        let has_overdue_batch = state.written < state.overdue;
+        if is_all_written || has_overdue_batch {
             return state;
         }
-        let (began, last) = (Instant::now(), state.added);
-        let (left, since) = state.patience;
-        let left = (left + began.duration_since(since) / 4).min(PATIENCE);
-        let mut state = self.wait_for_all(state, left.max(USUAL));
-        if state.written < last {
-            state.overdue = last;
+
+        let began = Instant::now();
+        let last_batch = state.added;
+        let patience = state.patience.left_at(began);
+        let mut state = self.wait_for_all(state, patience.max(USUAL));
+
+        // If this wait was in vain, further callers do not wait until that batch is written.
+        if state.written < last_batch {
+            state.overdue = last_batch;
         }
-        state.patience = (left.saturating_sub(began.elapsed().saturating_sub(USUAL)), began);
+
+        // Only the time beyond that of a usual write uses up patience.
+        let used = began.elapsed().saturating_sub(USUAL);
+        state.patience = Patience { left: patience.saturating_sub(used), at: began };
         state
     }
 
+    /// Waits until the batches so far are written. Those that are added meanwhile do not prolong
+    /// the wait.
     fn wait_for_all<'a>(
         &self,
         state: MutexGuard<'a, State>,
@@ -145,7 +179,8 @@ impl FileQueue {
     ) -> MutexGuard<'a, State> {
         let last = state.added;
         let waited = self.written.wait_timeout_while(state, at_most, |state| state.written < last);
-        waited.unwrap_or_else(PoisonError::into_inner).0
+        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state
     }
 
     /// Waits until all lines are in the file, at most for `timeout`. Returns false on timeout.
@@ -154,26 +189,24 @@ impl FileQueue {
         state.written == state.added
     }
 
-    /// The main loop of the thread.
+    /// The main loop of the thread: writes one batch after another to the file, and wakes the
+    /// callers that wait for it.
     fn write_all(&self) {
         let mut space = Space::default();
         loop {
             let state = self.added.wait_while(self.lock(), |state| state.queued.is_empty());
             let mut state = state.unwrap_or_else(PoisonError::into_inner);
             let Some(lines) = state.queued.pop_front() else { continue };
+            // `give_way_to` names the data directory only after this thread has started.
             if space.data_dir.is_none() {
                 space.data_dir.clone_from(&state.data_dir);
             }
             drop(state);
-            let dropped = match space.admits(&self.file, lines.len()) {
-                Admits::All => self.file.write(&lines),
-                Admits::Warnings => {
-                    let (warnings, others): (Vec<&str>, Vec<&str>) =
-                        lines.split_inclusive('\n').partition(|line| is_warning(line));
-                    others.len() + self.file.write(&warnings.concat())
-                }
-                Admits::Nothing => lines.lines().count(),
-            };
+
+            // The volume may be frozen, so it is used without the lock.
+            let admits = space.admits(&self.file, lines.len());
+            let dropped = self.write_admitted(&lines, admits);
+
             let mut state = self.lock();
             state.bytes -= lines.len();
             state.written += 1;
@@ -182,8 +215,23 @@ impl FileQueue {
             self.written.notify_all();
         }
     }
+
+    /// Writes those lines for which the volume has room. Returns the number of lines that have not
+    /// reached the file.
+    fn write_admitted(&self, lines: &str, admits: Admits) -> usize {
+        match admits {
+            Admits::All => self.file.write(lines),
+            Admits::Warnings => {
+                let (warnings, others): (Vec<&str>, Vec<&str>) =
+                    lines.split_inclusive('\n').partition(|line| is_warning(line));
+                others.len() + self.file.write(&warnings.concat())
+            }
+            Admits::Nothing => lines.lines().count(),
+        }
+    }
 }
 
+/// Whether a line is a warning or an error. The level is its second word.
 fn is_warning(line: &str) -> bool {
     matches!(line.split(' ').nth(1), Some("WARN" | "ERROR"))
 }
@@ -198,7 +246,8 @@ enum Admits {
 }
 
 impl Admits {
-    fn of((total, free): (u64, u64)) -> Self {
+    /// Decides by the total and the free bytes of the volume that the log shares with the data.
+    fn of(total: u64, free: u64) -> Self {
         let left_to_data = (total / 4).min(MAX_LEFT_TO_DATA);
         if free >= left_to_data {
             Self::All
@@ -216,24 +265,33 @@ struct Space {
     data_dir: Option<PathBuf>,
     admits: Admits,
     measured: Option<Instant>,
+    /// The bytes of lines since that measurement.
     bytes_since: usize,
 }
 
 impl Space {
+    /// Returns which lines of a batch with that many bytes may be written. Measures the volume
+    /// again if that is due.
     fn admits(&mut self, file: &LogFile, bytes: usize) -> Admits {
         let Some(data_dir) = &self.data_dir else { return Admits::All };
+
         self.bytes_since += bytes;
-        if self.bytes_since >= MEASURE_AFTER_BYTES
-            || self.measured.is_none_or(|at| at.elapsed() >= MEASURE_AFTER)
-        {
-            (self.measured, self.bytes_since) = (Some(Instant::now()), 0);
-            let space = if os::is_on_volume_of(file.path(), data_dir) {
-                os::space_of(data_dir)
-            } else {
-                None
-            };
-            self.admits = space.map_or(Admits::All, Admits::of);
+        let is_due = self.bytes_since >= MEASURE_AFTER_BYTES
+            || self.measured.is_none_or(|at| at.elapsed() >= MEASURE_AFTER);
+        if !is_due {
+            return self.admits;
         }
+        self.measured = Some(Instant::now());
+        self.bytes_since = 0;
+
+        // A log on another volume takes no room from the data.
+        self.admits = if os::is_on_volume_of(file.path(), data_dir)
+            && let Some((total, free)) = os::space_of(data_dir)
+        {
+            Admits::of(total, free)
+        } else {
+            Admits::All
+        };
         self.admits
     }
 }

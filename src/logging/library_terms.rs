@@ -1,4 +1,5 @@
-//! Log lines with their advice in the words of the library.
+//! Log lines with their advice in the words of the library. For example, advice that names
+//! `PUT /view` for an operator names a method of the library instead.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,8 +12,9 @@ pub(super) struct InLibraryTerms<'a>(pub &'a Event);
 
 impl fmt::Display for InLibraryTerms<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.words())?;
-        for (key, value) in self.0.fields() {
+        let Self(event) = self;
+        f.write_str(event.words())?;
+        for (key, value) in event.fields() {
             let value = match (key, value) {
                 ("reason" | "advice", Field::Text(text)) => {
                     Field::Text(Cow::Owned(advice::for_library(&text)))

@@ -2,6 +2,15 @@
 //! are truncated with `...(+N more)`.
 
 use std::borrow::Cow;
+use std::ops::Range;
+
+/// The place at which a record is truncated.
+struct Cut {
+    /// The byte offset of the first part that is left out.
+    at: usize,
+    /// The N of `...(+N more)`: the number of omitted elements of a list, or else of bytes.
+    omitted: usize,
+}
 
 /// Appends the record to `to` as one line of at most `limit` bytes, newline included.
 ///
@@ -15,14 +24,17 @@ pub(super) fn line(record: &str, limit: usize, to: &mut String) {
         to.push('\n');
         return;
     }
-    let longest_mark = mark(record.len()).len(); // N is never more than that
-    let cut = floor_char_boundary(&record, room.saturating_sub(longest_mark));
-    let (cut, more) = match list_around(&record, cut) {
-        Some(start) => between_elements(&record, start, cut),
-        None => (cut, record.len() - cut),
+
+    // Reserve room for the longest mark. N is never more than the length of the record.
+    let longest_mark = mark(record.len()).len();
+    let at = floor_char_boundary(&record, room.saturating_sub(longest_mark));
+    let cut = match list_around(&record, at) {
+        Some(start) => between_elements(&record, start, at),
+        None => Cut { at, omitted: record.len() - at },
     };
-    to.push_str(record.get(..cut).unwrap_or_default());
-    to.push_str(&mark(more));
+
+    to.push_str(record.get(..cut.at).unwrap_or_default());
+    to.push_str(&mark(cut.omitted));
     to.push('\n');
 }
 
@@ -33,8 +45,8 @@ fn mark(more: usize) -> String {
 /// Replaces control characters, so that no record can break its line or control a terminal.
 fn printable(record: &str) -> Cow<'_, str> {
     // Nearly all records are plain ASCII, which is faster to check.
-    let plain = record.bytes().fold(true, |is, byte| is & (b' '..=b'~').contains(&byte));
-    if !plain && record.chars().any(char::is_control) {
+    let is_plain = record.bytes().fold(true, |so_far, byte| so_far & (b' '..=b'~').contains(&byte));
+    if !is_plain && record.chars().any(char::is_control) {
         Cow::Owned(record.chars().map(|c| if c.is_control() { ' ' } else { c }).collect())
     } else {
         Cow::Borrowed(record)
@@ -49,41 +61,57 @@ fn floor_char_boundary(text: &str, at: usize) -> usize {
 /// If byte offset `at` is inside an unquoted list, returns the offset of the list's first element.
 /// In `key=a,b,c`, that is the offset of `a`.
 fn list_around(record: &str, at: usize) -> Option<usize> {
-    let (start, end) = word_around(record, at)?;
-    let value = start + record.get(start..end)?.find('=')? + 1;
-    let list = record.get(value..end)?;
-    (value <= at && !list.starts_with('"') && list.contains(',')).then_some(value)
+    let word = word_around(record, at)?;
+    let value_start = word.start + record.get(word.clone())?.find('=')? + 1;
+    let value = record.get(value_start..word.end)?;
+
+    let is_in_value = value_start <= at;
+    let is_list = !value.starts_with('"') && value.contains(',');
+    (is_in_value && is_list).then_some(value_start)
 }
 
-/// Returns the start and end of the word around position `at`. A space in quotes does not end a
-/// word.
-fn word_around(record: &str, at: usize) -> Option<(usize, usize)> {
+/// Returns the byte range of the word around offset `at`. A space in quotes does not end a
+/// word. None if `at` is the space between two words.
+fn word_around(record: &str, at: usize) -> Option<Range<usize>> {
     let mut start = 0;
     let mut quoted = false;
     let mut escaped = false;
-    for (i, c) in record.char_indices() {
-        match c {
+    for (offset, letter) in record.char_indices() {
+        match letter {
             _ if escaped => escaped = false,
             '\\' if quoted => escaped = true,
             '"' if quoted => quoted = false,
-            '"' if record.get(..i).is_some_and(|before| before.ends_with('=')) => quoted = true,
-            ' ' if !quoted && i >= at => return (i > at).then_some((start, i)),
-            ' ' if !quoted => start = i + 1,
+            // A quote opens only at the start of a value, as in `key="a b"`.
+            '"' if record.get(..offset).is_some_and(|before| before.ends_with('=')) => {
+                quoted = true
+            }
+            ' ' if !quoted && offset == at => return None,
+            ' ' if !quoted && offset > at => return Some(start..offset),
+            ' ' if !quoted => start = offset + 1,
             _ => {}
         }
     }
-    Some((start, record.len()))
+    Some(start..record.len())
 }
 
 /// Finds where to truncate the list that begins at `start`: the last element boundary at or before
-/// `at`. Returns that offset and the number of elements omitted.
-fn between_elements(record: &str, start: usize, at: usize) -> (usize, usize) {
+/// `at`.
+fn between_elements(record: &str, start: usize, at: usize) -> Cut {
     let list = record.get(start..).unwrap_or_default();
     let list = list.split(' ').next().unwrap_or_default();
-    let commas = || list.match_indices(',').map(|(i, _)| start + i);
-    let kept = commas().filter(|&comma| comma <= at).count();
-    let cut = commas().take_while(|&comma| comma <= at).last().unwrap_or(start);
-    (cut, commas().count() + 1 - kept)
+
+    // An element is kept if the comma after it is not beyond `at`.
+    let mut cut_at = start;
+    let mut elements = 1;
+    let mut kept = 0;
+    for (offset, _) in list.match_indices(',') {
+        elements += 1;
+        if start + offset <= at {
+            cut_at = start + offset;
+            kept += 1;
+        }
+    }
+    Cut { at: cut_at, omitted: elements - kept }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use chrono::{DateTime, Utc};
 use super::console::{self, ConsoleOutput};
 use super::file::{LogFile, PAGE};
 use super::file_queue::{self, FileQueue};
-use super::{AT, Sink, TARGET};
+use super::{AT, Node, Sink, TARGET};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
@@ -36,6 +36,7 @@ pub enum Screen {
     Prompt(Box<dyn io::Write + Send>),
 }
 
+/// The settings of [`init`].
 pub struct LogOptions {
     /// The file to append to. It is created if necessary.
     pub file: PathBuf,
@@ -49,7 +50,8 @@ pub enum LogError {
     /// The file cannot be opened.
     #[error("cannot open the log {}: {source}; name a file that can be written with --log-file", path.display())]
     Open { path: PathBuf, source: io::Error },
-    /// The thread that writes the file or the console cannot start, or the console's descriptor cannot be used.
+    /// The thread that writes the file or the console cannot start, or the console's descriptor
+    /// cannot be used.
     #[error("cannot start the log: {0}; free some memory, processes or file descriptors")]
     Console(io::Error),
     /// The process has a logger already.
@@ -81,24 +83,26 @@ impl LogHandle {
         self.sinks.file.file.reopen()
     }
 
-    /// Waits up to `timeout` for the console, and as long for the file. Returns false on timeout. Lines wait for
-    /// the file only while its volume is slow.
+    /// Waits up to `timeout` for the console, and as long for the file. Returns false on timeout.
+    /// Lines wait for the file only while its volume is slow.
     pub fn flush(&self, timeout: Duration) -> bool {
         let has_written = self.sinks.file.flush(timeout);
         self.sinks.console.flush(timeout) && has_written
     }
 
-    /// Warns of the lines that were dropped since the last such warning, if that is older than `pause`. Returns whether it has.
-    fn warn_of_drops(&self, node: (Role, Addr), at: Time, pause: Duration) -> bool {
-        self.sinks.waiting().last_writer = Some((node, at));
+    /// Warns of the lines that were dropped since the last such warning, if that is older than
+    /// `pause`. Returns whether it has warned.
+    fn warn_of_drops(&self, node: Node, at: Time, pause: Duration) -> bool {
+        self.sinks.waiting().last_write = Some(LastWrite { node, at });
         let Some(warning) = self.sinks.warning_of_drops(pause) else { return false };
         super::record(&*self.logger, node, at, warning.severity(), &warning);
         true
     }
 
-    /// Warns of the dropped lines that no warning has counted yet, because the node has ended. Returns whether there are any.
+    /// Warns of the dropped lines that no warning has counted yet, because the node has ended.
+    /// Returns whether there are any.
     pub(crate) fn report_last_drops(&self) -> bool {
-        let Some((node, at)) = self.sinks.waiting().last_writer else { return false };
+        let Some(LastWrite { node, at }) = self.sinks.waiting().last_write else { return false };
         let has_warned = self.warn_of_drops(node, at, Duration::ZERO);
         self.sinks.write();
         has_warned
@@ -118,18 +122,23 @@ impl LogHandle {
 impl Sink for LogHandle {
     /// Writes all lines in one `write`, unless they need more than a page.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
+        let node = Node { role, address: me };
         for event in events {
-            super::record(&*self.logger, (role, me), at, event.severity(), event);
+            super::record(&*self.logger, node, at, event.severity(), event);
         }
-        self.warn_of_drops((role, me), at, WARN_EVERY);
+        self.warn_of_drops(node, at, WARN_EVERY);
         self.sinks.write();
     }
 
     fn write_timed(&self, role: Role, me: Addr, lines: &[(Time, Event)]) {
+        let node = Node { role, address: me };
         for (at, event) in lines {
-            super::record(&*self.logger, (role, me), *at, event.severity(), event);
+            super::record(&*self.logger, node, *at, event.severity(), event);
         }
-        self.write(role, me, lines.last().map(|(at, _)| *at).unwrap_or_default(), &[]);
+
+        // A `write` without events writes out the buffered lines, and warns of dropped ones.
+        let last_at = lines.last().map(|(at, _)| *at).unwrap_or_default();
+        self.write(role, me, last_at, &[]);
     }
 
     fn dropped_lines(&self) -> u64 {
@@ -138,16 +147,18 @@ impl Sink for LogHandle {
 }
 
 /// The logger for users of the `log` crate. It writes each record at once.
-struct DirectLogger(LogHandle);
+struct DirectLogger {
+    handle: LogHandle,
+}
 
 impl log::Log for DirectLogger {
     fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
-        self.0.logger.enabled(metadata)
+        self.handle.logger.enabled(metadata)
     }
 
     fn log(&self, record: &log::Record<'_>) {
-        self.0.logger.log(record);
-        self.0.sinks.write();
+        self.handle.logger.log(record);
+        self.handle.sinks.write();
     }
 
     fn flush(&self) {}
@@ -157,16 +168,24 @@ impl log::Log for DirectLogger {
 ///
 /// # Errors
 ///
-/// If the file cannot be opened, a thread cannot start, the console cannot be used, or the process has a logger already.
+/// If the file cannot be opened, a thread cannot start, the console cannot be used, or the process
+/// has a logger already.
 pub fn init(options: LogOptions) -> Result<LogHandle, LogError> {
     let file = FileQueue::start(LogFile::open(options.file)?).map_err(LogError::Console)?;
+
+    // If the file is a device or a pipe, the console is the log. Then its queue is as large as the
+    // file's.
     let capacity = if file.file.is_special() { file_queue::MAX_QUEUED } else { console::QUEUE };
     let console = ConsoleOutput::on(options.screen, capacity).map_err(LogError::Console)?;
+
     let sinks = Arc::new(Sinks::new(file, console));
-    let to = Arc::clone(&sinks);
-    let (level, logger) = dispatch(options.level, move |line| to.take(line)).into_log();
+    let logger_sinks = Arc::clone(&sinks);
+    let (level, logger) = dispatch(options.level, move |line| logger_sinks.take(line)).into_log();
     let handle = LogHandle { sinks, logger: logger.into() };
-    log::set_boxed_logger(Box::new(DirectLogger(handle.clone()))).map_err(|_| LogError::Twice)?;
+
+    // Records that are made through the `log` crate reach the same outputs.
+    let direct = DirectLogger { handle: handle.clone() };
+    log::set_boxed_logger(Box::new(direct)).map_err(|_| LogError::Twice)?;
     log::set_max_level(level);
     Ok(handle)
 }
@@ -195,7 +214,7 @@ fn dispatch(
 /// Maximum number of bytes in one write to the file, unless a single line is longer. This is one
 /// page. `kill -9` or a full disk cut a `write` only between pages, so lines in one page are no
 /// more likely to be torn than single ones.
-const TOGETHER: usize = PAGE as usize;
+const MAX_WRITE: usize = PAGE as usize;
 
 /// Shortest time between two warnings about dropped lines.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -214,12 +233,27 @@ pub(super) struct Sinks {
 
 #[derive(Debug, Default)]
 struct PendingLines {
+    /// The buffered lines in the file's format.
     file: String,
+    /// The buffered lines in the console's format.
     console: String,
-    /// The number of dropped lines at the last warning about them, and its time.
-    warned: Option<(u64, Instant)>,
-    /// The node and the time of the last line.
-    last_writer: Option<((Role, Addr), Time)>,
+    last_warning: Option<DropWarning>,
+    last_write: Option<LastWrite>,
+}
+
+/// A warning about dropped lines.
+#[derive(Clone, Copy, Debug)]
+struct DropWarning {
+    /// The number of all lines that were dropped until then.
+    dropped: u64,
+    at: Instant,
+}
+
+/// The node and the time of the last line. A warning after the node's end is logged with these.
+#[derive(Clone, Copy, Debug)]
+struct LastWrite {
+    node: Node,
+    at: Time,
 }
 
 impl Sinks {
@@ -237,50 +271,72 @@ impl Sinks {
         self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Adds a record. The next [`Sinks::write`] writes it.
+    /// Adds a record to the buffered lines. The next [`Sinks::write`] writes it.
     pub fn take(&self, record: &str) {
         let mut waiting = self.waiting();
-        let before = waiting.file.len();
+        let earlier_bytes = waiting.file.len();
         self.file.file.line(record, &mut waiting.file);
-        if waiting.file.len() > TOGETHER && before > 0 {
-            let line = waiting.file.split_off(before);
-            self.file.add(std::mem::replace(&mut waiting.file, line));
+
+        // If the new line does not fit into one write with the earlier ones, those are queued now.
+        if waiting.file.len() > MAX_WRITE && earlier_bytes > 0 {
+            let new_line = waiting.file.split_off(earlier_bytes);
+            let earlier_lines = std::mem::replace(&mut waiting.file, new_line);
+            self.file.add(earlier_lines);
         }
+
         self.console.line(record, &mut waiting.console);
     }
 
-    /// The warning about lines that were dropped since the last one, if it is due.
+    /// Returns the warning about the lines that were dropped since the last one, and notes it as
+    /// given. None if no line was dropped, if the last warning is more recent than `pause`, or if
+    /// the log has no room for it yet.
     fn warning_of_drops(&self, pause: Duration) -> Option<Event> {
-        let (dropped, mut waiting) = (self.dropped(), self.waiting());
-        let before = match waiting.warned {
-            Some((_, at)) if at.elapsed() < pause => return None,
-            Some((before, _)) => before,
+        let dropped = self.dropped();
+        let mut waiting = self.waiting();
+        let already_reported = match waiting.last_warning {
+            Some(last) if last.at.elapsed() < pause => return None,
+            Some(last) => last.dropped,
             None => 0,
         };
-        // A full queue would drop the warning too.
-        let is_console_full = || self.relies_on_console && !self.console.has_room();
-        if dropped == before || !self.file.has_room() || is_console_full() {
+        if dropped == already_reported {
             return None;
         }
-        waiting.warned = Some((dropped, Instant::now()));
+
+        // A full queue would drop the warning too.
+        if !self.has_room() {
+            return None;
+        }
+        waiting.last_warning = Some(DropWarning { dropped, at: Instant::now() });
+
+        // If the file has lost nothing, the lines were lost by a console that is the only log.
         let reason = match self.file.dropped() {
             0 => "the reader of this output is too slow, and --log-file names no file",
             _ => "the volume of --log-file is frozen, slow or nearly full",
         };
-        let keys = vec![("count", (dropped - before).to_string()), ("reason", reason.to_owned())];
+        let count = dropped - already_reported;
+        let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
         Some(Event::Note { severity: Severity::Warn, what: "log lines dropped", keys })
     }
 
-    /// Writes the waiting lines.
+    /// Whether the queue of the file has room, and that of the console too if the log relies on it.
+    fn has_room(&self) -> bool {
+        self.file.has_room() && (!self.relies_on_console || self.console.has_room())
+    }
+
+    /// Writes the buffered lines: first to the file, then to the console.
     pub fn write(&self) {
         let mut waiting = self.waiting();
-        if !waiting.file.is_empty() {
-            self.file.add(std::mem::take(&mut waiting.file));
-            // A script that has seen a line on the console finds it in the file.
-            self.file.wait();
-            self.console.write(&waiting.console);
-            waiting.console.clear();
+        if waiting.file.is_empty() {
+            return;
         }
+
+        // Wait for the file, so that a script that has seen a line on the console finds it in the
+        // file.
+        self.file.add(std::mem::take(&mut waiting.file));
+        self.file.wait();
+
+        self.console.write(&waiting.console);
+        waiting.console.clear();
     }
 }
 
@@ -349,7 +405,7 @@ mod tests {
         sinks.write();
         assert_eq!(read(), "one\ntwo\n");
 
-        let long = "x".repeat(TOGETHER - 1);
+        let long = "x".repeat(MAX_WRITE - 1);
         sinks.take("short");
         sinks.take(&long);
         assert!(read().ends_with("two\nshort\n"), "what would not fit waits for the next write");
