@@ -20,6 +20,8 @@ mod body;
 mod delivery;
 mod links;
 mod node;
+mod outbox;
+mod sightings;
 mod workload;
 
 pub use self::node::{DEFAULT_BATCH, Node, Options, Out};

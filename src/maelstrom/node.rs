@@ -16,13 +16,14 @@ use serde_json::{Map, Value, json};
 use super::body::{Call, Envelope, Frames, MaelstromError, letter};
 use super::delivery::Parcel;
 use super::links::NodeLinks;
+use super::outbox::Outbox;
 use super::workload::{self, Counter, Elements, Workload};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Drops;
 use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerCommand, PublishError, ToHost, ToPeerMachine};
+use crate::proto::machine::commands::{ToHost, ToPeerMachine};
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
@@ -591,51 +592,4 @@ fn check_length(elements: &[Value]) -> Result<(), MaelstromError> {
 /// process connects to it.
 fn address(number: u32) -> Addr {
     (Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 0, 0, 0)).saturating_add(number)), 1).into()
-}
-
-/// Retry delay after the machine refuses a payload as `Busy`.
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// Payloads that were acknowledged to clients but not yet gossiped. Clients may add them faster
-/// than the per-origin rate limit allows. They are sent in order, and none is dropped.
-#[derive(Debug, Default)]
-pub(super) struct Outbox {
-    payloads: VecDeque<Bytes>,
-    /// Nothing is gossiped before this time.
-    pauses_until: Time,
-}
-
-impl Outbox {
-    /// Queues a payload.
-    pub fn push(&mut self, payload: Bytes) {
-        self.payloads.push_back(payload);
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.payloads.is_empty()
-    }
-
-    /// Returns the command that publishes the first payload. Call `answered` before calling this
-    /// again.
-    pub fn next(&self, now: Time) -> Option<Input<ToPeerMachine>> {
-        if now < self.pauses_until {
-            return None;
-        }
-        let payload = self.payloads.front()?;
-        Some(Input::Command(PeerCommand::Publish { token: 0, payload: payload.clone() }.into()))
-    }
-
-    /// Handles the result of publishing the first payload.
-    pub fn answered(&mut self, now: Time, error: Option<PublishError>) {
-        if error == Some(PublishError::Busy) {
-            self.pauses_until = now + PAUSE;
-        } else {
-            self.payloads.pop_front();
-        }
-    }
-
-    /// Returns when the next payload may be gossiped.
-    pub fn wake_at(&self) -> Option<Time> {
-        (!self.payloads.is_empty()).then_some(self.pauses_until)
-    }
 }
