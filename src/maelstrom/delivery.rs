@@ -10,14 +10,16 @@
 //! sent through the other nodes, which relay them one hop. The first relay that brings a reply
 //! becomes the detour. All bodies use it until a message arrives directly again.
 //!
-//! Each body echoes the other node's clock, as TCP's timestamps do (RFC 7323). All time limits grow with the round
-//! trips that these show, so a slow network or a busy machine causes no retransmissions.
+//! Each body echoes the other node's clock, as TCP's timestamps do (RFC 7323). All time limits grow
+//! with the round trips that these show, so a slow network or a busy machine causes no
+//! retransmissions.
 //!
 //! Duplicates are never passed to the machine. An unreachable node costs the others a bounded
 //! number of messages and buffered bodies.
 //!
 //! A node counts as older if it has a lower address. With batching, the oldest node is the hub,
-//! which forwards the gossip of all others.
+//! which forwards the gossip of all others. A *bare ack* is a body without frames, which is sent
+//! only for its ack.
 
 use std::time::Duration;
 
@@ -32,11 +34,12 @@ const REORDER_WINDOW: Duration = Duration::from_millis(400);
 /// A body counts as lost if the other node's messages still do not ack it after this
 /// time.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Round trip for which the time limits here are made, with its variation.
+/// Round trip for which the time limits here are made, with its variation. On a slower network a
+/// *slack* is added to them.
 const USUAL_ROUND_TRIP: Duration = Duration::from_millis(400);
-/// Time that is added to those limits until a round trip is measured.
+/// The slack until a round trip is measured.
 const FIRST_SLACK: Duration = Duration::from_secs(2);
-/// Maximum time that is added to them. A body that was held up in a partition shows no round trip.
+/// Maximum slack. The delay of a body that was held up in a partition is no round trip.
 const MAX_SLACK: Duration = Duration::from_secs(10);
 /// How long recovery mode lasts after a loss.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -70,7 +73,8 @@ pub(super) struct DeliveryMark {
     run_id: u64,
     /// The sequence number, from 1. 0 marks a bare ack, which is not itself acknowledged.
     number: u64,
-    /// As last seen by the sender.
+    /// The run of the receiver, as last seen by the sender. The acks are for the bodies of that
+    /// run.
     receiver_run_id: u64,
     /// Cumulative ack: all bodies of that run up to this number have arrived.
     up_to: u64,
@@ -79,107 +83,170 @@ pub(super) struct DeliveryMark {
 }
 
 impl DeliveryMark {
-    /// Parses the mark of a body. `None` if it is missing or malformed.
+    /// Parses the mark of a body, a list of numbers in the order of the fields. `None` if it is
+    /// missing or malformed.
     pub fn read(json: &Value) -> Option<Self> {
-        let numbers: Option<Vec<u64>> = json.as_array()?.iter().map(Value::as_u64).collect();
-        let numbers = numbers.filter(|numbers| numbers.len() <= 4 + MAX_OUT_OF_ORDER)?;
-        let [run_id, number, of, up_to, beyond @ ..] = numbers.as_slice() else { return None };
-        let beyond = beyond.iter().copied().collect();
-        Some(Self { run_id: *run_id, number: *number, receiver_run_id: *of, up_to: *up_to, beyond })
+        let numbers: Vec<u64> =
+            json.as_array()?.iter().map(Value::as_u64).collect::<Option<_>>()?;
+        let &[run_id, number, receiver_run_id, up_to, ref beyond @ ..] = numbers.as_slice() else {
+            return None;
+        };
+        if beyond.len() > MAX_OUT_OF_ORDER {
+            return None;
+        }
+        Some(Self {
+            run_id,
+            number,
+            receiver_run_id,
+            up_to,
+            beyond: beyond.iter().copied().collect(),
+        })
     }
 
     fn json(&self) -> Value {
-        let own = [self.run_id, self.number, self.receiver_run_id, self.up_to];
-        own.into_iter().chain(self.beyond.iter().copied()).collect()
+        let head = [self.run_id, self.number, self.receiver_run_id, self.up_to];
+        head.into_iter().chain(self.beyond.iter().copied()).collect()
     }
+}
+
+/// A body that is about to be sent. The default is a bare ack.
+#[derive(Default)]
+struct OutgoingBody {
+    /// The sequence number.
+    number: u64,
+    frames: Vec<Value>,
+    /// Whether it requests an ack within [`REQUESTED_ACK_DELAY`].
+    requests_ack: bool,
 }
 
 /// A body that was sent but not yet acknowledged.
 #[derive(Debug)]
-struct Unconfirmed {
+struct UnackedBody {
     frames: Vec<Value>,
     /// Whether it requested an ack within [`REQUESTED_ACK_DELAY`].
-    asks: bool,
-    sent: Time,
-    again: Time,
-    repeats: u32,
+    requests_ack: bool,
+    /// When it was first sent.
+    sent_at: Time,
+    /// When it is sent again, if recovery mode lasts beyond that time.
+    retransmit_at: Time,
+    retransmissions: u32,
+}
+
+impl UnackedBody {
+    /// Whether it has to be retransmitted now. That happens only in recovery mode, which ends at
+    /// `recovery_until`.
+    fn is_due(&self, now: Time, recovery_until: Time) -> bool {
+        self.retransmit_at <= now && self.retransmit_at < recovery_until
+    }
+}
+
+/// The bodies that one message retransmits.
+#[derive(Default)]
+struct Retransmission {
+    bodies: Vec<OutgoingBody>,
+    /// Whether one of them was retransmitted before, and is still not acknowledged.
+    is_repeated: bool,
+}
+
+/// A gap in the received sequence numbers.
+#[derive(Clone, Copy, Debug)]
+struct Gap {
+    since: Time,
+    /// How often it has been reported to the other node.
+    reports: u32,
+}
+
+/// The other node's clock, as its last direct body has shown it.
+#[derive(Clone, Copy, Debug)]
+struct RemoteClock {
+    millis: u64,
+    /// When that body arrived.
+    arrived_at: Time,
 }
 
 /// Delivery state for one other node, in both directions.
 #[derive(Debug, Default)]
 struct Route {
-    sent: u64,
-    open: SortedMap<u64, Unconfirmed>,
-    heard: DeliveryMark,
-    /// When a gap in the received sequence numbers appeared, and how often it has been reported.
-    gap: Option<(Time, u32)>,
+    /// The sequence number of the last body that was sent.
+    last_sent: u64,
+    /// The sent bodies that wait for their ack, by sequence number.
+    unacked: SortedMap<u64, UnackedBody>,
+    /// The acks for the other node's bodies. Each body to that node carries them.
+    received: DeliveryMark,
+    gap: Option<Gap>,
     /// When recovery mode ends.
-    careful: Time,
+    recovery_until: Time,
     /// When to send a bare ack because of a loss or gap, unless it can be piggybacked earlier.
-    confirm: Option<Time>,
+    recovery_ack_at: Option<Time>,
     /// When to send an ack that the other node explicitly requested.
-    acknowledge: Option<Time>,
+    requested_ack_at: Option<Time>,
     /// Whether the other node is older, and so may be the hub.
     is_older: bool,
     /// When the last message arrived directly.
-    heard_at: Time,
+    last_direct: Time,
     /// The relay node to use while no message arrives directly.
     detour: Option<String>,
     /// When the last message arrived through the relay.
-    detour_at: Time,
+    last_relayed: Time,
     /// Earliest time for the next detour search.
-    detours_from: Time,
-    /// Load as a leaky bucket: the time at which it will be empty. Each frame adds [`LOAD_PER_FRAME`].
+    next_search: Time,
+    /// Load as a leaky bucket: the time at which it will be empty. Each frame adds
+    /// [`LOAD_PER_FRAME`].
     load: Time,
-    /// The clock in the other node's last body, in milliseconds, and when that arrived.
-    clock: Option<(u64, Time)>,
+    clock: Option<RemoteClock>,
     /// Time by which an answer may be later than on a usual network.
     slack: Duration,
 }
 
-/// Bodies to send directly to node `to`, and also through each relay in `over`.
+/// Bodies to send directly to node `to`, and also through each of the `relays`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Parcel {
     pub to: String,
     pub bodies: Vec<Value>,
-    pub over: Vec<String>,
+    pub relays: Vec<String>,
 }
 
 impl Route {
     /// Whether nothing has arrived directly for a while.
     fn is_silent(&self, now: Time) -> bool {
-        now.since(self.heard_at) >= ACK_TIMEOUT + self.slack
+        now.since(self.last_direct) >= ACK_TIMEOUT + self.slack
     }
 
-    /// Records that a body arrived, either directly or through the relay `over`.
-    fn came(&mut self, now: Time, over: Option<&str>) {
-        match over {
-            None => {
-                if self.is_silent(now) && self.is_careful(now) {
-                    // The partition has healed. Retransmit now, because the next scheduled attempt
-                    // may be seconds away.
-                    let lost =
-                        self.open.values_mut().filter(|open| open.sent + REORDER_WINDOW <= now);
-                    lost.for_each(|open| open.again = now);
-                }
-                self.heard_at = now;
-                self.detour = None;
+    /// Records the path over which a body has arrived: directly, or through a `relay`. Bodies to
+    /// that node then take the same path.
+    fn record_path(&mut self, now: Time, relay: Option<&str>) {
+        if let Some(relay) = relay {
+            // If the direct path worked a moment ago, do not switch to the relay.
+            if now.since(self.last_direct) >= REORDER_WINDOW {
+                self.use_detour(now, relay);
             }
-            Some(node) if now.since(self.heard_at) >= REORDER_WINDOW => self.go_over(now, node),
-            // The direct path worked a moment ago, so do not switch to the relay.
-            Some(_) => {}
+            return;
         }
+
+        // If a partition has healed, retransmit now, because the next scheduled attempt may be
+        // seconds away. The newest bodies may still be on their way.
+        let has_healed = self.is_silent(now) && self.is_recovering(now);
+        if has_healed {
+            for body in self.unacked.values_mut() {
+                if body.sent_at + REORDER_WINDOW <= now {
+                    body.retransmit_at = now;
+                }
+            }
+        }
+
+        self.last_direct = now;
+        self.detour = None;
     }
 
-    /// Uses `node` as the relay. If there was none before, retransmits all unacknowledged bodies
+    /// Uses `relay` as the detour. If there was none before, retransmits all unacknowledged bodies
     /// now.
-    fn go_over(&mut self, now: Time, node: &str) {
+    fn use_detour(&mut self, now: Time, relay: &str) {
         if self.detour.is_none() {
-            self.lost(now);
-            self.open.values_mut().for_each(|open| open.again = now);
+            self.enter_recovery(now);
+            self.retransmit_all_at(now);
         }
-        self.detour = Some(node.to_owned());
-        self.detour_at = now;
+        self.detour = Some(relay.to_owned());
+        self.last_relayed = now;
     }
 
     /// Adds `frames` to the route's load, and returns whether the load exceeds `BUSY_LOAD`.
@@ -189,117 +256,292 @@ impl Route {
         self.load > now + BUSY_LOAD
     }
 
-    /// Schedules the ack for a new body, if it `asks` for one. The hub keeps the earliest deadline,
-    /// and under load piggybacks the ack on forwarded frames. Other nodes restart the timer with
-    /// each body, so they ack only the last of a burst.
-    fn schedule_ack(&mut self, now: Time, asks: bool) {
-        let at = asks.then_some(now + REQUESTED_ACK_DELAY);
-        self.acknowledge = if self.is_older { at } else { self.acknowledge.or(at) };
+    /// Schedules the ack for a new body, if it requests one.
+    fn schedule_ack(&mut self, now: Time, requests_ack: bool) {
+        let deadline = requests_ack.then_some(now + REQUESTED_ACK_DELAY);
+        if self.is_older {
+            // Each body from the hub restarts the timer, so only the last of a burst is acked.
+            self.requested_ack_at = deadline;
+        } else {
+            // The hub keeps the earliest deadline. Under load it piggybacks the ack on forwarded
+            // frames.
+            self.requested_ack_at = self.requested_ack_at.or(deadline);
+        }
     }
 
-    /// Returns when a requested ack times out, so that its body counts as lost.
+    /// Returns when a requested ack times out, so that its body counts as lost. None if no ack is
+    /// awaited, or if that time is within recovery mode, where the body is retransmitted anyway.
     fn overdue_at(&self) -> Option<Time> {
-        let open = match self.is_older {
-            true => self.open.values().find(|open| open.asks),
-            false => self.open.values().next_back().filter(|open| open.asks),
+        // This mirrors `schedule_ack`. The hub acks in time for the first request, and another node
+        // only for the last body.
+        let awaited = if self.is_older {
+            self.unacked.values().find(|body| body.requests_ack)
+        } else {
+            self.unacked.values().next_back().filter(|body| body.requests_ack)
         };
-        open.map(|open| open.sent + ACK_TIMEOUT + self.slack).filter(|at| *at >= self.careful)
+
+        let deadline = awaited?.sent_at + ACK_TIMEOUT + self.slack;
+        (deadline >= self.recovery_until).then_some(deadline)
     }
 
-    fn is_careful(&self, now: Time) -> bool {
-        now < self.careful
+    fn is_recovering(&self, now: Time) -> bool {
+        now < self.recovery_until
     }
 
-    /// Enters or extends recovery mode. The first retransmission is delayed, because a body may
-    /// have arrived while its ack is still pending.
-    fn lost(&mut self, now: Time) {
-        if !self.is_careful(now) {
-            self.open
-                .values_mut()
-                .for_each(|open| open.again = now + RETRANSMIT_BACKOFF.first + self.slack);
+    /// Enters or extends recovery mode after a loss. The first retransmission is delayed, because a
+    /// body may have arrived while its ack is still pending.
+    fn enter_recovery(&mut self, now: Time) {
+        if !self.is_recovering(now) {
+            self.retransmit_all_at(now + RETRANSMIT_BACKOFF.first + self.slack);
         }
-        self.careful = now + RECOVERY_TIME;
+        self.recovery_until = now + RECOVERY_TIME;
     }
 
-    fn confirm_by(&mut self, at: Time) {
-        self.confirm = Some(self.confirm.map_or(at, |confirm| confirm.min(at)));
+    fn retransmit_all_at(&mut self, at: Time) {
+        for body in self.unacked.values_mut() {
+            body.retransmit_at = at;
+        }
     }
 
-    /// Records a received sequence number. Returns false for a duplicate or a bare ack.
+    /// Drops the unacknowledged bodies that are older than `UNACKED_LIFETIME`.
+    fn drop_expired(&mut self, now: Time) {
+        self.unacked.retain(|_, body| now.since(body.sent_at) < UNACKED_LIFETIME);
+    }
+
+    /// Schedules a bare ack for `deadline`, unless one is due earlier.
+    fn ack_by(&mut self, deadline: Time) {
+        self.recovery_ack_at = Some(self.recovery_ack_at.map_or(deadline, |at| at.min(deadline)));
+    }
+
+    /// Records the sequence number of a received body, and schedules the ack that a loss or a gap
+    /// needs. Returns whether the body is new: false for a duplicate or a bare ack.
     fn record_received(&mut self, now: Time, mark: &DeliveryMark) -> bool {
-        let heard = &mut self.heard;
-        if heard.receiver_run_id != mark.run_id {
-            *heard = DeliveryMark {
-                run_id: heard.run_id,
-                receiver_run_id: mark.run_id,
-                ..DeliveryMark::default()
-            };
+        // Sequence numbers restart with each run of the other node.
+        if self.received.receiver_run_id != mark.run_id {
+            self.received =
+                DeliveryMark { receiver_run_id: mark.run_id, ..DeliveryMark::default() };
         }
-        let is_known = mark.number <= heard.up_to || heard.beyond.contains(&mark.number);
-        if mark.number == 0 || is_known {
-            if mark.number > 0 {
-                // A duplicate means that the other node did not get the ack.
-                self.lost(now);
-                self.confirm_by(now + RECOVERY_ACK_DELAY);
-            }
+
+        let is_bare_ack = mark.number == 0;
+        if is_bare_ack {
             return false;
         }
-        heard.beyond.insert(mark.number);
-        while heard.beyond.remove(&heard.up_to.saturating_add(1)) {
-            heard.up_to += 1;
-            // Any remaining gap is more recent, so restart the gap timer.
-            self.gap = None;
+
+        // A duplicate means that the other node did not get the ack.
+        let is_duplicate =
+            mark.number <= self.received.up_to || self.received.beyond.contains(&mark.number);
+        if is_duplicate {
+            self.enter_recovery(now);
+            self.ack_by(now + RECOVERY_ACK_DELAY);
+            return false;
         }
-        while heard.beyond.len() > MAX_OUT_OF_ORDER {
-            // Give up on the oldest missing bodies.
-            heard.up_to = heard.beyond.pop_first().unwrap_or(heard.up_to);
-        }
-        self.gap = if self.heard.beyond.is_empty() { None } else { self.gap.or(Some((now, 0))) };
-        if self.is_careful(now) {
-            self.confirm_by(now + RECOVERY_ACK_DELAY);
+
+        self.add_to_acks(now, mark.number);
+
+        // In recovery mode every body is acked. Outside it, a gap is reported only if it lasts,
+        // because bodies may overtake each other.
+        if self.is_recovering(now) {
+            self.ack_by(now + RECOVERY_ACK_DELAY);
         } else if self.gap.is_some() {
-            self.confirm_by(now + REORDER_WINDOW);
+            self.ack_by(now + REORDER_WINDOW);
         } else {
-            self.confirm = None;
+            self.recovery_ack_at = None;
         }
         true
     }
 
-    /// If there is a gap, enters recovery mode and schedules the next report of it. A gap older
-    /// than `UNACKED_LIFETIME` is skipped, because the sender has dropped those bodies too.
-    fn complain(&mut self, now: Time) {
-        let Some((since, complaints)) = &mut self.gap else { return };
-        if now.since(*since) >= UNACKED_LIFETIME {
-            self.heard.up_to = self.heard.beyond.pop_last().unwrap_or(self.heard.up_to);
-            self.heard.beyond.clear();
+    /// Adds a new sequence number to the acks, and notes whether a gap remains before it.
+    fn add_to_acks(&mut self, now: Time, number: u64) {
+        let DeliveryMark { up_to, beyond, .. } = &mut self.received;
+
+        // Numbers that follow the cumulative ack without a gap become part of it.
+        beyond.insert(number);
+        while beyond.remove(&up_to.saturating_add(1)) {
+            *up_to += 1;
+            // Any remaining gap is more recent, so restart the gap timer.
+            self.gap = None;
+        }
+
+        // If there are too many selective acks, give up on the oldest missing bodies.
+        while beyond.len() > MAX_OUT_OF_ORDER {
+            *up_to = beyond.pop_first().unwrap_or(*up_to);
+        }
+
+        if beyond.is_empty() {
+            self.gap = None;
+        } else if self.gap.is_none() {
+            self.gap = Some(Gap { since: now, reports: 0 });
+        }
+    }
+
+    /// Called when a bare ack is due because of a loss or a gap. If there is a gap, that ack
+    /// reports it. Then this enters recovery mode, and schedules the next report.
+    fn note_gap_report(&mut self, now: Time) {
+        let Some(gap) = &mut self.gap else { return };
+
+        // The sender has dropped the missing bodies by now, so the gap is skipped.
+        if now.since(gap.since) >= UNACKED_LIFETIME {
+            self.received.up_to = self.received.beyond.pop_last().unwrap_or(self.received.up_to);
+            self.received.beyond.clear();
             self.gap = None;
             return;
         }
-        *complaints += 1;
-        let again = now + RETRANSMIT_BACKOFF.after(*complaints);
-        self.lost(now);
-        self.confirm = Some(again);
+
+        gap.reports += 1;
+        let next_report = now + RETRANSMIT_BACKOFF.after(gap.reports);
+        self.enter_recovery(now);
+        self.recovery_ack_at = Some(next_report);
     }
 
-    /// Removes the bodies that the other node has received.
-    fn confirmed(&mut self, now: Time, mark: &DeliveryMark) {
-        let last = mark.beyond.last().copied().unwrap_or(mark.up_to);
-        self.open.retain(|number, _| *number > mark.up_to && !mark.beyond.contains(number));
-        let is_lost = |(number, open): (&u64, &Unconfirmed)| {
-            let since = now.since(open.sent + self.slack);
-            since >= ACK_TIMEOUT || (*number < last && since >= REORDER_WINDOW)
-        };
-        if !self.is_careful(now) && self.open.iter().any(is_lost) {
-            self.lost(now);
-            self.open.values_mut().for_each(|open| open.again = now);
+    /// Handles the other node's acks. Removes the bodies that it has received, and starts recovery
+    /// if one of the remaining ones is lost.
+    fn handle_acks(&mut self, now: Time, mark: &DeliveryMark) {
+        self.unacked.retain(|number, _| *number > mark.up_to && !mark.beyond.contains(number));
+
+        let highest_acked = mark.beyond.last().copied().unwrap_or(mark.up_to);
+        if !self.is_recovering(now) && self.has_lost_body(now, highest_acked) {
+            self.enter_recovery(now);
+            self.retransmit_all_at(now);
         }
     }
 
+    /// Whether an unacknowledged body counts as lost, now that an ack has arrived without it. That
+    /// takes less time if a later body was acked.
+    fn has_lost_body(&self, now: Time, highest_acked: u64) -> bool {
+        self.unacked.iter().any(|(number, body)| {
+            let waited = now.since(body.sent_at + self.slack);
+            let is_overtaken = *number < highest_acked;
+            waited >= ACK_TIMEOUT || (is_overtaken && waited >= REORDER_WINDOW)
+        })
+    }
+
+    /// Returns when the next ack, timeout or retransmission is due.
     fn wake_at(&self) -> Option<Time> {
-        let repeats = self.open.values().map(|open| open.again);
-        let repeat = repeats.min().filter(|again| *again < self.careful);
-        let own = [self.confirm, self.acknowledge, self.overdue_at()];
-        own.into_iter().flatten().chain(repeat).min()
+        // Bodies are retransmitted only in recovery mode.
+        let earliest = self.unacked.values().map(|body| body.retransmit_at).min();
+        let retransmit_at = earliest.filter(|at| *at < self.recovery_until);
+
+        let times = [self.recovery_ack_at, self.requested_ack_at, self.overdue_at(), retransmit_at];
+        times.into_iter().flatten().min()
+    }
+
+    /// Runs the due timers of the route to node `to`. Returns the retransmissions or the bare ack
+    /// to send, if there are any.
+    ///
+    /// `run_id` identifies this node's run. `others` lists all other nodes, which may serve as
+    /// relays around a partition.
+    fn run_timers(
+        &mut self,
+        now: Time,
+        run_id: u64,
+        to: &str,
+        others: &[String],
+    ) -> Option<Parcel> {
+        self.drop_expired(now);
+
+        // A missing ack or a silent node may mean a partition. Then retransmissions also search for
+        // a detour.
+        let is_overdue = self.overdue_at().is_some_and(|at| at <= now);
+        let may_search = self.detour.is_none() && self.next_search <= now;
+        let searches_detour = may_search && (is_overdue || self.is_silent(now));
+
+        // Bodies sent after an overdue one are probably lost too, so all are retransmitted
+        // together.
+        if is_overdue || (searches_detour && self.has_due_retransmission(now)) {
+            self.enter_recovery(now);
+            self.retransmit_all_at(now);
+        }
+
+        let is_requested_ack_due = self.requested_ack_at.take_if(|at| *at <= now).is_some();
+        let is_recovery_ack_due = self.recovery_ack_at.take_if(|at| *at <= now).is_some();
+        if is_recovery_ack_due {
+            self.note_gap_report(now);
+        }
+
+        // If a retransmission was in vain and the relay is silent, the detour does not work any
+        // more.
+        let Retransmission { mut bodies, is_repeated } = self.take_due_retransmissions(now);
+        if is_repeated && now.since(self.last_relayed) >= ACK_TIMEOUT + self.slack {
+            self.detour = None;
+        }
+
+        // A search sends the bodies through all other nodes. The one that brings a reply becomes
+        // the detour.
+        let mut relays: Vec<String> = self.detour.clone().into_iter().collect();
+        if searches_detour && !bodies.is_empty() {
+            self.next_search = now + DETOUR_SEARCH_INTERVAL;
+            relays.extend(others.iter().filter(|other| *other != to).cloned());
+        }
+
+        // Each body carries the acks, so a bare ack is needed only if nothing is retransmitted.
+        if bodies.is_empty() {
+            if !is_requested_ack_due && !is_recovery_ack_due {
+                return None;
+            }
+            bodies.push(OutgoingBody::default());
+        }
+
+        let bodies = bodies.into_iter().map(|body| self.encode(now, run_id, body)).collect();
+        Some(Parcel { to: to.to_owned(), bodies, relays })
+    }
+
+    fn has_due_retransmission(&self, now: Time) -> bool {
+        self.unacked.values().any(|body| body.is_due(now, self.recovery_until))
+    }
+
+    /// Returns the bodies that are due for retransmission, oldest first, and schedules their next
+    /// attempts with a growing backoff.
+    fn take_due_retransmissions(&mut self, now: Time) -> Retransmission {
+        let mut retransmission = Retransmission::default();
+        for (number, body) in &mut self.unacked {
+            if !body.is_due(now, self.recovery_until) {
+                continue;
+            }
+
+            // A body that does not fit into this message waits for a later one.
+            if retransmission.bodies.len() >= MAX_RETRANSMITTED {
+                body.retransmit_at = now + RETRANSMIT_BACKOFF.first;
+                continue;
+            }
+
+            body.retransmissions += 1;
+            body.retransmit_at = now + RETRANSMIT_BACKOFF.after(body.retransmissions) + self.slack;
+
+            retransmission.is_repeated |= body.retransmissions > 1;
+            retransmission.bodies.push(OutgoingBody {
+                number: *number,
+                frames: body.frames.clone(),
+                requests_ack: body.requests_ack,
+            });
+        }
+        retransmission
+    }
+
+    /// Builds the JSON of a body that is sent now. It gets the present acks, and the clocks from
+    /// which the other node measures the round trip.
+    fn encode(&mut self, now: Time, run_id: u64, body: OutgoingBody) -> Value {
+        // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
+        // because the missing bodies may never arrive.
+        if self.gap.is_none() {
+            self.recovery_ack_at = None;
+        }
+        self.requested_ack_at = None;
+
+        let mark = DeliveryMark { run_id, number: body.number, ..self.received.clone() };
+        let mut json = json!({"type": "frames", "frames": body.frames, "mark": mark.json()});
+
+        // The echo of the other node's clock is advanced by the time for which this node has kept
+        // it. So that time does not count as part of the round trip.
+        let echo = self.clock.map(|clock| {
+            let kept_for = now.millis() - clock.arrived_at.millis();
+            clock.millis.saturating_add(kept_for)
+        });
+        json["clocks"] = [now.millis()].into_iter().chain(echo).collect();
+
+        if body.requests_ack {
+            json["asks"] = true.into();
+        }
+        json
     }
 }
 
@@ -311,7 +553,7 @@ pub(super) struct Deliveries {
     others: Vec<String>,
     /// Number of nodes that are older than this one.
     older: usize,
-    ways: SortedMap<String, Route>,
+    routes: SortedMap<String, Route>,
     /// The round trip to the other nodes. It rises at once, and falls slowly.
     round_trip: Option<Duration>,
 }
@@ -322,196 +564,143 @@ impl Deliveries {
     pub fn new(run_id: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
-        Self { run_id: run_id >> 11, others, older, ways: SortedMap::new(), round_trip: None }
+        Self { run_id: run_id >> 11, others, older, routes: SortedMap::new(), round_trip: None }
     }
 
-    fn way(&mut self, to: &str) -> &mut Route {
+    /// Returns the route to a node, which is created at its first use.
+    fn route(&mut self, to: &str) -> &mut Route {
         let is_older = self.others.iter().take(self.older).any(|other| other == to);
         let slack = self.slack();
-        self.ways.entry(to.to_owned()).or_insert_with(|| Route {
+        self.routes.entry(to.to_owned()).or_insert_with(|| Route {
             is_older,
             slack,
             ..Route::default()
         })
     }
 
+    /// The time that is added to the time limits, because this network is slower than a usual one.
     fn slack(&self) -> Duration {
-        self.round_trip
-            .map_or(FIRST_SLACK, |time| (2 * time).saturating_sub(USUAL_ROUND_TRIP).min(MAX_SLACK))
+        let Some(round_trip) = self.round_trip else { return FIRST_SLACK };
+        (2 * round_trip).saturating_sub(USUAL_ROUND_TRIP).min(MAX_SLACK)
     }
 
-    /// Handles the clocks of a body that has arrived directly: that of its sender, and the echo of this node's.
+    /// Measures the round trip from the `clocks` of a body that has arrived directly. The first is
+    /// the sender's clock in milliseconds, and the second is its echo of this node's clock.
     pub fn measure(&mut self, now: Time, from: &str, clocks: &[u64]) {
-        self.way(from).clock = clocks.first().map(|theirs| (*theirs, now));
-        if let Some(echo) = clocks.get(1) {
-            let sample = Duration::from_millis(now.millis().saturating_sub(*echo)).min(MAX_SLACK);
-            self.round_trip =
-                Some(self.round_trip.map_or(sample, |old| sample.max((old * 7 + sample) / 8)));
-            let slack = self.slack();
-            self.ways.values_mut().for_each(|way| way.slack = slack);
-        }
-    }
+        // The next bodies to the sender echo its clock.
+        self.route(from).clock =
+            clocks.first().map(|&millis| RemoteClock { millis, arrived_at: now });
 
-    /// Wraps frames for node `to` in a numbered body. `asks` requests an ack even outside recovery
-    /// mode. The hub omits that request on a busy route.
-    pub fn send(&mut self, now: Time, to: &str, frames: Vec<Value>, asks: bool) -> Parcel {
-        let run_id = self.run_id;
-        let way = self.way(to);
-        let asks = asks && (way.is_older || !way.add_load(now, frames.len()));
-        way.sent += 1;
-        let number = way.sent;
-        way.open.retain(|_, open| now.since(open.sent) < UNACKED_LIFETIME);
-        while way.open.len() >= MAX_UNACKED {
-            way.open.pop_first();
-        }
-        let open = Unconfirmed {
-            frames: frames.clone(),
-            asks,
-            sent: now,
-            again: now + RETRANSMIT_BACKOFF.first + way.slack,
-            repeats: 0,
+        // The estimate rises at once, and falls by an eighth of the difference.
+        let Some(echo) = clocks.get(1) else { return };
+        let sample = Duration::from_millis(now.millis().saturating_sub(*echo)).min(MAX_SLACK);
+        self.round_trip = match self.round_trip {
+            Some(old) => Some(sample.max((old * 7 + sample) / 8)),
+            None => Some(sample),
         };
-        way.open.insert(number, open);
-        let body = Self::body(now, run_id, way, number, frames, asks);
-        Parcel {
-            to: to.to_owned(),
-            bodies: vec![body],
-            over: way.detour.clone().into_iter().collect(),
+
+        let slack = self.slack();
+        for route in self.routes.values_mut() {
+            route.slack = slack;
         }
     }
 
-    fn body(
-        now: Time,
-        run_id: u64,
-        way: &mut Route,
-        number: u64,
-        frames: Vec<Value>,
-        asks: bool,
-    ) -> Value {
-        // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
-        // because the missing bodies may never arrive.
-        if way.gap.is_none() {
-            way.confirm = None;
+    /// Wraps frames for node `to` in a numbered body, and keeps them until they are acknowledged.
+    /// `wants_ack` requests an ack even outside recovery mode.
+    pub fn send(&mut self, now: Time, to: &str, frames: Vec<Value>, wants_ack: bool) -> Parcel {
+        let run_id = self.run_id;
+        let route = self.route(to);
+
+        // The hub, which sends to younger nodes, requests no acks on a busy route. That saves
+        // messages.
+        let mut requests_ack = wants_ack;
+        if wants_ack && !route.is_older {
+            let is_busy = route.add_load(now, frames.len());
+            requests_ack = !is_busy;
         }
-        way.acknowledge = None;
-        let mark = DeliveryMark { run_id, number, ..way.heard.clone() };
-        let mut body = json!({"type": "frames", "frames": frames, "mark": mark.json()});
-        // The echo leaves out the time for which this node has kept it.
-        let echo = way.clock.map(|(theirs, at)| theirs.saturating_add(now.millis() - at.millis()));
-        body["clocks"] = [now.millis()].into_iter().chain(echo).collect();
-        if asks {
-            body["asks"] = true.into();
+
+        // An unreachable node may cost only a bounded number of buffered bodies.
+        route.drop_expired(now);
+        while route.unacked.len() >= MAX_UNACKED {
+            route.unacked.pop_first();
         }
-        body
+
+        route.last_sent += 1;
+        let number = route.last_sent;
+        let unacked = UnackedBody {
+            frames: frames.clone(),
+            requests_ack,
+            sent_at: now,
+            retransmit_at: now + RETRANSMIT_BACKOFF.first + route.slack,
+            retransmissions: 0,
+        };
+        route.unacked.insert(number, unacked);
+
+        let body = route.encode(now, run_id, OutgoingBody { number, frames, requests_ack });
+        let relays = route.detour.clone().into_iter().collect();
+        Parcel { to: to.to_owned(), bodies: vec![body], relays }
     }
 
-    /// Processes the delivery header of a body, received directly or through the relay `over`.
-    /// `asks` means that the sender requests an ack. Returns whether the frames are new.
-    pub fn hear(
+    /// Processes the delivery header of a body from node `from`, received directly or through a
+    /// `relay`. Returns whether its frames are new, so that the machine should get them.
+    pub fn receive(
         &mut self,
         now: Time,
         from: &str,
-        over: Option<&str>,
+        relay: Option<&str>,
         mark: &DeliveryMark,
-        asks: bool,
+        requests_ack: bool,
     ) -> bool {
         let run_id = self.run_id;
-        let way = self.way(from);
-        way.came(now, over);
+        let route = self.route(from);
+        route.record_path(now, relay);
+
+        // Acks for another run of this node do not refer to the present sequence numbers.
         if mark.receiver_run_id == run_id {
-            way.confirmed(now, mark);
+            route.handle_acks(now, mark);
         }
-        let is_new = way.record_received(now, mark);
+
+        let is_new = route.record_received(now, mark);
         if is_new {
-            way.schedule_ack(now, asks);
+            route.schedule_ack(now, requests_ack);
         }
         is_new
     }
 
-    /// Called when node `over` has a message from node `from` that is overdue here. If `from` has
-    /// also gone silent, sends it an ack through `over`, which reveals the loss.
-    pub fn lacks(&mut self, now: Time, from: &str, over: &str) {
-        let way = self.way(from);
-        if way.is_silent(now) {
-            way.go_over(now, over);
-            way.lost(now);
-            way.confirm = Some(now);
+    /// Called when node `relay` has a message from node `origin` that is overdue here. If `origin`
+    /// has also gone silent, sends it an ack through `relay`, which reveals the loss.
+    pub fn report_missing(&mut self, now: Time, origin: &str, relay: &str) {
+        let route = self.route(origin);
+        if route.is_silent(now) {
+            route.use_detour(now, relay);
+            route.enter_recovery(now);
+            route.recovery_ack_at = Some(now);
         }
     }
 
-    /// Returns the reply timeout for node `to`, normally `within`. It is longer in recovery mode,
-    /// where both request and reply may need retransmitting.
+    /// Returns the reply timeout for node `to`, normally `within` plus the slack. It is longer in
+    /// recovery mode, where both request and reply may need retransmitting.
     pub fn reply_timeout(&self, now: Time, to: &str, within: Duration) -> Duration {
-        self.slack()
-            + match self.ways.get(to) {
-                Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.longest * 2),
-                _ => within,
-            }
+        let is_recovering = self.routes.get(to).is_some_and(|route| route.is_recovering(now));
+        let timeout =
+            if is_recovering { within.max(RETRANSMIT_BACKOFF.longest * 2) } else { within };
+        self.slack() + timeout
     }
 
     /// Returns when the next ack or retransmission is due.
     pub fn wake_at(&self) -> Option<Time> {
-        self.ways.values().filter_map(Route::wake_at).min()
+        self.routes.values().filter_map(Route::wake_at).min()
     }
 
     /// Returns the acks and retransmissions that are due.
     pub fn due(&mut self, now: Time) -> Vec<Parcel> {
-        let mut due = Vec::new();
-        for (to, way) in &mut self.ways {
-            if way.wake_at().is_none_or(|at| at > now) {
-                continue;
+        let mut parcels = Vec::new();
+        for (to, route) in &mut self.routes {
+            if route.wake_at().is_some_and(|at| at <= now) {
+                parcels.extend(route.run_timers(now, self.run_id, to, &self.others));
             }
-            way.open.retain(|_, open| now.since(open.sent) < UNACKED_LIFETIME);
-            let is_overdue = way.overdue_at().is_some_and(|at| at <= now);
-            let is_late = |open: &Unconfirmed| open.again <= now && open.again < way.careful;
-            let tries_others = way.detour.is_none()
-                && way.detours_from <= now
-                && (is_overdue || way.is_silent(now));
-            if is_overdue || (tries_others && way.open.values().any(is_late)) {
-                // Bodies sent after the overdue one are probably lost too.
-                way.lost(now);
-                way.open.values_mut().for_each(|open| open.again = now);
-            }
-            let acknowledges = way.acknowledge.take_if(|at| *at <= now).is_some();
-            let confirms = way.confirm.take_if(|at| *at <= now).is_some();
-            if confirms {
-                way.complain(now);
-            }
-            let (mut said, careful) = (Vec::new(), way.careful);
-            let is_late = |open: &Unconfirmed| open.again <= now && open.again < careful;
-            let late = way.open.iter_mut().filter(|(_, open)| is_late(open));
-            let mut repeats = 0;
-            for (number, open) in late {
-                if said.len() >= MAX_RETRANSMITTED {
-                    open.again = now + RETRANSMIT_BACKOFF.first;
-                    continue;
-                }
-                open.repeats += 1;
-                open.again = now + RETRANSMIT_BACKOFF.after(open.repeats) + way.slack;
-                repeats = open.repeats.max(repeats);
-                said.push((*number, open.frames.clone(), open.asks));
-            }
-            if repeats > 1 && now.since(way.detour_at) >= ACK_TIMEOUT + way.slack {
-                // The detour does not work any more.
-                way.detour = None;
-            }
-            let mut over: Vec<String> = way.detour.clone().into_iter().collect();
-            if repeats > 0 && tries_others {
-                way.detours_from = now + DETOUR_SEARCH_INTERVAL;
-                over.extend(self.others.iter().filter(|other| *other != to).cloned());
-            }
-            if said.is_empty() && (confirms || acknowledges) {
-                said.push((0, Vec::new(), false));
-            }
-            if said.is_empty() {
-                continue;
-            }
-            let body =
-                |(number, frames, asks)| Self::body(now, self.run_id, way, number, frames, asks);
-            let bodies = said.into_iter().map(body).collect();
-            due.push(Parcel { to: to.clone(), bodies, over });
         }
-        due
+        parcels
     }
 }
 
@@ -535,7 +724,7 @@ mod tests {
     }
 
     fn hear(to: &mut Deliveries, now: Time, from: &str, body: &Value) -> bool {
-        to.hear(now, from, None, &mark(body), body["asks"] == true)
+        to.receive(now, from, None, &mark(body), body["asks"] == true)
     }
 
     fn mark(body: &Value) -> DeliveryMark {
@@ -639,7 +828,7 @@ mod tests {
         }
         now = now + REQUESTED_ACK_DELAY;
         let said = node.due(now);
-        assert_eq!((said.len(), said[0].bodies.len(), said[0].over.len()), (1, 1, 0));
+        assert_eq!((said.len(), said[0].bodies.len(), said[0].relays.len()), (1, 1, 0));
         hear(&mut hub, now, "other", &said[0].bodies[0]);
         assert_eq!((hub.wake_at(), node.wake_at()), (None, None));
     }
@@ -657,20 +846,20 @@ mod tests {
         };
         let (mut hub, mut node) = (new(1, 0), new(4, 3));
         let sent = node.send(START, "hub", frames(1), true);
-        assert_eq!(sent.over, [] as [String; 0]);
+        assert_eq!(sent.relays, [] as [String; 0]);
         assert_eq!(node.wake_at(), Some(START + ACK_TIMEOUT));
         let again = node.due(START + ACK_TIMEOUT).remove(0);
-        assert_eq!((again.bodies.len(), again.over), (1, vec!["a".to_owned(), "b".to_owned()]));
+        assert_eq!((again.bodies.len(), again.relays), (1, vec!["a".to_owned(), "b".to_owned()]));
         // It arrives over `b`, and so does the answer.
         let now = START + ACK_TIMEOUT * 2;
-        assert!(hub.hear(now, "c", Some("b"), &mark(&again.bodies[0]), true));
+        assert!(hub.receive(now, "c", Some("b"), &mark(&again.bodies[0]), true));
         let answer = hub.due(now + REQUESTED_ACK_DELAY).remove(0);
-        assert_eq!((answer.to.as_str(), answer.over), ("c", vec!["b".to_owned()]));
-        node.hear(now + REQUESTED_ACK_DELAY, "hub", Some("b"), &mark(&answer.bodies[0]), false);
+        assert_eq!((answer.to.as_str(), answer.relays), ("c", vec!["b".to_owned()]));
+        node.receive(now + REQUESTED_ACK_DELAY, "hub", Some("b"), &mark(&answer.bodies[0]), false);
         let next = node.send(now + REQUESTED_ACK_DELAY, "hub", frames(2), true);
-        assert_eq!(next.over, ["b"]);
+        assert_eq!(next.relays, ["b"]);
         // Once something arrives directly, the partition has healed.
-        node.hear(now + ACK_TIMEOUT, "hub", None, &mark(&answer.bodies[0]), false);
-        assert!(node.send(now + ACK_TIMEOUT, "hub", frames(3), true).over.is_empty());
+        node.receive(now + ACK_TIMEOUT, "hub", None, &mark(&answer.bodies[0]), false);
+        assert!(node.send(now + ACK_TIMEOUT, "hub", frames(3), true).relays.is_empty());
     }
 }

@@ -128,7 +128,7 @@ impl NodeLinks {
     pub fn due(&mut self, now: Time, all: bool) -> Vec<Parcel> {
         for (origin, at) in self.sightings.as_mut().map(|all| all.lost(now)).unwrap_or_default() {
             if let Some(name) = self.names.get(&origin) {
-                self.delivery.lacks(now, name, &at);
+                self.delivery.report_missing(now, name, &at);
             }
         }
         let due =
@@ -322,7 +322,7 @@ impl NodeLinks {
             self.delivery.measure(now, src, &body.clocks);
         }
         let mark = body.mark.as_ref();
-        if mark.is_some_and(|mark| !self.delivery.hear(now, src, over, mark, body.asks)) {
+        if mark.is_some_and(|mark| !self.delivery.receive(now, src, over, mark, body.asks)) {
             return (inputs, complaint);
         }
         for frame in &body.frames {

@@ -440,8 +440,8 @@ impl Node {
     fn finish(&mut self, now: Time, all: bool, out: &mut Vec<Out>) {
         self.run_machine(now);
         let due = self.started.as_mut().map(|node| node.links.due(now, all)).unwrap_or_default();
-        for Parcel { to, bodies, over } in due {
-            for node in over {
+        for Parcel { to, bodies, relays } in due {
+            for node in relays {
                 self.say(&node, json!({"type": "relay", "to": to, "bodies": bodies}));
             }
             match <[Value; 1]>::try_from(bodies) {
