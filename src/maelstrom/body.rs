@@ -60,7 +60,7 @@ pub(super) struct Frames {
     pub frames: Vec<Value>,
     pub mark: Option<DeliveryMark>,
     /// Whether the sender requests an acknowledgement even if nothing is lost.
-    pub asks: bool,
+    pub requests_ack: bool,
     /// For each node, in address order, the number of its newest message that the sender received
     /// directly.
     pub held: Vec<u64>,
@@ -180,7 +180,7 @@ impl Fields<'_> {
         Ok(Frames {
             frames: self.list("frames")?,
             mark: self.body.get("mark").and_then(DeliveryMark::read),
-            asks: self.body.get("asks").and_then(Value::as_bool).unwrap_or_default(),
+            requests_ack: self.body.get("asks").and_then(Value::as_bool).unwrap_or_default(),
             held: numbers("held"),
             clocks: numbers("clocks"),
         })

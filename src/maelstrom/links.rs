@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::body::Frames;
 use super::delivery::{Deliveries, Parcel};
-use super::sightings::Sightings;
+use super::sightings::{LostGossip, Sightings};
 use crate::net::codec::{self, HIGHEST, ProtocolVersion, VERSION_10, VersionRange};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::{self, Hex};
@@ -23,43 +23,55 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::interface::{Effect, Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError};
-use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Hello, Message};
+use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Message};
 
 /// The version that the machine is given for each link. Maelstrom counts messages, and later
 /// versions add some for flow control and for stops.
-const SPOKEN: ProtocolVersion = VERSION_10;
+const LINK_VERSION: ProtocolVersion = VERSION_10;
 /// Maximum number of connections. A network of some hundred nodes needs thousands.
-const MAX_LINES: usize = 16_384;
+const MAX_CONNECTIONS: usize = 16_384;
 
 /// Delay of a message that is not urgent, so that it can be sent together with others to the same
 /// node.
 const BATCH_DELAY: Duration = Duration::from_millis(350);
 /// Batching delay for an anti-entropy digest. It must be short enough for the reply to arrive
 /// before the digest is resent.
-const QUESTION: Duration = Duration::from_millis(400);
+const DIGEST_DELAY: Duration = Duration::from_millis(400);
 
-/// Identifies a connection: the other node, the number chosen by the opener, and whether this node
-/// is the opener.
-type ConnName = (String, Conn, bool);
+/// Identifies a connection in frames. The machine has its own number for it, a [`Conn`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConnName {
+    /// The other node.
+    node: String,
+    /// The number that the opener has chosen.
+    number: Conn,
+    is_opened_here: bool,
+}
 
 /// The connections of a node.
 #[derive(Debug)]
 pub(super) struct NodeLinks {
     me: Addr,
+    /// Maelstrom's name of each node, by its synthetic address.
     names: SortedMap<Addr, String>,
+    /// The reverse of `names`.
     addresses: SortedMap<String, Addr>,
-    lines: SortedMap<Conn, ConnName>,
+    conn_names: SortedMap<Conn, ConnName>,
+    /// The reverse of `conn_names`.
     conns: SortedMap<ConnName, Conn>,
     /// Connections that are being opened, with their deadlines.
     opening: SortedMap<Conn, Time>,
-    incoming_used: Conn,
+    /// The number of the last incoming connection.
+    last_incoming: Conn,
+    /// The frames that wait to be sent, by receiving node.
     queues: SortedMap<String, FrameQueue>,
-    company: Duration,
+    /// How long gossip to an older node, which may be the hub, is held for batching.
+    hub_delay: Duration,
     delivery: Deliveries,
     /// Detects lost gossip in a full mesh. `None` if there is a hub.
     sightings: Option<Sightings>,
     /// The sender of the last frames, if they arrived directly.
-    last: Option<Addr>,
+    direct_sender: Option<Addr>,
 }
 
 /// Frames that wait for one node.
@@ -67,83 +79,112 @@ pub(super) struct NodeLinks {
 struct FrameQueue {
     frames: Vec<Value>,
     /// Whether the queue holds gossip or a digest, whose loss must be detected quickly.
-    matters: bool,
+    needs_ack: bool,
     /// Deadline for sending the frames.
     due: Time,
 }
 
+/// The result of receiving a body of frames.
+pub(super) struct ReceivedFrames<C> {
+    /// The inputs for the machine.
+    pub inputs: Vec<Input<C>>,
+    /// An error for stderr, if something was skipped.
+    pub complaint: Option<String>,
+}
+
 impl NodeLinks {
-    /// Creates the connection table of the node at `me`.
+    /// Creates the connection table of the node at `me`. `all` has the name and the address of each
+    /// node.
     ///
-    /// `run_id` has to be globally unique. `company` is how long gossip to an older node
+    /// `run_id` has to be globally unique. `hub_delay` is how long gossip to an older node
     /// (one with a lower address) is held for batching. `has_hub` is true if one node forwards all
     /// gossip, and false in a full mesh.
     pub fn new(
         me: Addr,
         run_id: u64,
         all: impl Iterator<Item = (String, Addr)>,
-        company: Duration,
+        hub_delay: Duration,
         has_hub: bool,
     ) -> Self {
         let addresses: SortedMap<String, Addr> = all.collect();
         let names: SortedMap<Addr, String> =
             addresses.iter().map(|(name, addr)| (*addr, name.clone())).collect();
+
+        // `names` is sorted by address, so the oldest node comes first.
         let others = names.iter().filter(|(addr, _)| **addr != me);
         let others = others.map(|(_, name)| name.clone()).collect();
         let older = names.range(..me).count();
+
         Self {
             me,
             names,
             addresses,
-            lines: SortedMap::new(),
+            conn_names: SortedMap::new(),
             conns: SortedMap::new(),
             opening: SortedMap::new(),
-            incoming_used: 1,
+            last_incoming: 1,
             queues: SortedMap::new(),
-            company,
+            hub_delay,
             delivery: Deliveries::new(run_id, others, older),
             sightings: (!has_hub).then(Sightings::default),
-            last: None,
+            direct_sender: None,
         }
     }
 
+    /// Returns the earliest time at which `overdue` or `due` has work.
     pub fn wake_at(&self) -> Option<Time> {
-        let queues = self.queues.values().map(|queue| queue.due);
-        let lost = self.sightings.as_ref().and_then(Sightings::wake_at);
-        let own = [self.delivery.wake_at(), lost].into_iter().flatten();
-        queues.chain(self.opening.values().copied()).chain(own).min()
+        let next_queue = self.queues.values().map(|queue| queue.due).min();
+        let next_open_timeout = self.opening.values().copied().min();
+        let next_loss = self.sightings.as_ref().and_then(Sightings::wake_at);
+        [next_queue, next_open_timeout, self.delivery.wake_at(), next_loss]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Gives up connections that were not answered in time.
+    /// Gives up connections that were not answered in time. Returns their failures for the machine.
     pub fn overdue<C>(&mut self, now: Time) -> Vec<Input<C>> {
-        let late = self.opening.iter().filter(|(_, until)| **until <= now);
+        let late = self.opening.iter().filter(|(_, deadline)| **deadline <= now);
         let late: Vec<Conn> = late.map(|(conn, _)| *conn).collect();
-        late.iter().for_each(|conn| self.forget(*conn));
-        let failed = |conn| Input::OpenFailed { conn, error: OpenError::TimedOut.into() };
-        late.into_iter().map(failed).collect()
+
+        let mut failures = Vec::new();
+        for conn in late {
+            self.forget(conn);
+            failures.push(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
+        }
+        failures
     }
 
     /// Returns the bodies to send now: queued frames that are due, acks and retransmissions. If
-    /// `all` is set, every queue is flushed regardless of its deadline.
-    pub fn due(&mut self, now: Time, all: bool) -> Vec<Parcel> {
-        for (origin, at) in self.sightings.as_mut().map(|all| all.lost(now)).unwrap_or_default() {
-            if let Some(name) = self.names.get(&origin) {
-                self.delivery.report_missing(now, name, &at);
+    /// `flush_all` is set, every queue is flushed regardless of its deadline.
+    pub fn due(&mut self, now: Time, flush_all: bool) -> Vec<Parcel> {
+        // Gossip that another node has received, and that is still missing here, may need a detour
+        // through that node.
+        if let Some(sightings) = &mut self.sightings {
+            for LostGossip { origin, holder } in sightings.take_lost(now) {
+                if let Some(origin) = self.names.get(&origin) {
+                    self.delivery.report_missing(now, origin, &holder);
+                }
             }
         }
-        let due =
-            |(name, queue): (&String, &FrameQueue)| (all || queue.due <= now).then(|| name.clone());
-        let names: Vec<String> = self.queues.iter().filter_map(due).collect();
+
+        let due_queues = self.queues.iter().filter(|(_, queue)| flush_all || queue.due <= now);
+        let receivers: Vec<String> = due_queues.map(|(name, _)| name.clone()).collect();
         let mut parcels = Vec::new();
-        for name in names {
-            if let Some(queue) = self.queues.remove(&name) {
-                let asks = queue.matters && self.sightings.is_none();
-                parcels.push(self.delivery.send(now, &name, queue.frames, asks));
-            }
+        for name in receivers {
+            let Some(queue) = self.queues.remove(&name) else { continue };
+            // In a full mesh, acks would double the cost of a broadcast. Sightings detect a loss
+            // there.
+            let wants_ack = queue.needs_ack && self.sightings.is_none();
+            parcels.push(self.delivery.send(now, &name, queue.frames, wants_ack));
         }
         parcels.extend(self.delivery.due(now));
+
+        // In a full mesh, each body lists the newest message that came directly from each origin.
+        // Its receiver detects its own losses by that list.
         if let Some(sightings) = &self.sightings {
-            let held: Value = self.names.keys().map(|origin| sightings.newest(origin)).collect();
+            let held: Value =
+                self.names.keys().map(|origin| sightings.newest_direct(origin)).collect();
             for body in parcels.iter_mut().flat_map(|parcel| &mut parcel.bodies) {
                 body["held"] = held.clone();
             }
@@ -152,31 +193,36 @@ impl NodeLinks {
     }
 
     /// Records that the machine delivered a gossip message from the most recently received frames.
-    pub fn holds(&mut self, origin: Addr, number: u64) {
+    pub fn note_delivery(&mut self, origin: Addr, number: u64) {
         if let Some(sightings) = &mut self.sightings {
-            sightings.holds(origin, number, self.last == Some(origin));
+            let is_direct = self.direct_sender == Some(origin);
+            sightings.note_arrival(origin, number, is_direct);
         }
     }
 
     /// Replaces the synthetic addresses in `text` with Maelstrom's node names.
     pub fn with_names(&self, text: &str) -> String {
-        let name =
-            |text: String, (addr, name): (&Addr, &String)| text.replace(&addr.to_string(), name);
-        self.names.iter().fold(text.to_owned(), name)
+        let mut text = text.to_owned();
+        for (addr, name) in &self.names {
+            text = text.replace(&addr.to_string(), name);
+        }
+        text
     }
 
-    /// Carries out an effect of the machine on its connections. Returns an input for the machine if
-    /// the effect fails immediately.
+    /// Carries out an effect of the machine on its connections, by queueing the frame that stands
+    /// for it. Returns an input for the machine if the effect fails immediately.
     pub fn perform<C, R, K>(&mut self, now: Time, effect: Effect<R, K>) -> Option<Input<C>> {
         match effect {
             Effect::Open { conn, to, hello, within, .. } => {
                 let mut bytes = Vec::new();
                 let encoded = codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes);
-                let (Some(name), Ok(_)) = (self.names.get(&to).cloned(), encoded) else {
+                let (Some(node), Ok(_)) = (self.names.get(&to).cloned(), encoded) else {
                     return Some(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
                 };
-                let within = self.delivery.reply_timeout(now, &name, within);
-                self.remember(conn, (name, conn, true));
+
+                // The answer gets more time if the network is slow or loses messages.
+                let within = self.delivery.reply_timeout(now, &node, within);
+                self.remember(conn, ConnName { node, number: conn, is_opened_here: true });
                 self.opening.insert(conn, now + within);
                 self.queue(now, conn, "open", &bytes, Duration::ZERO);
             }
@@ -185,6 +231,8 @@ impl NodeLinks {
                 if codec::encode_response(&answer, HIGHEST, &mut bytes).is_ok() {
                     self.queue(now, conn, "answer", &bytes, Duration::ZERO);
                 }
+
+                // A refusal ends the connection.
                 if !answer.is_welcome() {
                     self.forget(conn);
                 }
@@ -200,29 +248,36 @@ impl NodeLinks {
         None
     }
 
+    /// Encodes a message of the machine once, and queues it for each of these connections.
     fn send(&mut self, now: Time, conns: &[Conn], message: &Envelope) {
-        // Maelstrom counts messages, and its links have no limit. Without a signal no offer is
-        // made. Its nodes never leave.
-        let is_signal = matches!(message, Envelope::Flow(_) | Envelope::Custody(_));
-        let mut bytes = Vec::new();
-        if is_signal || codec::encode_envelope(message, HIGHEST, &mut bytes).is_err() {
+        // Maelstrom counts messages, so two kinds are left out. `Flow` is needless, because its
+        // links have no limit, and without such a signal no offer is made. `Custody` is needless,
+        // because its nodes never leave.
+        if matches!(message, Envelope::Flow(_) | Envelope::Custody(_)) {
             return;
         }
+
+        let mut bytes = Vec::new();
+        if codec::encode_envelope(message, HIGHEST, &mut bytes).is_err() {
+            return;
+        }
+
+        // The loss of gossip or of a digest must be detected quickly.
+        let needs_ack = matches!(
+            message,
+            Envelope::Base(
+                Message::Broadcast(Broadcast::Gossip(_))
+                    | Message::AntiEntropy(AntiEntropy::Digest { .. })
+            )
+        );
         for conn in conns {
             let wait = self.wait(*conn, message);
             self.queue(now, *conn, "say", &bytes, wait);
-            let matters = matches!(
-                message,
-                Envelope::Base(
-                    Message::Broadcast(Broadcast::Gossip(_))
-                        | Message::AntiEntropy(AntiEntropy::Digest { .. })
-                )
-            );
-            if matters
-                && let Some((name, ..)) = self.lines.get(conn)
-                && let Some(queue) = self.queues.get_mut(name)
+            if needs_ack
+                && let Some(name) = self.conn_names.get(conn)
+                && let Some(queue) = self.queues.get_mut(&name.node)
             {
-                queue.matters = true;
+                queue.needs_ack = true;
             }
         }
     }
@@ -234,175 +289,224 @@ impl NodeLinks {
             Message::Broadcast(Broadcast::Gossip(_)) => {
                 // Delay only gossip to an older node (lower address), which may be the hub. Gossip
                 // from the hub has already been batched.
-                let to = self.lines.get(&conn).and_then(|(name, ..)| self.addresses.get(name));
-                if to.is_some_and(|to| *to < self.me) { self.company } else { Duration::ZERO }
+                let to = self.conn_names.get(&conn).and_then(|name| self.addresses.get(&name.node));
+                let is_to_older_node = to.is_some_and(|to| *to < self.me);
+                if is_to_older_node { self.hub_delay } else { Duration::ZERO }
             }
             // These repair missing messages, so they are urgent. `Ranges` is sent only if two nodes
             // differ, and the first digest on a new link starts the repair after a partition.
             Message::Broadcast(Broadcast::Want(_))
             | Message::AntiEntropy(AntiEntropy::Ranges(_))
             | Message::AntiEntropy(AntiEntropy::Digest { fresh: true, .. }) => Duration::ZERO,
-            Message::AntiEntropy(AntiEntropy::Digest { .. }) => QUESTION,
+            Message::AntiEntropy(AntiEntropy::Digest { .. }) => DIGEST_DELAY,
             _ => BATCH_DELAY,
         }
     }
 
-    fn queue(&mut self, now: Time, conn: Conn, what: &str, bytes: &[u8], wait: Duration) {
-        let Some((name, number, mine)) = self.lines.get(&conn).cloned() else { return };
+    /// Queues a frame of this kind for a connection, unless that is closed. The frame is sent
+    /// within `wait`.
+    fn queue(&mut self, now: Time, conn: Conn, kind: &str, bytes: &[u8], wait: Duration) {
+        let Some(name) = self.conn_names.get(&conn).cloned() else { return };
+
         // Strip the length prefix, because the JSON string already delimits the frame.
         let bytes = bytes.get(4..).unwrap_or(&[]);
-        self.put(now, name, json!([number, mine, what, Hex(bytes).to_string()]), wait);
+        let frame = json!([name.number, name.is_opened_here, kind, Hex(bytes).to_string()]);
+        self.queue_for_node(name.node, frame, now + wait);
     }
 
-    fn put(&mut self, now: Time, name: String, frame: Value, wait: Duration) {
-        let due = now + wait;
-        let queue = self.queues.entry(name).or_insert(FrameQueue {
-            frames: Vec::new(),
-            matters: false,
-            due,
-        });
+    /// Adds a frame to the queue of a node. All frames of a queue are sent together, at the
+    /// earliest of their deadlines.
+    fn queue_for_node(&mut self, node: String, frame: Value, due: Time) {
+        let empty = FrameQueue { frames: Vec::new(), needs_ack: false, due };
+        let queue = self.queues.entry(node).or_insert(empty);
         queue.frames.push(frame);
         queue.due = queue.due.min(due);
     }
 
     fn remember(&mut self, conn: Conn, name: ConnName) {
         self.conns.insert(name.clone(), conn);
-        self.lines.insert(conn, name);
+        self.conn_names.insert(conn, name);
     }
 
     fn forget(&mut self, conn: Conn) {
         self.opening.remove(&conn);
-        if let Some(name) = self.lines.remove(&conn) {
+        if let Some(name) = self.conn_names.remove(&conn) {
             self.conns.remove(&name);
         }
     }
 
-    /// Adds a connection that another node opens.
-    fn take_in(&mut self, from: Addr, hello: &Hello, name: ConnName) -> Result<Conn, String> {
-        if hello.from != from {
-            return Err("it claims the address of another".to_owned());
-        }
-        if self.lines.len() >= MAX_LINES {
-            return Err("too many connections".to_owned());
-        }
-        self.incoming_used += 2;
-        self.remember(self.incoming_used, name);
-        Ok(self.incoming_used)
-    }
-
-    /// Turns frames into machine inputs, ignoring duplicate bodies. `over` is the relay, if any.
-    /// Malformed frames are skipped, and the error for the last one is returned.
-    pub fn frames<C>(
+    /// Turns the frames of a body from node `src` into machine inputs. The body has arrived
+    /// directly, or through a `relay`.
+    ///
+    /// A duplicate body is ignored. Malformed frames are skipped, and the error for the last one is
+    /// returned.
+    pub fn receive_frames<C>(
         &mut self,
         now: Time,
-        route: (&str, Option<&str>),
+        src: &str,
+        relay: Option<&str>,
         body: &Frames,
-    ) -> (Vec<Input<C>>, Option<String>) {
-        let (src, over) = route;
+    ) -> ReceivedFrames<C> {
+        let mut received = ReceivedFrames { inputs: Vec::new(), complaint: None };
         let Some(from) = self.addresses.get(src).copied().filter(|from| *from != self.me) else {
-            return (
-                Vec::new(),
-                Some(format!("frames from {src}, which is not another node; skipped")),
-            );
+            received.complaint =
+                Some(format!("frames from {src}, which is not another node; skipped"));
+            return received;
         };
-        let mut inputs = Vec::new();
-        let mut complaint = None;
-        self.last = over.is_none().then_some(from);
-        // Record sightings only from a directly reachable sender, since it may have to act as a
-        // relay.
-        if let Some(sightings) = self.sightings.as_mut()
-            && over.is_none()
-        {
-            let origins = self.names.keys().copied().zip(body.held.iter().copied());
-            for sighting in origins.filter(|(origin, _)| *origin != self.me && *origin != from) {
-                sightings.are_elsewhere(now, sighting, src);
-            }
-        }
-        if over.is_none() {
+
+        // Only a direct body shows the round trip. Sightings also count only from a directly
+        // reachable sender, since it may have to act as a relay.
+        if relay.is_none() {
+            self.direct_sender = Some(from);
+            self.note_sightings(now, src, from, &body.held);
             self.delivery.measure(now, src, &body.clocks);
+        } else {
+            self.direct_sender = None;
         }
-        let mark = body.mark.as_ref();
-        if mark.is_some_and(|mark| !self.delivery.receive(now, src, over, mark, body.asks)) {
-            return (inputs, complaint);
-        }
-        for frame in &body.frames {
-            match self.frame(src, from, frame) {
-                Ok(input) => inputs.extend(input),
-                Err(reason) => complaint = Some(format!("a frame from {src}, skipped: {reason}")),
+
+        // Retransmissions and relays cause duplicates, which the machine must not get.
+        if let Some(mark) = &body.mark {
+            let is_new = self.delivery.receive(now, src, relay, mark, body.requests_ack);
+            if !is_new {
+                return received;
             }
         }
-        (inputs, complaint)
+
+        for frame in &body.frames {
+            match self.receive_frame(src, from, frame) {
+                Ok(input) => received.inputs.extend(input),
+                Err(reason) => {
+                    received.complaint = Some(format!("a frame from {src}, skipped: {reason}"));
+                }
+            }
+        }
+        received
     }
 
-    /// The other node has closed the connection.
-    fn closed<C>(&mut self, conn: Conn) -> Input<C> {
-        let opening = self.opening.contains_key(&conn);
-        self.forget(conn);
-        if opening {
-            Input::OpenFailed { conn, error: OpenError::Unreachable.into() }
-        } else {
-            Input::Closed { conn }
+    /// Notes which messages of third nodes the node `src`, at the address `from`, has received.
+    /// `held` has the number of its newest message from each node, in address order.
+    fn note_sightings(&mut self, now: Time, src: &str, from: Addr, held: &[u64]) {
+        let Some(sightings) = &mut self.sightings else { return };
+        for (&origin, &number) in self.names.keys().zip(held) {
+            if origin != self.me && origin != from {
+                sightings.note_sighting(now, origin, number, src);
+            }
         }
     }
 
-    fn frame<C>(
+    /// Handles one frame from the node `src`, which has the address `from`. A frame opens a
+    /// connection, answers an open request, carries a message (`say`), or closes a connection.
+    ///
+    /// Returns the input for the machine, if there is one, or the reason for which the frame is
+    /// skipped.
+    fn receive_frame<C>(
         &mut self,
         src: &str,
         from: Addr,
         frame: &Value,
     ) -> Result<Option<Input<C>>, String> {
-        let (number, theirs, what, bytes) = parts(frame)?;
-        let name: ConnName = (src.to_owned(), number, !theirs);
+        let Frame { number, is_from_opener, kind, bytes } = Frame::parse(frame)?;
+        let is_opened_here = !is_from_opener;
+        let name = ConnName { node: src.to_owned(), number, is_opened_here };
         let conn = self.conns.get(&name).copied();
-        let text = |error: codec::DecodeError| error.to_string();
-        Ok(match (what, conn) {
-            ("open", None) if theirs => {
-                let hello = codec::decode_opening(&bytes)
-                    .and_then(|opening| opening.greeting())
-                    .map_err(text)?;
-                let conn = self.take_in(from, &hello, name)?;
-                Some(Input::Incoming { conn, hello, version: SPOKEN })
-            }
-            ("answer", Some(conn)) if !theirs && self.opening.remove(&conn).is_some() => {
-                let (_, response) =
-                    codec::decode_response(&bytes, VersionRange::ours()).map_err(text)?;
-                match OpenFailure::check(response) {
-                    Ok(welcome) => Some(Input::Opened { conn, welcome, version: SPOKEN }),
-                    Err(error) => {
-                        self.forget(conn);
-                        Some(Input::OpenFailed { conn, error })
-                    }
-                }
+
+        match (kind, conn) {
+            ("open", None) if is_from_opener => self.accept(from, name, &bytes).map(Some),
+            ("answer", Some(conn)) if is_opened_here && self.opening.contains_key(&conn) => {
+                self.finish_opening(conn, &bytes).map(Some)
             }
             ("say", Some(conn)) => {
-                let message = codec::decode_envelope(&bytes, HIGHEST, Some(from)).map_err(text)?;
-                Some(Input::Received { conn, message })
+                let message = codec::decode_envelope(&bytes, HIGHEST, Some(from))
+                    .map_err(|error| error.to_string())?;
+                Ok(Some(Input::Received { conn, message }))
             }
-            ("close", Some(conn)) => Some(self.closed(conn)),
-            // The connection is closed here, but the other node still uses it. Send `close` again.
+            ("close", Some(conn)) => Ok(Some(self.closed_by_other(conn))),
+            // The connection is closed here, but the other node still uses it. Send `close` again,
+            // with a deadline that has passed already.
             ("say" | "answer", None) => {
-                let gone = json!([number, !theirs, "close", ""]);
-                let now = Time::default();
-                self.put(now, src.to_owned(), gone, Duration::ZERO);
-                None
+                let close = json!([number, is_opened_here, "close", ""]);
+                self.queue_for_node(src.to_owned(), close, Time::default());
+                Ok(None)
             }
-            ("close", None) | ("open" | "answer", Some(_)) => None,
-            (other, _) => return Err(format!("{other:?} is nothing that is said")),
-        })
+            // The connection is already closed, or already open.
+            ("close", None) | ("open" | "answer", Some(_)) => Ok(None),
+            (other, _) => Err(format!("{other:?} is nothing that is said")),
+        }
+    }
+
+    /// Adds a connection that the node at `from` opens with the greeting in `bytes`.
+    fn accept<C>(&mut self, from: Addr, name: ConnName, bytes: &[u8]) -> Result<Input<C>, String> {
+        let hello = codec::decode_opening(bytes)
+            .and_then(|opening| opening.greeting())
+            .map_err(|error| error.to_string())?;
+        if hello.from != from {
+            return Err("it claims the address of another".to_owned());
+        }
+        if self.conn_names.len() >= MAX_CONNECTIONS {
+            return Err("too many connections".to_owned());
+        }
+
+        // Incoming connections get odd numbers. The machine numbers those that it opens itself.
+        self.last_incoming += 2;
+        let conn = self.last_incoming;
+        self.remember(conn, name);
+        Ok(Input::Incoming { conn, hello, version: LINK_VERSION })
+    }
+
+    /// Handles the answer to this node's open request: a welcome or a refusal.
+    fn finish_opening<C>(&mut self, conn: Conn, bytes: &[u8]) -> Result<Input<C>, String> {
+        self.opening.remove(&conn);
+        let (_, response) = codec::decode_response(bytes, VersionRange::ours())
+            .map_err(|error| error.to_string())?;
+
+        match OpenFailure::check(response) {
+            Ok(welcome) => Ok(Input::Opened { conn, welcome, version: LINK_VERSION }),
+            Err(error) => {
+                self.forget(conn);
+                Ok(Input::OpenFailed { conn, error })
+            }
+        }
+    }
+
+    /// Forgets a connection that the other node has closed, and returns the input that reports it.
+    fn closed_by_other<C>(&mut self, conn: Conn) -> Input<C> {
+        let was_opening = self.opening.contains_key(&conn);
+        self.forget(conn);
+        if was_opening {
+            Input::OpenFailed { conn, error: OpenError::Unreachable.into() }
+        } else {
+            Input::Closed { conn }
+        }
     }
 }
 
-/// Splits a frame into its connection number, whether the sender is the opener, its kind and its
-/// bytes.
-fn parts(frame: &Value) -> Result<(u64, bool, &str, Vec<u8>), String> {
-    let parts = frame.as_array().map(Vec::as_slice);
-    let Some(
-        [Value::Number(number), Value::Bool(theirs), Value::String(what), Value::String(digits)],
-    ) = parts
-    else {
-        return Err("not a frame".to_owned());
-    };
-    let number = number.as_u64().ok_or("no number of a connection")?;
-    let bytes = hex::parse(digits).ok_or("not hex")?;
-    Ok((number, *theirs, what, bytes))
+/// A received frame. In JSON it is a list of these fields, with the bytes in hex.
+struct Frame<'a> {
+    /// The number that the opener has chosen for the connection.
+    number: Conn,
+    /// Whether the sender of this frame has opened the connection.
+    is_from_opener: bool,
+    /// `open`, `answer`, `say` or `close`.
+    kind: &'a str,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Frame<'a> {
+    fn parse(frame: &'a Value) -> Result<Self, String> {
+        let Some(
+            [
+                Value::Number(number),
+                Value::Bool(is_from_opener),
+                Value::String(kind),
+                Value::String(digits),
+            ],
+        ) = frame.as_array().map(Vec::as_slice)
+        else {
+            return Err("not a frame".to_owned());
+        };
+
+        let number = number.as_u64().ok_or("no number of a connection")?;
+        let bytes = hex::parse(digits).ok_or("not hex")?;
+        Ok(Self { number, is_from_opener: *is_from_opener, kind, bytes })
+    }
 }

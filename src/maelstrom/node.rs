@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::body::{Call, Envelope, Frames, MaelstromError, letter};
 use super::delivery::Parcel;
-use super::links::NodeLinks;
+use super::links::{NodeLinks, ReceivedFrames};
 use super::outbox::Outbox;
 use super::workload::{self, Counter, Elements, Workload};
 use crate::proto::base::address::Addr;
@@ -398,7 +398,9 @@ impl Node {
     /// Passes received frames to the machine. `from` is the sender and the relay, if any.
     fn frames(&mut self, now: Time, from: (&str, Option<&str>), body: &Frames) {
         let Some(node) = &mut self.started else { return };
-        let (inputs, complaint) = node.links.frames(now, from, body);
+        let (from, relay) = from;
+        let ReceivedFrames { inputs, complaint } =
+            node.links.receive_frames(now, from, relay, body);
         node.inputs.extend(inputs);
         self.out.extend(complaint.map(Out::Complaint));
         self.run_machine(now);
@@ -537,7 +539,7 @@ impl RunningNode {
 
     /// Handles gossip: a counter total or a set element.
     fn receive(&mut self, gossip: &Gossip) {
-        self.links.holds(gossip.origin, gossip.number);
+        self.links.note_delivery(gossip.origin, gossip.number);
         if self.counter.receive(gossip) {
             self.elements.hint(Workload::PnCounter);
         } else {

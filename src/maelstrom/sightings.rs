@@ -18,52 +18,79 @@ const LATE: Duration = Duration::from_millis(400);
 /// relay.
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
-    /// The number of the newest message that this node has.
+    /// For each origin, the number of the newest message that this node has.
     held: SortedMap<Addr, u64>,
-    /// The number of the newest one that arrived directly.
+    /// For each origin, the number of the newest message that arrived directly.
     direct: SortedMap<Addr, u64>,
-    /// A newer message at another node: its number, the time of the report, and that node.
-    ahead: SortedMap<Addr, (u64, Time, String)>,
+    /// For each origin, the first sighting of a message that is still missing here.
+    missing: SortedMap<Addr, Sighting>,
+}
+
+/// Another node's report that it has received a message.
+#[derive(Debug)]
+struct Sighting {
+    /// The number of the message at its origin.
+    number: u64,
+    reported_at: Time,
+    /// The node that has the message.
+    holder: String,
+}
+
+/// A message that has not arrived here in time.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct LostGossip {
+    pub origin: Addr,
+    /// A node that has received it directly, and so can relay.
+    pub holder: String,
 }
 
 impl Sightings {
     /// Notes that a message has arrived, directly or not.
-    pub fn holds(&mut self, origin: Addr, number: u64, is_direct: bool) {
+    pub fn note_arrival(&mut self, origin: Addr, number: u64, is_direct: bool) {
         let held = self.held.entry(origin).or_default();
         *held = number.max(*held);
         if is_direct {
             self.direct.insert(origin, *held);
         }
-        if self.ahead.get(&origin).is_some_and(|(newer, ..)| number >= *newer) {
-            self.ahead.remove(&origin);
+
+        if self.missing.get(&origin).is_some_and(|sighting| number >= sighting.number) {
+            self.missing.remove(&origin);
         }
     }
 
     /// Returns the number of the newest message that arrived directly, or 0.
-    pub fn newest(&self, origin: &Addr) -> u64 {
+    pub fn newest_direct(&self, origin: &Addr) -> u64 {
         self.direct.get(origin).copied().unwrap_or_default()
     }
 
-    /// Notes that another node has a message.
-    pub fn are_elsewhere(&mut self, now: Time, message: (Addr, u64), at: &str) {
-        let (origin, number) = message;
-        if number > self.held.get(&origin).copied().unwrap_or_default() {
-            self.ahead.entry(origin).or_insert_with(|| (number, now, at.to_owned()));
+    /// Notes that the node `holder` has a message. While an earlier message of that origin is
+    /// awaited, its sighting stays.
+    pub fn note_sighting(&mut self, now: Time, origin: Addr, number: u64, holder: &str) {
+        let is_missing_here = number > self.held.get(&origin).copied().unwrap_or_default();
+        if is_missing_here {
+            self.missing.entry(origin).or_insert_with(|| Sighting {
+                number,
+                reported_at: now,
+                holder: holder.to_owned(),
+            });
         }
     }
 
     /// Returns the earliest time at which a missing message will count as lost.
     pub fn wake_at(&self) -> Option<Time> {
-        self.ahead.values().map(|(_, since, _)| *since + LATE).min()
+        self.missing.values().map(|sighting| sighting.reported_at + LATE).min()
     }
 
-    /// Returns the origins of lost messages, each with a node that received the message.
-    pub fn lost(&mut self, now: Time) -> Vec<(Addr, String)> {
+    /// Removes and returns the missing messages that count as lost by now.
+    pub fn take_lost(&mut self, now: Time) -> Vec<LostGossip> {
         let mut lost = Vec::new();
-        self.ahead.retain(|origin, (_, since, at)| {
-            let is_lost = *since + LATE <= now;
+        self.missing.retain(|origin, sighting| {
+            let is_lost = sighting.reported_at + LATE <= now;
             if is_lost {
-                lost.push((*origin, std::mem::take(at)));
+                lost.push(LostGossip {
+                    origin: *origin,
+                    holder: std::mem::take(&mut sighting.holder),
+                });
             }
             !is_lost
         });
@@ -80,16 +107,17 @@ mod tests {
         let origin = |last| Addr::from(([10, 0, 0, last], 1));
         let start = Time::from_millis(5);
         let mut sightings = Sightings::default();
-        sightings.holds(origin(1), 7, true);
+        sightings.note_arrival(origin(1), 7, true);
         for (last, number) in [(1, 7), (2, 3), (3, 1)] {
-            sightings.are_elsewhere(start, (origin(last), number), "n9");
+            sightings.note_sighting(start, origin(last), number, "n9");
         }
-        sightings.holds(origin(3), 1, false);
+        sightings.note_arrival(origin(3), 1, false);
         assert_eq!(sightings.wake_at(), Some(start + LATE));
-        sightings.are_elsewhere(start + LATE / 2, (origin(2), 4), "n8");
-        assert_eq!(sightings.lost(start + LATE / 2), []);
-        assert_eq!(sightings.lost(start + LATE), [(origin(2), "n9".to_owned())]);
+        sightings.note_sighting(start + LATE / 2, origin(2), 4, "n8");
+        assert_eq!(sightings.take_lost(start + LATE / 2), []);
+        let lost = LostGossip { origin: origin(2), holder: "n9".to_owned() };
+        assert_eq!(sightings.take_lost(start + LATE), [lost]);
         assert_eq!(sightings.wake_at(), None);
-        assert_eq!([1, 2, 3].map(|last| sightings.newest(&origin(last))), [7, 0, 0]);
+        assert_eq!([1, 2, 3].map(|last| sightings.newest_direct(&origin(last))), [7, 0, 0]);
     }
 }
