@@ -35,49 +35,79 @@ const MAX_LINE: u64 = 64 << 20;
 /// How long the node waits for input when no timer is set.
 const IDLE: Duration = Duration::from_secs(3_600);
 
-/// Runs a node until its input has ended and all its output is written.
+/// Runs a node on stdin and stdout, until its input has ended and all its output is written. Events
+/// of the severity `least` or a graver one are logged to stderr.
 ///
 /// # Errors
 ///
 /// If stdin cannot be read or stdout cannot be written.
 pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
     let clock = Clock::start();
-    let now = || clock.now();
     let batch_time = options.batch;
     let mut node = Node::new(options, rng_seed);
     let lines = read_lines()?;
+
     let mut out = Vec::new();
     loop {
-        let wait = node.wake_at().map_or(IDLE, |at| at.since(now()));
-        match lines.recv_timeout(wait) {
-            Ok(line) => node.line(now(), &line?, &mut out),
+        match lines.recv_timeout(time_until_wake(&node, &clock)) {
+            Ok(line) => node.line(clock.now(), &line?, &mut out),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,
         }
-        let time = now();
-        if node.wake_at().is_some_and(|at| at <= time) {
-            node.tick(time, &mut out);
+
+        // Timers are checked after a line too, so that steady input cannot hold them up.
+        let now = clock.now();
+        if node.wake_at().is_some_and(|at| at <= now) {
+            node.tick(now, &mut out);
         }
         write(&node, &mut out, least)?;
     }
-    // Stdin has ended. Before exiting, send the batched gossip as it becomes due.
-    let mut last = now() + batch_time;
-    while !node.end(now(), &mut out) && now() < last || node.has_unsaid() {
-        write(&node, &mut out, least)?;
-        std::thread::sleep(
-            node.wake_at().map_or(IDLE, |at| at.since(now())).min(last.since(now())),
-        );
-        let had_unsaid = node.has_unsaid();
-        node.tick(now(), &mut out);
-        if had_unsaid {
-            last = now() + batch_time;
-        }
-    }
-    node.tick(now(), &mut out);
-    node.end(now(), &mut out);
-    write(&node, &mut out, least)
+
+    send_remaining_gossip(&mut node, &clock, batch_time, least)
 }
 
+/// Called when stdin has ended. Sends the gossip that is still batched or held back by the rate
+/// limit, as it becomes due.
+///
+/// A batch is awaited for at most `batch_time`. Payloads that are held back were acknowledged to
+/// clients, so the node waits for all of them.
+fn send_remaining_gossip(
+    node: &mut Node,
+    clock: &Clock,
+    batch_time: Duration,
+    least: Severity,
+) -> io::Result<()> {
+    let mut out = Vec::new();
+    let mut deadline = clock.now() + batch_time;
+    loop {
+        let is_batching = !node.end(clock.now(), &mut out);
+        let awaits_batch = is_batching && clock.now() < deadline;
+        if !awaits_batch && !node.has_unsaid() {
+            break;
+        }
+
+        write(node, &mut out, least)?;
+        std::thread::sleep(time_until_wake(node, clock).min(deadline.since(clock.now())));
+
+        // A payload that was held back may start a new batch in this tick.
+        let had_held_back = node.has_unsaid();
+        node.tick(clock.now(), &mut out);
+        if had_held_back {
+            deadline = clock.now() + batch_time;
+        }
+    }
+
+    node.tick(clock.now(), &mut out);
+    node.end(clock.now(), &mut out);
+    write(node, &mut out, least)
+}
+
+fn time_until_wake(node: &Node, clock: &Clock) -> Duration {
+    node.wake_at().map_or(IDLE, |at| at.since(clock.now()))
+}
+
+/// Starts the thread that reads stdin, and returns the queue of its lines. The queue closes at the
+/// end of the input, or after a read error.
 fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
     let (sender, lines) = mpsc::sync_channel(WAITING);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
@@ -91,8 +121,10 @@ fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
                 Ok(_) => Ok(String::from_utf8_lossy(&line).into_owned()),
                 Err(error) => Err(error),
             };
-            let failed = line.is_err();
-            if sender.send(line).is_err() || failed {
+
+            let has_failed = line.is_err();
+            let has_node_ended = sender.send(line).is_err();
+            if has_failed || has_node_ended {
                 return;
             }
         }
@@ -100,22 +132,27 @@ fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
     Ok(lines)
 }
 
+/// Writes the node's output, and empties `out`. Messages go to stdout. Input errors go to stderr,
+/// and so do events of the severity `least` or a graver one.
 fn write(node: &Node, out: &mut Vec<Out>, least: Severity) -> io::Result<()> {
-    let (mut messages, mut words) = (String::new(), String::new());
-    for out in out.drain(..) {
-        let (to, line) = match out {
+    let mut messages = String::new();
+    let mut log = String::new();
+    for item in out.drain(..) {
+        let (buffer, line) = match item {
             Out::Message(message) => (&mut messages, message),
-            Out::Complaint(complaint) => (&mut words, complaint),
-            Out::Event(event) if event.severity() <= least => (&mut words, node.told(&event)),
+            Out::Complaint(complaint) => (&mut log, complaint),
+            Out::Event(event) if event.severity() <= least => (&mut log, node.format_event(&event)),
             Out::Event(_) => continue,
         };
-        to.push_str(&line);
-        to.push('\n');
+        buffer.push_str(&line);
+        buffer.push('\n');
     }
-    if !words.is_empty() {
-        // This may fail if stderr has no reader.
-        let _ = io::stderr().write_all(words.as_bytes());
+
+    if !log.is_empty() {
+        // This may fail if stderr has no reader. The node goes on without its log.
+        let _ = io::stderr().write_all(log.as_bytes());
     }
+
     if !messages.is_empty() {
         let mut stdout = io::stdout().lock();
         stdout.write_all(messages.as_bytes())?;

@@ -12,6 +12,10 @@ type Body = Map<String, Value>;
 
 /// Maelstrom's code for a request that a node does not serve.
 const UNSUPPORTED: u32 = 10;
+/// Maelstrom's code for a malformed request.
+const MALFORMED: u32 = 12;
+/// Maelstrom's code for a failure of the node.
+const CRASH: u32 = 13;
 
 /// Maximum number of characters of an invalid line that an error quotes.
 const SHOWN: usize = 200;
@@ -26,12 +30,17 @@ pub(super) enum Call {
     Topology,
     Echo(Value),
     /// `broadcast`, or `add` to a set.
-    Say(Workload, Value),
+    AddElement {
+        workload: Workload,
+        element: Value,
+    },
     /// `add` to a counter.
     Count(i64),
     Generate,
     Read,
+    /// `gossip_round`.
     Round,
+    /// `gossip_sync`, with the elements of another node.
     Sync(Vec<Value>),
     Digest,
     DigestSync {
@@ -55,6 +64,7 @@ pub(super) enum Call {
     Answer,
 }
 
+/// A body of the type `frames`. It carries the traffic of the machine's connections to one node.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Frames {
     pub frames: Vec<Value>,
@@ -84,12 +94,12 @@ impl MaelstromError {
 
     /// A missing or malformed field.
     pub fn malformed(text: impl Into<String>) -> Self {
-        Self { code: 12, text: text.into() }
+        Self { code: MALFORMED, text: text.into() }
     }
 
     /// A failure of this node.
     pub fn crash(text: impl Into<String>) -> Self {
-        Self { code: 13, text: text.into() }
+        Self { code: CRASH, text: text.into() }
     }
 }
 
@@ -103,14 +113,16 @@ pub(super) struct Envelope {
 }
 
 /// Parses a line. Returns an error text for stderr if it is not a message.
-pub(super) fn letter(line: &str) -> Result<Envelope, String> {
-    // Escaped, so that the error stays on one line.
+pub(super) fn parse_line(line: &str) -> Result<Envelope, String> {
+    // An error quotes the line with escapes, so that it stays on one line.
     let shown = || line.trim().escape_debug().take(SHOWN).collect::<String>();
+
     let value: Value = serde_json::from_str(line)
         .map_err(|error| format!("not JSON, skipped: {error}: {}", shown()))?;
     let Value::Object(mut message) = value else {
         return Err(format!("not a message, skipped: {}", shown()));
     };
+
     match (message.remove("src"), message.remove("body")) {
         (Some(Value::String(src)), Some(Value::Object(body))) if !src.is_empty() => {
             let dest = message.get("dest").and_then(Value::as_str).map(str::to_owned);
@@ -121,7 +133,8 @@ pub(super) fn letter(line: &str) -> Result<Envelope, String> {
 }
 
 impl Call {
-    /// Parses a body. The workload, if it is known, decides which field an `add` needs.
+    /// Parses the body of a message. The error is the reply for its sender. The workload, if it is
+    /// known, decides which field an `add` needs.
     pub fn read(body: &Body, workload: Option<Workload>) -> Result<Self, MaelstromError> {
         let Some(kind) = body.get("type") else {
             return Err(MaelstromError::malformed("type is missing"));
@@ -129,21 +142,25 @@ impl Call {
         let Some(kind) = kind.as_str() else {
             return Err(MaelstromError::malformed("type is not a string"));
         };
+
+        // An answer is never answered. Otherwise two nodes might answer each other for ever.
         if body.contains_key("in_reply_to") {
-            // An answer is never answered. Otherwise two nodes might answer each other for ever.
             return Ok(Call::Answer);
         }
-        match (Fields { kind, body }).read(workload) {
-            // This comes first, because the fields of an unsupported type do not matter.
-            Err(error) if error.code == UNSUPPORTED => Err(error),
-            _ if body.get("msg_id").is_some_and(|id| !id.is_u64()) => {
-                Err(MaelstromError::malformed("msg_id is not a whole number from 0 up"))
-            }
-            read => read,
+
+        // An invalid `msg_id` is reported before any other field. The fields of an unsupported type
+        // do not matter.
+        let call = Fields { kind, body }.read(workload);
+        let is_unsupported = call.as_ref().is_err_and(|error| error.code == UNSUPPORTED);
+        let has_invalid_id = body.get("msg_id").is_some_and(|id| !id.is_u64());
+        if has_invalid_id && !is_unsupported {
+            return Err(MaelstromError::malformed("msg_id is not a whole number from 0 up"));
         }
+        call
     }
 }
 
+/// Reads the fields of a body whose type is `kind`. Each error names that type and the field.
 struct Fields<'a> {
     kind: &'a str,
     body: &'a Body,
@@ -172,20 +189,24 @@ impl Fields<'_> {
         }
     }
 
+    /// Reads an optional list of numbers, up to its first other element.
+    fn numbers(&self, key: &str) -> Vec<u64> {
+        let list = self.body.get(key).and_then(Value::as_array);
+        list.into_iter().flatten().map_while(Value::as_u64).collect()
+    }
+
     fn frames(&self) -> Result<Frames, MaelstromError> {
-        let numbers = |name| {
-            let list = self.body.get(name).and_then(Value::as_array);
-            list.into_iter().flatten().map_while(Value::as_u64).collect()
-        };
         Ok(Frames {
             frames: self.list("frames")?,
             mark: self.body.get("mark").and_then(DeliveryMark::read),
             requests_ack: self.body.get("asks").and_then(Value::as_bool).unwrap_or_default(),
-            held: numbers("held"),
-            clocks: numbers("clocks"),
+            held: self.numbers("held"),
+            clocks: self.numbers("clocks"),
         })
     }
 
+    /// Parses the fields that the body's type needs. The last three types are those that nodes send
+    /// to each other for their machines.
     fn read(&self, workload: Option<Workload>) -> Result<Call, MaelstromError> {
         Ok(match self.kind {
             "init" => self.init()?,
@@ -194,7 +215,9 @@ impl Fields<'_> {
                 _ => return Err(self.wrong("topology", "is not an object")),
             },
             "echo" => Call::Echo(self.any("echo")?),
-            "broadcast" => Call::Say(Workload::Broadcast, self.any("message")?),
+            "broadcast" => {
+                Call::AddElement { workload: Workload::Broadcast, element: self.any("message")? }
+            }
             "add" => self.add(workload)?,
             "generate" => Call::Generate,
             "read" if self.body.contains_key("key") => {
@@ -226,22 +249,28 @@ impl Fields<'_> {
             _ => Err(self.wrong("node_ids", "are not all strings")),
         });
         let all = all.collect::<Result<_, _>>()?;
+
         if name.is_empty() {
             return Err(self.wrong("node_id", "is empty"));
         }
         Ok(Call::Init { name, all })
     }
 
+    /// Parses an `add`, which has an `element` for a set or a `delta` for a counter.
     fn add(&self, workload: Option<Workload>) -> Result<Call, MaelstromError> {
-        let counts = match workload {
+        let is_for_counter = match workload {
             Some(Workload::GSet) => false,
             Some(Workload::GCounter | Workload::PnCounter) => true,
             // If the workload is unknown, infer it from the fields.
             _ => !self.body.contains_key("element") && self.body.contains_key("delta"),
         };
-        if !counts {
-            return Ok(Call::Say(Workload::GSet, self.any("element")?));
+        if !is_for_counter {
+            return Ok(Call::AddElement {
+                workload: Workload::GSet,
+                element: self.any("element")?,
+            });
         }
+
         let delta = self.any("delta")?.as_i64();
         let delta = delta.ok_or_else(|| self.wrong("delta", "is not a whole number of 64 bits"))?;
         if delta < 0 && workload == Some(Workload::GCounter) {

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
-use super::body::{Call, Envelope, Frames, MaelstromError, letter};
+use super::body::{Call, Envelope, Frames, MaelstromError, parse_line};
 use super::delivery::Parcel;
 use super::links::{NodeLinks, ReceivedFrames};
 use super::outbox::Outbox;
@@ -84,37 +84,52 @@ pub enum Out {
     Event(Event),
 }
 
+/// A peer as a node of Maelstrom. Its host passes it each line of input, calls `tick` at `wake_at`,
+/// and writes the lines that it returns.
 #[derive(Debug)]
 pub struct Node {
     options: Options,
     rng: SmallRng,
     next_msg_id: u64,
     /// The `dest` of the last message before `init`. It serves as this node's name until then.
-    called: Option<String>,
-    /// Senders and bodies that arrived before `init`.
-    held: VecDeque<(String, String)>,
+    addressed_as: Option<String>,
+    /// The messages that arrived before `init`.
+    held: VecDeque<HeldMessage>,
+    /// Set by `init`.
     started: Option<RunningNode>,
+    /// The output of the current turn.
     out: Vec<Out>,
+}
+
+/// A message that waits for `init`.
+#[derive(Debug)]
+struct HeldMessage {
+    src: String,
+    /// The body as JSON text.
+    body: String,
 }
 
 /// The node state that exists only after `init`.
 #[derive(Debug)]
 struct RunningNode {
     name: String,
+    /// The names of all other nodes.
     others: Vec<String>,
     /// Whether the machine has started. It starts on the first message other than `init`, when all
     /// nodes exist.
-    runs: bool,
+    machine_runs: bool,
     machine: PeerMachine,
     links: NodeLinks,
     effects: Vec<EffectOf<PeerMachine>>,
+    /// The inputs that wait for the machine.
     inputs: VecDeque<Input<ToPeerMachine>>,
     /// Payloads waiting to be gossiped, in order.
-    unsaid: Outbox,
+    outbox: Outbox,
     elements: Elements,
     counter: Counter,
     /// Globally unique. It is part of every id that `generate` returns.
     run_id: u64,
+    /// The number of ids that `generate` has returned.
     generated: u64,
     stats: Stats,
     /// Counts of the items that limits have dropped. Each kind is logged once an hour.
@@ -137,7 +152,7 @@ impl Node {
             options,
             rng: SmallRng::seed_from_u64(rng_seed),
             next_msg_id: 0,
-            called: None,
+            addressed_as: None,
             held: VecDeque::new(),
             started: None,
             out: Vec::new(),
@@ -147,12 +162,12 @@ impl Node {
     /// Handles a line of input. Adds the lines to write to `out`.
     pub fn line(&mut self, now: Time, line: &str, out: &mut Vec<Out>) {
         if !line.trim().is_empty() {
-            match letter(line) {
+            match parse_line(line) {
                 Ok(Envelope { src, dest, body }) => {
                     if self.started.is_none() {
-                        self.called = dest;
+                        self.addressed_as = dest;
                     }
-                    self.message(now, &src, &body);
+                    self.handle_message(now, &src, &body);
                 }
                 Err(complaint) => self.out.push(Out::Complaint(complaint)),
             }
@@ -162,19 +177,23 @@ impl Node {
 
     /// Runs the timers that are due. Called at the time that `wake_at` has returned.
     pub fn tick(&mut self, now: Time, out: &mut Vec<Out>) {
-        if let Some(node) = self.started.as_mut().filter(|node| node.runs) {
+        if let Some(node) = &mut self.started
+            && node.machine_runs
+        {
             node.inputs.extend(node.links.overdue(now));
             node.inputs.push_back(Input::Tick);
         }
         self.finish(now, false, out);
     }
 
+    /// Returns when `tick` has to be called next. None if no timer is set.
     pub fn wake_at(&self) -> Option<Time> {
-        let node = self.started.as_ref().filter(|node| node.runs)?;
-        let wakes = [node.machine.wake_at(), node.links.wake_at(), node.unsaid.wake_at()];
+        let node = self.started.as_ref().filter(|node| node.machine_runs)?;
+        let wakes = [node.machine.wake_at(), node.links.wake_at(), node.outbox.wake_at()];
         wakes.into_iter().flatten().min()
     }
 
+    /// The number of elements in this node's set.
     pub fn known(&self) -> usize {
         self.started.as_ref().map_or(0, |node| node.elements.len())
     }
@@ -188,33 +207,34 @@ impl Node {
 
     /// Whether any payloads are still held back by the gossip rate limit.
     pub fn has_unsaid(&self) -> bool {
-        self.started.as_ref().is_some_and(|node| !node.unsaid.is_empty())
+        self.started.as_ref().is_some_and(|node| !node.outbox.is_empty())
     }
 
-    fn message(&mut self, now: Time, src: &str, body: &Map<String, Value>) {
-        let kind = body.get("type").and_then(Value::as_str);
-        if self.started.is_none() && kind != Some("init") {
-            if self.held.len() < MAX_HELD {
-                let body = Value::Object(body.clone()).to_string();
-                self.held.push_back((src.to_owned(), body));
-            } else {
-                self.out.push(Out::Complaint(format!(
-                    "too many messages before init; dropped one from {src}"
-                )));
+    /// Handles a message from `src`, which is a client or another node, and sends the reply or the
+    /// error if one is due.
+    fn handle_message(&mut self, now: Time, src: &str, body: &Map<String, Value>) {
+        let is_init = body.get("type").and_then(Value::as_str) == Some("init");
+        if !is_init {
+            // This node answers nothing before `init` has named it.
+            if self.started.is_none() {
+                self.hold_until_init(src, body);
+                return;
             }
-            return;
+
+            // Maelstrom adds its nodes one after another. Only another message than `init` shows
+            // that all of them exist, so that the machine may send to them.
+            self.start_machine(now);
         }
-        if kind != Some("init") {
-            self.run(now);
-        }
-        let in_reply_to = body.get("msg_id").and_then(Value::as_u64);
+
         let workload = self.started.as_ref().and_then(|node| node.elements.kind());
         let reply = match Call::read(body, workload) {
             Ok(Call::Answer) => return,
-            Ok(Call::Init { name, all }) => self.init(name, all),
+            Ok(Call::Init { name, all }) => self.init(name, all).map(Some),
             Ok(request) => self.serve(now, src, request),
-            Err(mistake) => Err(mistake),
+            Err(error) => Err(error),
         };
+
+        let in_reply_to = body.get("msg_id").and_then(Value::as_u64);
         match reply {
             Ok(None) => {}
             Ok(Some(reply)) => self.reply(src, in_reply_to, reply),
@@ -222,66 +242,84 @@ impl Node {
                 self.reply(src, in_reply_to, json!({"type": "error", "code": code, "text": text}));
             }
         }
+
+        // After `init`, the messages that have waited for it follow in order.
         while self.started.is_some()
-            && let Some((src, body)) = self.held.pop_front()
+            && let Some(held) = self.held.pop_front()
         {
-            if let Ok(Value::Object(body)) = serde_json::from_str(&body) {
-                self.message(now, &src, &body);
+            if let Ok(Value::Object(body)) = serde_json::from_str(&held.body) {
+                self.handle_message(now, &held.src, &body);
             }
         }
     }
 
+    /// Keeps a message that has arrived before `init`, unless too many are waiting.
+    fn hold_until_init(&mut self, src: &str, body: &Map<String, Value>) {
+        if self.held.len() < MAX_HELD {
+            let body = Value::Object(body.clone()).to_string();
+            self.held.push_back(HeldMessage { src: src.to_owned(), body });
+        } else {
+            let complaint = format!("too many messages before init; dropped one from {src}");
+            self.out.push(Out::Complaint(complaint));
+        }
+    }
+
     /// Starts the machine, unless it is already running.
-    fn run(&mut self, now: Time) {
-        if let Some(node) = self.started.as_mut().filter(|node| !node.runs) {
-            node.runs = true;
+    fn start_machine(&mut self, now: Time) {
+        if let Some(node) = &mut self.started
+            && !node.machine_runs
+        {
+            node.machine_runs = true;
             node.inputs.push_back(Input::Start);
             self.run_machine(now);
         }
     }
 
-    fn init(
-        &mut self,
-        name: String,
-        mut all: Vec<String>,
-    ) -> Result<Option<Value>, MaelstromError> {
+    /// Handles `init`, which gives this node its `name` and lists `all` nodes. Creates the machine
+    /// and its links, but does not start the machine yet. Returns the reply.
+    fn init(&mut self, name: String, mut all: Vec<String>) -> Result<Value, MaelstromError> {
+        // A repeated `init` changes nothing.
         if let Some(node) = &self.started {
-            return match node.name == name {
-                true => Ok(Some(json!({"type": "init_ok"}))),
-                false => Err(MaelstromError::malformed("the node has another name already")),
-            };
+            if node.name != name {
+                return Err(MaelstromError::malformed("the node has another name already"));
+            }
+            return Ok(json!({"type": "init_ok"}));
         }
-        // Shorter names come first, so that n2 counts as older than n10.
+
+        // The machine knows only addresses, so each node gets one by its place in the sorted list.
+        // A lower address counts as older. Shorter names come first, so that n2 is older than n10.
         all.push(name.clone());
         sort_by(&mut all, |one, other| (one.len(), one).cmp(&(other.len(), other)));
         all.dedup();
         let addresses: Vec<Addr> = (1..).zip(&all).map(|(number, _)| address(number)).collect();
-        let me = all.iter().zip(&addresses).find(|(other, _)| **other == name);
-        let Some((_, &me)) = me else {
+        let Some((_, &me)) = all.iter().zip(&addresses).find(|(other, _)| **other == name) else {
             return Err(MaelstromError::crash("no address for this node"));
         };
         let config = self.config_of(me, &addresses);
-        let batch = self.options.batch;
+
         // A batching delay above the default trades latency for fewer messages. In that case, also
         // delay gossip to the hub, by a quarter of the excess.
-        let company = batch.saturating_sub(DEFAULT_BATCH) / 4;
+        let hub_delay = self.options.batch.saturating_sub(DEFAULT_BATCH) / 4;
+        let has_hub = !self.options.batch.is_zero();
         let run_id = self.rng.random();
         let nodes = all.iter().cloned().zip(addresses);
-        let links = NodeLinks::new(me, run_id, nodes, company, !batch.is_zero());
-        let others = all.into_iter().filter(|other| *other != name).collect();
+        let links = NodeLinks::new(me, run_id, nodes, hub_delay, has_hub);
+
         let mut elements = Elements::default();
         if let Some(workload) = self.options.workload {
             elements.hint(workload);
         }
+
+        let others = all.into_iter().filter(|other| *other != name).collect();
         self.started = Some(RunningNode {
             name,
             others,
-            runs: false,
+            machine_runs: false,
             machine: PeerMachine::new(config, self.rng.random()),
             links,
             effects: Vec::new(),
             inputs: VecDeque::new(),
-            unsaid: Outbox::default(),
+            outbox: Outbox::default(),
             elements,
             counter: Counter::new(run_id),
             run_id,
@@ -289,14 +327,17 @@ impl Node {
             stats: Stats::default(),
             drops: Drops::default(),
         });
-        Ok(Some(json!({"type": "init_ok"})))
+        Ok(json!({"type": "init_ok"}))
     }
 
-    /// Returns the machine's settings for these nodes.
+    /// Returns the machine's settings for these nodes. With batching, one hub forwards all gossip.
+    /// Without it, each node links to all others.
     fn config_of(&self, me: Addr, addresses: &[Addr]) -> PeerConfig {
         let batch = self.options.batch;
         let mut config = self.options.peer.clone();
         config.me = me;
+
+        // The hub, or any node of a full mesh, has a link to each other node.
         let max_links = addresses.len().max(config.topology.max_links);
         config
             .overlay(if batch.is_zero() { Overlay::Full } else { Overlay::Hub })
@@ -305,6 +346,8 @@ impl Node {
             .max_links(max_links)
     }
 
+    /// Carries out a request from `src` after `init`, and returns the body of its reply. The
+    /// traffic between the machines of two nodes gets no reply.
     fn serve(
         &mut self,
         now: Time,
@@ -314,17 +357,19 @@ impl Node {
         let Some(node) = &mut self.started else {
             return Err(MaelstromError::crash("not started"));
         };
+
         let reply = match request {
+            // The machine chooses its own overlay. The request only shows the workload.
             Call::Topology => {
                 node.elements.hint(Workload::Broadcast);
                 json!({"type": "topology_ok"})
             }
             Call::Echo(echo) => json!({"type": "echo_ok", "echo": echo}),
-            Call::Say(kind, element) => {
+            Call::AddElement { workload, element } => {
                 check_length(std::slice::from_ref(&element))?;
-                node.add(Some(kind), element);
-                let ok = if kind == Workload::Broadcast { "broadcast_ok" } else { "add_ok" };
-                json!({"type": ok})
+                node.add(Some(workload), element);
+                let kind = if workload == Workload::Broadcast { "broadcast_ok" } else { "add_ok" };
+                json!({"type": kind})
             }
             Call::Read => node.read()?,
             Call::Count(delta) => {
@@ -338,8 +383,8 @@ impl Node {
                 json!({"type": "gossip_sync_ok", "new_count": node.add_all(messages)})
             }
             Call::Digest => {
-                let (digest, count) = (node.elements.digest(), node.elements.len());
-                json!({"type": "digest_ok", "digest": digest, "count": count})
+                let digest = node.elements.digest();
+                json!({"type": "digest_ok", "digest": digest, "count": node.elements.len()})
             }
             Call::DigestSync { digest, messages } => {
                 check_length(messages.as_deref().unwrap_or_default())?;
@@ -347,58 +392,71 @@ impl Node {
             }
             Call::Stats => node.stats(),
             Call::Frames(body) => {
-                self.frames(now, (src, None), &body);
+                self.receive_frames(now, src, None, &body);
                 return Ok(None);
             }
+            // `src` may be cut off from `to`, and uses this node as a detour.
             Call::Relay { to, bodies } => {
                 if node.others.contains(&to) {
-                    self.say(&to, json!({"type": "relayed", "from": src, "bodies": bodies}));
+                    self.send(&to, json!({"type": "relayed", "from": src, "bodies": bodies}));
                 }
                 return Ok(None);
             }
             Call::Relayed { from, bodies } => {
-                let over = (from != src).then_some(src);
-                for body in bodies.iter().filter_map(Value::as_object) {
-                    if let Ok(Call::Frames(body)) = Call::read(body, None) {
-                        self.frames(now, (&from, over), &body);
-                    }
-                }
+                self.receive_batch(now, src, &from, &bodies);
                 return Ok(None);
             }
             Call::Init { .. } | Call::Answer => return Ok(None),
         };
+
+        // The request may have queued payloads, which the machine gossips.
         self.run_machine(now);
         Ok(Some(reply))
     }
 
-    /// Sends all elements to a few other nodes.
+    /// Serves `gossip_round`: sends all elements to a few random nodes, as many as the fanout.
+    /// Returns the reply.
     fn round(&mut self) -> Value {
         let Some(node) = &mut self.started else { return Value::Null };
         node.stats.rounds += 1;
-        let mut others = node.others.clone();
+
+        let mut candidates = node.others.clone();
         let mut chosen = Vec::new();
-        while chosen.len() < self.options.peer.sync.fanout && !others.is_empty() {
-            chosen.push(others.swap_remove(self.rng.random_range(0..others.len())));
+        while chosen.len() < self.options.peer.sync.fanout && !candidates.is_empty() {
+            let index = self.rng.random_range(0..candidates.len());
+            chosen.push(candidates.swap_remove(index));
         }
-        let all = node.elements.all();
-        let reply = json!({
-            "type": "gossip_round_ok",
-            "peers_contacted": chosen.len(),
-            "messages_sent": chosen.len() * all.len(),
-        });
-        if !all.is_empty() {
-            for other in chosen {
-                let body = json!({"type": "gossip_sync", "messages": all});
-                self.say(&other, body);
+
+        // An empty set is not sent. The reply counts the chosen nodes all the same.
+        let elements = node.elements.all();
+        if !elements.is_empty() {
+            for other in &chosen {
+                self.send(other, json!({"type": "gossip_sync", "messages": elements}));
             }
         }
-        reply
+
+        json!({
+            "type": "gossip_round_ok",
+            "peers_contacted": chosen.len(),
+            "messages_sent": chosen.len() * elements.len(),
+        })
     }
 
-    /// Passes received frames to the machine. `from` is the sender and the relay, if any.
-    fn frames(&mut self, now: Time, from: (&str, Option<&str>), body: &Frames) {
+    /// Handles a batch of bodies from the node `from`. If another node `src` has brought it, that
+    /// node is a relay. Only bodies with frames count.
+    fn receive_batch(&mut self, now: Time, src: &str, from: &str, bodies: &[Value]) {
+        let relay = (from != src).then_some(src);
+        for body in bodies.iter().filter_map(Value::as_object) {
+            if let Ok(Call::Frames(body)) = Call::read(body, None) {
+                self.receive_frames(now, from, relay, &body);
+            }
+        }
+    }
+
+    /// Passes the frames of the node `from` to the machine. They have arrived directly, or through
+    /// a `relay`.
+    fn receive_frames(&mut self, now: Time, from: &str, relay: Option<&str>, body: &Frames) {
         let Some(node) = &mut self.started else { return };
-        let (from, relay) = from;
         let ReceivedFrames { inputs, complaint } =
             node.links.receive_frames(now, from, relay, body);
         node.inputs.extend(inputs);
@@ -407,76 +465,101 @@ impl Node {
     }
 
     /// Formats an event in one line, with Maelstrom's names of nodes.
-    pub(super) fn told(&self, event: &Event) -> String {
+    pub(super) fn format_event(&self, event: &Event) -> String {
         let text = event.to_string();
-        self.started.as_ref().map_or(text.clone(), |node| node.links.with_names(&text))
+        match &self.started {
+            Some(node) => node.links.with_names(&text),
+            None => text,
+        }
     }
 
-    /// Feeds the machine all queued inputs, including those that its effects produce.
+    /// Feeds the machine all queued inputs, including those that its effects produce, and carries
+    /// out those effects. When no input is left, the machine publishes the payloads of the outbox,
+    /// until its rate limit refuses one.
     fn run_machine(&mut self, now: Time) {
         let Some(node) = &mut self.started else { return };
-        while let Some(input) = node.inputs.pop_front().or_else(|| node.unsaid.next(now)) {
+        while let Some(input) = node.inputs.pop_front().or_else(|| node.outbox.next(now)) {
             node.machine.handle(now, input, &mut node.effects);
+
             for effect in std::mem::take(&mut node.effects) {
                 match effect {
                     Effect::Reply(ToHost::Delivered(delivered)) => {
                         node.receive(&delivered.message.gossip)
                     }
+                    // Events about a limit are throttled to one an hour.
                     Effect::Log(event) => {
                         self.out.extend(event.counted(now, &mut node.drops).map(Out::Event));
                     }
+                    // This node has no disk, so each write counts as done at once.
                     Effect::Persist { batch, .. } => {
                         node.inputs.push_back(Input::Persisted { batch });
                     }
                     Effect::Reply(ToHost::Published { result, .. }) => {
-                        node.unsaid.answered(now, result.err());
+                        node.outbox.answered(now, result.err());
                     }
                     Effect::Reply(_) | Effect::Stopped => {}
+                    // All other effects concern connections.
                     other => node.inputs.extend(node.links.perform(now, other)),
                 }
             }
         }
     }
 
-    /// Ends a turn: runs the machine, and writes the frames that are due.
-    fn finish(&mut self, now: Time, all: bool, out: &mut Vec<Out>) {
+    /// Ends a turn: runs the machine, sends the frames that are due, and moves all output to `out`.
+    /// With `flush_all`, frames that could wait longer are sent too.
+    fn finish(&mut self, now: Time, flush_all: bool, out: &mut Vec<Out>) {
         self.run_machine(now);
-        let due = self.started.as_mut().map(|node| node.links.due(now, all)).unwrap_or_default();
-        for Parcel { to, bodies, relays } in due {
-            for node in relays {
-                self.say(&node, json!({"type": "relay", "to": to, "bodies": bodies}));
-            }
-            match <[Value; 1]>::try_from(bodies) {
-                Ok([body]) => self.say(&to, body),
-                Err(bodies) => {
-                    let from = self.name();
-                    self.say(&to, json!({"type": "relayed", "from": from, "bodies": bodies}));
-                }
+        if let Some(node) = &mut self.started {
+            for parcel in node.links.due(now, flush_all) {
+                self.send_parcel(parcel);
             }
         }
         out.append(&mut self.out);
+    }
+
+    /// Sends the bodies of a parcel through each of its relays, and also directly.
+    fn send_parcel(&mut self, parcel: Parcel) {
+        let Parcel { to, bodies, relays } = parcel;
+        for relay in relays {
+            self.send(&relay, json!({"type": "relay", "to": to, "bodies": bodies}));
+        }
+
+        // Several bodies share one message, in the form that a relay would send.
+        match <[Value; 1]>::try_from(bodies) {
+            Ok([body]) => self.send(&to, body),
+            Err(bodies) => {
+                let from = self.name();
+                self.send(&to, json!({"type": "relayed", "from": from, "bodies": bodies}));
+            }
+        }
     }
 
     fn reply(&mut self, to: &str, in_reply_to: Option<u64>, mut body: Value) {
         if let Some(msg_id) = in_reply_to {
             body["in_reply_to"] = json!(msg_id);
         }
-        self.say(to, body);
+        self.send(to, body);
     }
 
     /// Returns the name of this node, or before `init` the name that others use.
     fn name(&self) -> Option<String> {
-        self.started.as_ref().map(|node| &node.name).or(self.called.as_ref()).cloned()
+        match &self.started {
+            Some(node) => Some(node.name.clone()),
+            None => self.addressed_as.clone(),
+        }
     }
 
-    fn say(&mut self, to: &str, mut body: Value) {
+    /// Adds a message with this body and the next `msg_id` to the output.
+    fn send(&mut self, to: &str, mut body: Value) {
         let Some(name) = self.name() else {
             // A node without a name cannot send anything.
             self.out.push(Out::Complaint(format!("no init yet; {to} gets no answer")));
             return;
         };
+
         body["msg_id"] = json!(self.next_msg_id);
         self.next_msg_id += 1;
+
         let message = json!({"src": name, "dest": to, "body": body});
         self.out.push(Out::Message(message.to_string()));
     }
@@ -485,14 +568,15 @@ impl Node {
 impl RunningNode {
     /// Answers a read: all elements, or the sum of the counter.
     fn read(&self) -> Result<Value, MaelstromError> {
-        let (field, value) = match self.elements.kind() {
-            Some(Workload::GSet) => ("value", Value::Array(self.elements.all())),
-            Some(Workload::GCounter | Workload::PnCounter) => ("value", self.sum()?),
+        Ok(match self.elements.kind() {
+            Some(Workload::GSet) => json!({"type": "read_ok", "value": self.elements.all()}),
+            Some(Workload::GCounter | Workload::PnCounter) => {
+                json!({"type": "read_ok", "value": self.sum()?})
+            }
             // Assume `broadcast` if the workload is unknown. Sending both `value` and `messages`
             // would crash Maelstrom's clients.
-            _ => ("messages", Value::Array(self.elements.all())),
-        };
-        Ok(json!({"type": "read_ok", field: value}))
+            _ => json!({"type": "read_ok", "messages": self.elements.all()}),
+        })
     }
 
     /// Creates a unique identifier.
@@ -508,7 +592,7 @@ impl RunningNode {
         let payload = Bytes::from(workload::payload(kind, &element));
         let is_new = self.elements.insert(kind, element);
         if is_new {
-            self.unsaid.push(payload);
+            self.outbox.push(payload);
         }
         is_new
     }
@@ -516,7 +600,13 @@ impl RunningNode {
     /// Adds the elements of another node. Returns how many were new.
     fn add_all(&mut self, elements: Vec<Value>) -> usize {
         let kind = self.elements.kind();
-        elements.into_iter().filter(|element| self.add(kind, element.clone())).count()
+        let mut new_count = 0;
+        for element in elements {
+            if self.add(kind, element) {
+                new_count += 1;
+            }
+        }
+        new_count
     }
 
     /// Adds to the counter, and gossips this node's new total.
@@ -525,10 +615,11 @@ impl RunningNode {
         if delta == 0 {
             return Ok(());
         }
+
         let Some(total) = self.counter.add(delta) else {
             return Err(MaelstromError::malformed("add: the sum would exceed 64 bits"));
         };
-        self.unsaid.push(Bytes::from(total));
+        self.outbox.push(Bytes::from(total));
         Ok(())
     }
 
@@ -540,23 +631,30 @@ impl RunningNode {
     /// Handles gossip: a counter total or a set element.
     fn receive(&mut self, gossip: &Gossip) {
         self.links.note_delivery(gossip.origin, gossip.number);
-        if self.counter.receive(gossip) {
+
+        let is_total = self.counter.receive(gossip);
+        if is_total {
             self.elements.hint(Workload::PnCounter);
         } else {
             self.elements.receive(&gossip.payload);
         }
     }
 
+    /// Serves `digest_sync`: compares another node's `digest` with that of this node's set. If they
+    /// differ, merges that node's `messages`. Returns the reply.
     fn digest_sync(&mut self, digest: &str, messages: Option<Vec<Value>>) -> Value {
         self.stats.rounds += 1;
+
+        // Equal digests save the transfer of the whole list, at the cost of the digest.
         if digest.eq_ignore_ascii_case(&self.elements.digest()) {
-            let list = Value::Array(self.elements.all()).to_string().len() as u64;
+            let list_bytes = Value::Array(self.elements.all()).to_string().len() as u64;
             self.stats.matched += 1;
             self.stats.messages_saved += self.elements.len() as u64;
-            self.stats.bytes_saved += list.saturating_sub(DIGEST_HEX);
+            self.stats.bytes_saved += list_bytes.saturating_sub(DIGEST_HEX);
             return json!({"type": "digest_sync_ok", "match": true, "transferred": 0});
         }
-        let transferred = messages.map_or(0, |messages| self.add_all(messages));
+
+        let transferred = self.add_all(messages.unwrap_or_default());
         json!({
             "type": "digest_sync_ok",
             "match": false,
@@ -566,6 +664,8 @@ impl RunningNode {
         })
     }
 
+    /// Serves `stats`. Each figure adds the rounds that clients have requested to the machine's
+    /// own.
     fn stats(&self) -> Value {
         // `saved` counts bytes saved compared with sending all message ids, at 32 bytes each.
         let counters = self.machine.counters();
@@ -581,13 +681,11 @@ impl RunningNode {
 
 /// Rejects elements that are too long to gossip. Called before any of them is added to the set.
 fn check_length(elements: &[Value]) -> Result<(), MaelstromError> {
-    let is_long = |element: &Value| workload::payload(None, element).len() > MAX_PAYLOAD;
-    match elements.iter().any(is_long) {
-        true => Err(MaelstromError::malformed(format!(
-            "no message may be longer than {MAX_PAYLOAD} bytes"
-        ))),
-        false => Ok(()),
+    if elements.iter().any(|element| workload::payload(None, element).len() > MAX_PAYLOAD) {
+        let text = format!("no message may be longer than {MAX_PAYLOAD} bytes");
+        return Err(MaelstromError::malformed(text));
     }
+    Ok(())
 }
 
 /// Returns a synthetic address for the node with this number. Any address would do, since no

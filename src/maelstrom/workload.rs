@@ -24,10 +24,35 @@ pub enum Workload {
 
 /// Sorts numbers by value, and then everything else by its JSON text. Elements with equal keys are
 /// equal.
-type SortKey = (u8, i128, String);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SortKey {
+    Number {
+        /// The number, rounded down.
+        whole: i128,
+        /// The fraction in fixed width, and then the JSON text. Empty for an integer.
+        fraction: String,
+    },
+    /// The JSON text of an element that is no number.
+    Other(String),
+}
 
-/// The set of the workloads `broadcast` and `g-set`, and the workload if it is known. Each element is
-/// in the set once, and equal sets have equal digests.
+impl SortKey {
+    fn of(element: &Value) -> Self {
+        let integer = element.as_i64().map(i128::from).or_else(|| element.as_u64().map(i128::from));
+        if let Some(whole) = integer {
+            return Self::Number { whole, fraction: String::new() };
+        }
+
+        // A number with a fraction comes after the whole number below it, and is then sorted by its
+        // text.
+        let Some(number) = element.as_f64() else { return Self::Other(element.to_string()) };
+        let below = number.floor();
+        Self::Number { whole: below as i128, fraction: format!("{:.20} {element}", number - below) }
+    }
+}
+
+/// The set of the workloads `broadcast` and `g-set`, and the workload if it is known. Each element
+/// is in the set once, and equal sets have equal digests.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
     all: SortedMap<SortKey, Value>,
@@ -49,10 +74,11 @@ impl Elements {
         if let Some(kind) = kind {
             self.hint(kind);
         }
-        self.all.insert(key(&element), element).is_none()
+        self.all.insert(SortKey::of(&element), element).is_none()
     }
 
-    /// Handles a gossiped element. Anything else is ignored, because no node sends it.
+    /// Handles a gossiped element, as [`payload`] encodes it. Anything else is ignored, because no
+    /// node sends it.
     pub fn receive(&mut self, payload: &[u8]) {
         let (kind, json) = match payload {
             [b'm', json @ ..] => (Some(Workload::Broadcast), json),
@@ -97,20 +123,6 @@ pub(super) fn payload(kind: Option<Workload>, element: &Value) -> String {
     format!("{mark}{element}")
 }
 
-fn key(element: &Value) -> SortKey {
-    let whole = element.as_i64().map(i128::from).or_else(|| element.as_u64().map(i128::from));
-    match (whole, element.as_f64()) {
-        (Some(number), _) => (0, number, String::new()),
-        // A number with a fraction comes after the whole number below it, and is then sorted by its
-        // text.
-        (None, Some(number)) => {
-            let below = number.floor();
-            (0, below as i128, format!("{:.20} {element}", number - below))
-        }
-        (None, None) => (1, 0, element.to_string()),
-    }
-}
-
 /// The first character of a gossiped total.
 const MARK: char = 'c';
 
@@ -128,8 +140,15 @@ const MARK: char = 'c';
 pub(super) struct Counter {
     run_id: u64,
     mine: i64,
-    /// For each other run: the number of its newest message, and the total in that message.
-    others: SortedMap<u64, (u64, i64)>,
+    /// The newest total of each other run.
+    others: SortedMap<u64, NewestTotal>,
+}
+
+#[derive(Debug, Default)]
+struct NewestTotal {
+    /// The number of the message that has carried it.
+    number: u64,
+    total: i64,
 }
 
 impl Counter {
@@ -146,26 +165,30 @@ impl Counter {
 
     /// Handles a gossiped total. Returns false if the text is not one.
     pub fn receive(&mut self, gossip: &Gossip) -> bool {
-        let Some((run_id, total)) = read(&gossip.payload) else { return false };
+        let Some((run_id, total)) = parse_total(&gossip.payload) else { return false };
+
+        // This run's own total is in `mine`. A late message must not replace a newer total.
         if run_id != self.run_id {
-            let newest = self.others.entry(run_id).or_insert((0, 0));
-            if gossip.number >= newest.0 {
-                *newest = (gossip.number, total);
+            let newest = self.others.entry(run_id).or_default();
+            if gossip.number >= newest.number {
+                *newest = NewestTotal { number: gossip.number, total };
             }
         }
         true
     }
 
     pub fn sum(&self) -> i128 {
-        let others = self.others.values().map(|(_, total)| i128::from(*total));
+        let others = self.others.values().map(|newest| i128::from(newest.total));
         i128::from(self.mine) + others.sum::<i128>()
     }
 }
 
-/// Parses a run and its total.
-fn read(payload: &[u8]) -> Option<(u64, i64)> {
-    let (run_id, total) = std::str::from_utf8(payload).ok()?.strip_prefix(MARK)?.split_once(':')?;
-    Some((u64::from_str_radix(run_id, 16).ok()?, total.parse().ok()?))
+/// Parses the text that [`Counter::add`] returns. The result is the id of a run and its total.
+fn parse_total(payload: &[u8]) -> Option<(u64, i64)> {
+    let text = std::str::from_utf8(payload).ok()?.strip_prefix(MARK)?;
+    let (run_id, total) = text.split_once(':')?;
+    let run_id = u64::from_str_radix(run_id, 16).ok()?;
+    Some((run_id, total.parse().ok()?))
 }
 
 #[cfg(test)]
