@@ -91,8 +91,8 @@ async fn members(
         return Err(bad("port goes only with format=prometheus"));
     }
 
-    // A client that selects members wants to send them work. So by default only the plain list has
-    // the members that have left or died.
+    // A client that selects members wants to send them work. So by default a selection by tags or
+    // for Prometheus leaves out the members that have left or died.
     let former = if parameters.contains_key("former") {
         flag_of(&mut parameters, "former")?
     } else {

@@ -209,10 +209,7 @@ pub(super) fn read_all(
     let transaction = database.begin_read().map_err(redb::Error::from)?;
     let later = &pending.bookkeeping;
 
-    let name = match &later.name {
-        Some(name) => name.clone(),
-        None => read_name(&transaction)?.unwrap_or_default(),
-    };
+    let name = read_name(&transaction, later.name.as_ref())?.unwrap_or_default();
     let lamport = number(&transaction, LAMPORT_KEY)?.unwrap_or(0).max(later.lamport);
     let mut context = read_context(&transaction)?;
     context.merge(&later.context);
@@ -268,8 +265,17 @@ pub(super) fn read_all(
     }
 }
 
-fn read_name(transaction: &ReadTransaction) -> Result<Option<Replica>, redb::Error> {
-    let Some(names) = table(transaction, NAME)? else { return Ok(None) };
+/// The replica's name. A name in the journal is newer than that in the database.
+fn read_name(
+    transaction: &ReadTransaction,
+    in_journal: Option<&Replica>,
+) -> Result<Option<Replica>, redb::Error> {
+    let names = table(transaction, NAME)?;
+    if let Some(name) = in_journal {
+        return Ok(Some(name.clone()));
+    }
+
+    let Some(names) = names else { return Ok(None) };
     Ok(names.get(NAME_KEY)?.map(|name| name.value().into()))
 }
 
