@@ -20,9 +20,9 @@ use crate::proto::peer::order::grants::Inherited;
 /// failure, for slow links and disks.
 pub(super) const ATTEMPT: Backoff =
     Backoff { first: Duration::from_millis(700), longest: Duration::from_secs(8) };
-/// Share of that time for which a candidate waits for the remaining seeds, once a quorum has
-/// answered and too few have granted the name. Those seeds may be down.
-const SPLIT_SHARE: u32 = 8;
+/// Divisor of that time. The result is how long a candidate waits for the remaining seeds, once a
+/// quorum has answered and too few have granted the name. Those seeds may be down.
+const SPLIT_DIVISOR: u32 = 8;
 /// Time for which a try that no seed has refused does without the line. It covers a write to the
 /// seeds' disks.
 const TRY_ALONE: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ pub(super) struct Attempt {
     /// Time at which the candidate withdraws.
     pub ends: Time,
     /// Time up to which it needs no place in the line, unless a seed refuses it.
-    alone_until: Time,
+    skips_line_until: Time,
     pub records: Records,
     /// Set once a quorum has confirmed the votes.
     pub won: Option<Won>,
@@ -74,7 +74,7 @@ impl Attempt {
             command,
             lease: Lease::new(cx, token, is_try),
             ends: cx.now() + attempt_time(cx, failures),
-            alone_until: cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO },
+            skips_line_until: cx.now() + if is_try { TRY_ALONE } else { Duration::ZERO },
             records: Records::default(),
             won: None,
         }
@@ -104,8 +104,9 @@ impl Attempt {
     }
 
     /// The time up to which this attempt needs no place in the line, if that is still to come.
-    pub fn alone_until(&self, now: Time) -> Option<Time> {
-        (self.lease.refused_count() == 0 && now < self.alone_until).then_some(self.alone_until)
+    pub fn skips_line_until(&self, now: Time) -> Option<Time> {
+        (self.lease.refused_count() == 0 && now < self.skips_line_until)
+            .then_some(self.skips_line_until)
     }
 
     /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier
@@ -121,7 +122,7 @@ impl Attempt {
             self.ends = cx.now();
         } else if is_split {
             // The remaining seeds could still decide, but they may be down.
-            self.ends = self.ends.min(cx.now() + attempt_time(cx, failures) / SPLIT_SHARE);
+            self.ends = self.ends.min(cx.now() + attempt_time(cx, failures) / SPLIT_DIVISOR);
         }
     }
 

@@ -96,21 +96,24 @@ impl Fetch {
     ) -> Time {
         debug_assert!(self.running.is_none(), "a name has two waits");
 
-        // After a wait in vain, a claim that accepts an incomplete grant does not wait in full for
-        // the same writes again.
+        // An earlier wait was *in vain* if it has ended with writes missing. A claim that can do
+        // without them does not wait in full for the same writes again.
         let in_vain = self.ended.as_ref().filter(|ended| ended.inherited.missing().is_some());
         let patience = match in_vain {
             Some(ended) if !data.is_required => Patience::UsedUpFor(ended.inherited.lacks.clone()),
             _ => Patience::Full,
         };
 
-        // A waiter that is not expected to get the writes soon must not hold up the others. It only
-        // checks whether they are here. Any other one gets a period that grows with each return.
+        // A waiter that is not expected to get the writes soon must not hold up the others, so it
+        // only checks whether they are here. That applies after a wait in vain, and to the first
+        // wait of a replica that still fetches the whole store.
         let is_retry = in_vain.is_some() && data.is_required;
         let is_starting = !is_synced && self.ended.is_none();
         let grace = if is_retry || is_starting {
             GLANCE
         } else {
+            // The period grows each time, because the holders that have passed this waiter may have
+            // written more. Otherwise a waiter on a slow link would never begin.
             let poll_time = if inheritance.may_need_poll() { ANSWER_TIME } else { Duration::ZERO };
             let period = GRACE.after(self.grace_periods);
             self.grace_periods += 1;

@@ -109,7 +109,8 @@ impl Held {
     /// Answers the commands that wait for a new time to live, and renews the votes at the seeds.
     /// Returns the time at which that is due again.
     pub fn renew(&mut self, cx: &mut Context, name: &Arc<str>) -> Time {
-        // A lost grant only keeps the name taken for the time that its holder was promised.
+        // The loss of this grant was reported, so it is not renewed. The name only stays taken for
+        // the time that its holder was promised.
         if self.is_lost {
             return self.valid_until();
         }
@@ -119,8 +120,8 @@ impl Held {
         for renewal in std::mem::take(&mut self.renewals) {
             let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
             if self.votes.covers(now, need) {
-                // From now on the grant goes by that time, and not by the command that has claimed
-                // it.
+                // From now on the grant lasts for that time, even if the command that has claimed
+                // it is cancelled. The holder counts as another process, which relies on that time.
                 self.ends = Some(now + renewal.ttl);
                 self.command = None;
                 self.is_remote = true;
@@ -161,15 +162,18 @@ impl Held {
         Release { token: self.token(), needed, is_finished }
     }
 
-    /// The writes that the next holder needs: those that this holder has inherited, and those that
-    /// it may have made or read.
+    /// The writes that the next holder needs, for this holder's release: those that it has
+    /// inherited from earlier holders, and those that it may have made or read.
     fn needed_next(&self, work: Work, local: &LocalWrites) -> NeededWrites {
         let HolderData { inherited, is_ordered, was_refused, was_served, .. } = &self.data;
 
-        // A holder that has run with an ordered grant has accepted that writes may be missing,
-        // unless the store has refused it for that. Any other holder passes on all that it was
-        // given. But missing writes from before an operator's write-off are needed only if a member
-        // has them.
+        // `given` is all that earlier holders have left. In `accepted`, the writes that were
+        // missing here are no longer required. That applies if this holder has waited for the
+        // writes (`is_ordered`) and has then run without them, unless the store has refused it for
+        // that.
+        //
+        // With a *write-off*, an operator gives up the lost writes of all locks. Missing writes
+        // from before it are needed only if a member has them.
         let has_used_order = *is_ordered && work != Work::NotBegun;
         let lacks_written_off =
             !inherited.lacks.is_empty() && inherited.given.is_written_off(local.write_off.as_ref());
@@ -196,7 +200,8 @@ impl Held {
             }
         }
 
-        // A past that does not name the write-off would count as written off itself.
+        // The write-off is itself a write. Needs that do not name it count as older than it, so the
+        // next holder would give them up.
         let has_past = !needed.past.is_empty() || !at_risk.is_empty();
         if let Some(write_off) = &local.write_off
             && has_past
@@ -205,6 +210,7 @@ impl Held {
         }
         needed.past.merge(&at_risk);
 
+        // A release has room for only so many writes.
         if needed.is_sane() { needed } else { shortened(needed, at_risk, &inherited.lacks) }
     }
 }

@@ -43,15 +43,17 @@ impl Records {
         self.of_seeds.insert(seed, Record { last: vote.last, gap });
     }
 
-    /// Combines the seeds' records, once a quorum has voted. The result shows how the last holder
-    /// has ended, and which writes the next one needs.
+    /// Combines the records of a name's last holders, which a quorum of seeds has sent with its
+    /// votes. The result shows how the last holder has ended, and which writes the next one needs.
     ///
-    /// `voters` is the number of all seeds that have voted, also without a record.
+    /// `voters` is the number of all seeds that have voted, also without a record. It decides
+    /// whether they all may have missed a holder, as after the loss of their disks (a *gap*).
     pub fn combine(&self, cx: &Context, voters: usize) -> Inheritance {
         let mut needed = NeededWrites::default();
         let mut last_holder = LastHolder::Unknown;
 
-        // Only the latest release counts, because it passes on all that earlier holders have left.
+        // Only the release with the greatest token counts, because it passes on all that earlier
+        // holders have left. The seeds' copies of it are merged.
         let released = self.holders().map(LastHolders::released_token).max().unwrap_or(0);
         for release in self.releases_of(released) {
             needed.past.merge(&release.needed.past);
@@ -67,7 +69,8 @@ impl Records {
             };
         }
 
-        // Some seed may have got the release again after its writes were confirmed.
+        // A holder sends its release again when more of its writes have reached its disk. So the
+        // copy with the fewest unconfirmed writes is the latest.
         let most_confirmed =
             self.releases_of(released).max_by_key(|release| release.needed.confirmation());
         if let Some(release) = most_confirmed {

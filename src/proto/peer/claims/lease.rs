@@ -170,7 +170,8 @@ impl Lease {
     }
 
     /// Requests or renews the votes of all seeds if that is due, and returns the time of the next
-    /// request. `is_awaited` is whether a caller waits for the answer, which shortens the interval.
+    /// request. `need` is the time for which they have to be valid. `is_awaited` is whether a
+    /// caller waits for the answer, which shortens the interval.
     pub fn request(
         &mut self,
         cx: &mut Context,
@@ -193,7 +194,8 @@ impl Lease {
         let sent = now.max(self.last_sent + Duration::from_micros(1));
         self.last_sent = sent;
 
-        // The lease counts from now, and ends a little earlier here than at any seed.
+        // Note up to when votes for this request will count. That is a little less than the lease,
+        // so that it ends here before it does at any seed, even if the clocks drift.
         self.requests.retain(|_, until| now < *until);
         self.requests.insert(sent, now + lease.mul_f64(USED_SHARE));
 
@@ -205,6 +207,7 @@ impl Lease {
             holds: self.is_granted,
             waits: false,
         };
+        // A seed grants a `Try` only if the name is free and no other peer waits for it.
         let message = if self.is_try { ToVoter::Try(request) } else { ToVoter::Request(request) };
         send_to_all(cx, &message);
 
@@ -249,16 +252,18 @@ impl Lease {
         self.refused.insert(seed);
     }
 
-    /// Counts the answer of a seed to the request that was sent at `sent`. Returns whether a quorum
-    /// has granted a further request with it.
+    /// Counts the answer of a seed to the request that was sent at `sent`. Returns whether this
+    /// answer completes a new round of votes from a quorum.
     ///
-    /// The votes of a quorum make the lease valid only once a quorum has granted a later request
-    /// too. A seed could otherwise lose its disk after its vote, and then vote for a second holder.
+    /// A round makes the lease valid only once a later round has confirmed it. A seed that loses
+    /// its disk copies the votes of the others. If it did so before those had voted too, its own
+    /// vote would be gone, and it could vote for a second holder.
     pub fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
         let now = cx.now();
         let Some(&until) = self.requests.get(&sent) else { return false };
 
-        // A lease that has lapsed stays so, because another peer may have held the name meanwhile.
+        // Votes under an earlier seed list do not count. A lease that has lapsed stays so, because
+        // another peer may have held the name meanwhile.
         if self.is_outdated(cx) || self.has_lapsed(now) || vote == ClaimVote::Unready {
             return false;
         }

@@ -42,7 +42,7 @@ struct Tally<'a> {
 struct Holders {
     claims: Vec<NamedClaim>,
     /// Whether the seeds that have not reported could change that.
-    is_open: bool,
+    is_undecided: bool,
 }
 
 /// One command that asks for holders. A *watch* goes on, and replies again after each change.
@@ -55,8 +55,8 @@ struct Lookup {
     reports: SortedMap<Addr, SeedReport>,
     /// Time at which the lookup fails without a quorum.
     deadline: Time,
-    /// Time since which the reports of a quorum leave a claim open.
-    open_since: Option<Time>,
+    /// Time since which the result depends on seeds that have not reported.
+    undecided_since: Option<Time>,
     /// Time of the next request.
     next: Time,
     /// The last result of a watch: the token of the holder, if there was one.
@@ -64,7 +64,9 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// Finds the claims that hold their names, by counting the votes in the seeds' reports.
+    /// Finds the claims that hold their names, by counting the votes in the seeds' reports. The
+    /// result is undecided if the seeds without a report could still give a claim its quorum.
+    /// `flaw` is a bug that only tests plant.
     fn holders(&self, cx: &Context, flaw: ClaimFlaw) -> Holders {
         let mut tallies = SortedMap::new();
         for ReportedVote { claim, is_renewed } in
@@ -78,14 +80,14 @@ impl Lookup {
 
         let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
         let mut claims = SortedMap::new();
-        let mut is_open = false;
+        let mut is_undecided = false;
         for Tally { claim, votes, is_renewed } in tallies.into_values() {
             let has_quorum = votes >= cx.quorum();
             let may_have_quorum = !has_quorum && votes + silent >= cx.quorum();
-            is_open |= may_have_quorum;
+            is_undecided |= may_have_quorum;
 
-            // If the silent seeds would decide, a renewal shows that the claim is no mere
-            // candidate.
+            // The claim may be a waiter that has won only some votes. But if its peer has renewed a
+            // vote as the holder, it must have had a quorum.
             let is_holder = has_quorum || (may_have_quorum && is_renewed);
             if is_holder || flaw == ClaimFlaw::ListsCandidates {
                 // Of two claims of a name, the one with the greater token comes later, and stays.
@@ -93,7 +95,7 @@ impl Lookup {
             }
         }
 
-        Holders { claims: claims.into_values().cloned().collect(), is_open }
+        Holders { claims: claims.into_values().cloned().collect(), is_undecided }
     }
 
     /// The claims that hold their names, or the error if no quorum has reported in time. None while
@@ -108,14 +110,15 @@ impl Lookup {
         let max_age = answer_time(cx);
         self.reports.retain(|seed, report| seeds.contains(seed) && now < report.at + max_age);
         if self.reports.len() < cx.quorum() {
-            self.open_since = None;
+            self.undecided_since = None;
             return (self.deadline <= now).then_some(Err(ClaimError::NoQuorum));
         }
 
-        // If the reports of a quorum leave a claim open, the remaining seeds get a short time.
-        let Holders { claims, is_open } = self.holders(cx, flaw);
-        track_since(&mut self.open_since, is_open, now);
-        let is_decided = self.open_since.is_none_or(|since| since + DISAGREEMENT <= now);
+        // If the result depends on the seeds that have not reported, they get a short time. After
+        // that the reports so far decide.
+        let Holders { claims, is_undecided } = self.holders(cx, flaw);
+        track_since(&mut self.undecided_since, is_undecided, now);
+        let is_decided = self.undecided_since.is_none_or(|since| since + DISAGREEMENT <= now);
         is_decided.then_some(Ok(claims))
     }
 
@@ -150,7 +153,7 @@ impl Lookup {
 
     /// The time of the next request, or an earlier one at which a wait for seeds ends.
     fn wake_at(&self, now: Time) -> Time {
-        let disagreement_ends = self.open_since.map(|since| since + DISAGREEMENT);
+        let disagreement_ends = self.undecided_since.map(|since| since + DISAGREEMENT);
         let ends = [Some(self.deadline), disagreement_ends].into_iter().flatten();
         ends.filter(|at| now < *at).fold(self.next, Time::min)
     }
@@ -164,7 +167,9 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    /// Begins a lookup of one name, or of all. The next `wake` sends its requests.
+    /// Begins a lookup of the holder of one name, or of all names if `name` is None. With
+    /// `watches`, it goes on and replies after each change. The seeds' reports will repeat
+    /// `number`. The next `wake` sends the requests.
     pub fn begin(
         &mut self,
         cx: &Context,
@@ -180,7 +185,7 @@ impl Lookups {
             watches,
             reports: SortedMap::new(),
             deadline: now + answer_time(cx),
-            open_since: None,
+            undecided_since: None,
             next: now,
             reported: None,
         };
@@ -205,13 +210,14 @@ impl Lookups {
         self.timers.next()
     }
 
-    /// Replies with the results that are known, and sends the requests that are due.
+    /// Advances the lookups whose timers are due: replies if the holders are known, and requests
+    /// the seeds' reports again. `flaw` is a bug that only tests plant.
     pub fn wake(&mut self, cx: &mut Context, flaw: ClaimFlaw) {
         let now = cx.now();
         while let Some((_, number)) = self.timers.due(now) {
             let Some(lookup) = self.open.get_mut(&number) else { continue };
 
-            // A result ends a lookup, but not a watch.
+            // A *watch* is a lookup that goes on after its result, to report each change.
             if let Some(claims) = lookup.result(cx, flaw) {
                 lookup.reply_if_changed(cx, claims);
                 if !lookup.watches {

@@ -133,15 +133,17 @@ impl PeerClaims {
         (held, waiting)
     }
 
-    /// Begins a turn, in which a name may be won or released. A release has to name the writes on
-    /// which its holder may depend, so this copies them from the replica.
+    /// Copies from the replica the writes on which a holder at this peer may depend, because its
+    /// release has to name them. It runs before each input, since any input may end a grant.
     pub fn follow_replica(&mut self, replica: &mut Replication, is_synced: bool) {
+        // A `ClaimFlaw` is a bug that only tests plant.
         if self.common.flaw == ClaimFlaw::NamesStrangers {
             replica.mark_all_shown();
         }
         self.common.is_synced = is_synced;
 
-        // Without a claim there is no release, so nothing is copied.
+        // `shown` stands for the writes that were confirmed or shown to clients. Without a claim
+        // there is no release, so nothing is copied.
         let shown = replica.shown();
         if self.names.is_empty() {
             return;
@@ -233,7 +235,8 @@ impl PeerClaims {
         self.wake(cx);
     }
 
-    /// Lets a claim wait for its name, unless it is refused at once.
+    /// Adds a program's claim to the waiters for its name, unless it is refused at once. `term`
+    /// sets how the grant ends, and `data` how it waits for the last holders' writes, if at all.
     fn claim(
         &mut self,
         cx: &mut Context,
@@ -255,7 +258,8 @@ impl PeerClaims {
         self.advance(cx, &name);
     }
 
-    /// Gives a grant a new time to live. The reply follows once the votes cover that time.
+    /// Gives a grant a new time to live. The reply follows once the seeds' votes are valid for that
+    /// long.
     fn renew(
         &mut self,
         cx: &mut Context,
@@ -350,10 +354,12 @@ impl PeerClaims {
             _ if !cx.config.network.seeds().contains(&seed) => {}
             ToClaimant::Report(report) => self.reported(cx, seed, report),
             ToClaimant::NoRival { name, number } => {
-                // A seed without lines does not name the holder if that is this peer.
+                // A seed of an earlier release answers this both if the name is free and if this
+                // peer holds it. So the report is made from this peer's own state.
                 let own = self.token_of(&name).map(|token| (cx.me(), token.0));
                 self.reported(cx, seed, Report::of_holder(number, name, own));
             }
+            // The seed does not know the votes yet. The request is repeated anyway.
             ToClaimant::Unready { .. } => {}
             ToClaimant::Line { name, ticket, state } => {
                 self.change(cx, &name, |claims, cx, _| {
@@ -365,6 +371,7 @@ impl PeerClaims {
                     claims.voted(cx, common, seed, token, sent, vote)
                 });
             }
+            // These three grant the vote, with the record of the last holders in different formats.
             ToClaimant::VoteAfter { name, token, sent, last } => {
                 let (last, gap) = last.read();
                 self.granted(cx, seed, &name, VoteWithRecord { token, sent, last, gap });

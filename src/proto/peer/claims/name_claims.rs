@@ -40,9 +40,9 @@ use crate::proto::peer::event::{Patience, PeerEvent};
 use crate::proto::peer::membership::own_state::SeedQuorum;
 use crate::proto::peer::order::grants::Inherited;
 
-/// Share of an attempt's time up to which a failed candidate pauses. The pause is random, because
-/// seeds without lines call all waiters at once.
-const PAUSE_SHARE: u32 = 32;
+/// A failed candidate pauses for up to an attempt's time divided by this number. The pause is
+/// random, because seeds of earlier releases call all waiters at once.
+const PAUSE_DIVISOR: u32 = 32;
 /// Time that is added to a time to live, because a client counts from the arrival of the answer.
 const DELIVERY: Duration = Duration::from_millis(25);
 /// Longest time beyond its wait for which a claim stays behind candidates that have not given the
@@ -72,6 +72,7 @@ pub(super) struct Common {
     pub known_since: Option<Time>,
     /// The last grants that have ended against the will of their holders.
     pub lost: VecDeque<FencingToken>,
+    /// A bug that a test has planted. A real peer has none.
     pub flaw: ClaimFlaw,
 }
 
@@ -107,6 +108,11 @@ struct Waiter {
 }
 
 impl Waiter {
+    /// Whether the claim is *ordered*: its grant waits for the writes of the last holders.
+    fn is_ordered(&self) -> bool {
+        self.data.is_some()
+    }
+
     /// Whether the claim accepts no incomplete grant.
     fn requires_data(&self) -> bool {
         self.data.is_some_and(|data| data.is_required)
@@ -213,7 +219,8 @@ impl NameClaims {
         self.next_request = cx.now();
     }
 
-    /// Gives the claim with this token a new time to live. Returns false if it is over.
+    /// Begins to give the grant with this token a new time to live, which `Held::renew` completes.
+    /// Returns false if the grant is over.
     pub fn renew(
         &mut self,
         cx: &Context,
@@ -227,7 +234,8 @@ impl NameClaims {
         }
         let Some(held) = &mut self.held else { return false };
 
-        // The command is answered once the votes cover the new time, so they are renewed at once.
+        // The command is answered once the seeds' votes are valid for the new time, so they are
+        // renewed at once. The client counts from the arrival of that answer, hence `DELIVERY`.
         held.renewals.push(Renewal {
             command,
             ttl: ttl + DELIVERY,
@@ -358,7 +366,8 @@ impl NameClaims {
         let is_released = what == RELEASED && !held.is_lost;
         let work = held.work.unwrap_or(if is_released { Work::Finished } else { Work::Unfinished });
 
-        // `PeerClaims::has_lost` still has to know of such an end when the grant is gone.
+        // A grant is *lost* if it ends although its holder has neither released it nor reported its
+        // work. Its token is remembered, so that later requests under it get that reason.
         let is_against_will = held.is_lost || (!is_released && held.work.is_none());
         if is_against_will {
             common.lost.push_front(held.token());
@@ -369,6 +378,7 @@ impl NameClaims {
         held.data.stop_asking(cx, held.token());
 
         let mut release = held.release(work, &common.local);
+        // Only tests plant this bug.
         if common.flaw == ClaimFlaw::ForgetsPast {
             release.needed = NeededWrites::default();
         }
@@ -441,8 +451,9 @@ impl NameClaims {
         self.next_request = now;
     }
 
-    /// Handles a seed's vote on the request that was `sent` at that time. The `token` shows whether
-    /// it is for the holder or for the candidate. Any other vote is outdated.
+    /// Counts a seed's vote on a request for this name, which was `sent` at that time. The `token`
+    /// shows whether it is for the holder, or for the waiter that is trying to win the name. Any
+    /// other vote is outdated.
     pub fn voted(
         &mut self,
         cx: &mut Context,
@@ -462,9 +473,9 @@ impl NameClaims {
         } else if let Some(attempt) = &mut self.attempt
             && attempt.lease.token == token
         {
-            // A quorum's votes count once a later request confirms them, so that follows at once. A
-            // candidate that waits for writes renews at the usual pace, or it would flood the
-            // seeds.
+            // A quorum's votes count only once it has granted a later request too, so that is sent
+            // at once. A waiter that has won and waits for writes keeps the usual pace. Otherwise
+            // each answer would cause a new request for as long as that wait lasts.
             let has_new_quorum = attempt.lease.count(cx, seed, sent, vote);
             if has_new_quorum && !attempt.awaits_writes() {
                 attempt.lease.hurry(cx.now());
@@ -486,8 +497,8 @@ impl NameClaims {
         let Some(held) = &mut self.held else { return };
         let valid_before = held.valid_until();
 
-        // A quorum's votes count once a later request confirms them. That follows at once if a
-        // command waits for a new time to live.
+        // A quorum's votes count only once it has granted a later request too. That is sent at once
+        // if a command waits for a new time to live.
         let has_new_quorum = held.votes.count(cx, seed, sent, vote);
         if has_new_quorum && !held.renewals.is_empty() {
             held.votes.hurry(cx.now());
@@ -497,7 +508,7 @@ impl NameClaims {
         }
 
         // Only seeds that have lost their votes can refuse a holder. Another claim may hold the
-        // name already, so a client has no time left.
+        // name already, so the holder's time is cut to almost nothing. Only tests plant the flaw.
         let is_refused = held.votes.refused_count() >= cx.quorum();
         if is_refused && common.flaw != ClaimFlaw::IgnoresRefusals {
             held.ends = Some(cx.now() + Duration::from_millis(1));
@@ -546,14 +557,15 @@ impl NameClaims {
             self.end_held(cx, common, if is_expired { EXPIRED } else { LOST });
         }
 
-        // The candidate gets the name or withdraws, and the claims that wait no longer are refused.
+        // The waiter that has requested the votes gets the name or gives them back. Then the claims
+        // whose time is over are refused.
         self.await_writes(cx, common);
         self.end_attempt(cx, common);
         self.refuse_behind(cx, common);
         self.refuse_overdue(cx, common);
 
         // The wait for the writes of the last holders ends with the last claim that needs them.
-        if self.waiting.iter().all(|waiter| waiter.data.is_none()) {
+        if !self.waiting.iter().any(Waiter::is_ordered) {
             self.fetch.reset(cx);
         }
 
@@ -566,26 +578,30 @@ impl NameClaims {
         earliest([tickets_due, attempt_due, renewal_due, line_due, self.next_deadline(now)])
     }
 
-    /// Keeps the ticket of the next waiter in the seeds' lines. Returns when that is due again.
+    /// Keeps this peer's place in the *line* at each seed: the queue of the waiters for this name,
+    /// in the order of their *tickets*. Returns when that is due again.
     fn stand_in_line(&mut self, cx: &mut Context, flaw: ClaimFlaw) -> Option<Time> {
         let now = cx.now();
         let next = self.next_waiter(now);
         let stance = match next {
-            // Its wait is over, so its caller only waits for the seeds' answers.
+            // Its caller waits no longer for the name, and needs a grant or a refusal soon.
             Some(next) if next.wait_until <= now && self.attempt.is_none() => Stance::Hurried,
             Some(_) => Stance::InLine,
+            // No claim can begin now, as while writes are fetched. So other peers may pass.
             None => Stance::Aside,
         };
 
-        // If all claims stand aside, the first one keeps its ticket. A try that no seed has refused
-        // needs no ticket in the line, which saves messages.
+        // If no claim can begin, the first one keeps its ticket for later. A first request for a
+        // name that may be free skips the line for a moment unless a seed refuses it, which saves
+        // messages.
         let waiter = next.or(self.waiting.front());
-        let alone_until = self.attempt.as_ref().and_then(|attempt| attempt.alone_until(now));
+        let skips_line_until =
+            self.attempt.as_ref().and_then(|attempt| attempt.skips_line_until(now));
         let ticket =
-            if alone_until.is_some() { None } else { waiter.and_then(|waiter| waiter.ticket) };
+            if skips_line_until.is_some() { None } else { waiter.and_then(|waiter| waiter.ticket) };
 
         let update_due = self.ticket.update(cx, &self.name, ticket, stance, flaw);
-        earliest([update_due, alone_until])
+        earliest([update_due, skips_line_until])
     }
 
     /// The next time at which a waiting claim reaches one of its limits, or may try again.
@@ -604,15 +620,15 @@ impl NameClaims {
         })
     }
 
-    /// Refuses the claims that wait no longer for missing writes of the last holders. They get
-    /// `ClaimError::Behind`.
+    /// Refuses the claims that have waited as long as they may for writes of the last holders,
+    /// which this replica lacks. They get `ClaimError::Behind`.
     fn refuse_behind(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
         let running_wait = self.fetch.running();
         let missing_after_wait = self.fetch.missing().cloned();
 
-        // A claim's own bound on the wait for writes counts from the moment at which it lacks some.
-        // It begins anew if the claim has lacked none in between.
+        // A claim may have its own limit for that wait. The limit counts from the moment at which
+        // the claim lacks writes, and begins anew if it has lacked none in between.
         for waiter in &mut self.waiting {
             let lacks_writes =
                 running_wait.is_some() || (waiter.requires_data() && missing_after_wait.is_some());
@@ -627,8 +643,8 @@ impl NameClaims {
         self.remove_waiters(cx, common, |cx, waiter| {
             let has_reached_bound = waiter.data_until.is_some_and(|until| until <= now);
 
-            // After a wait in vain, a claim that requires the writes tries again until its time is
-            // over.
+            // The last wait has ended with writes still missing. A claim that requires them tries
+            // again, but only until its time is over.
             let is_out_of_time = has_reached_bound || waiter.wait_until <= now;
             if let Some(missing) = &missing_after_wait
                 && waiter.requires_data()
@@ -638,8 +654,8 @@ impl NameClaims {
                 return true;
             }
 
-            // While a wait runs, only the part `order` knows what is missing. So the reply is made
-            // from an event.
+            // While a wait runs, only the module `order` knows what is missing. So this event has
+            // the refusal sent from there.
             if let Some(token) = running_wait
                 && has_reached_bound
             {
@@ -655,8 +671,9 @@ impl NameClaims {
     fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
 
-        // No program has the name while this peer fetches writes, or while another peer is only a
-        // candidate. So the claims go on beyond their wait, in the second case for a limited time.
+        // No program has the name while this peer fetches the last holders' writes, or while
+        // another peer has votes but no grant yet. A refusal would be premature then. So the claims
+        // get more time, in the second case up to a limit.
         let is_fetching = self.attempt.as_ref().is_some_and(Attempt::awaits_writes)
             || (self.fetch.running().is_some() && self.ticket.has_quorum(cx));
         if is_fetching || self.ticket.is_behind_candidate(cx) {
@@ -675,18 +692,19 @@ impl NameClaims {
             None => self.ticket.obstacle(cx),
         };
 
-        // Seeds without room end a claim at once, and a holder ends it after its wait. Without an
-        // obstacle, a claim goes on until the seeds should have answered.
-        let refusal = self.ticket.refusal(cx);
+        // Seeds that have no room for the name end a claim at once. A holder ends it when the
+        // claim's wait is over. Otherwise the claim goes on until the seeds should have answered.
+        let timeout_error = self.ticket.refusal(cx);
         self.refuse(cx, common, |waiter| match &obstacle {
             Some(ClaimError::Full) => obstacle.clone(),
             Some(_) if waiter.wait_until <= now => obstacle.clone(),
-            _ => (waiter.answer_by <= now).then(|| refusal.clone()),
+            _ => (waiter.answer_by <= now).then(|| timeout_error.clone()),
         });
     }
 
-    /// Gives each new claim a ticket, which is its place in the seeds' lines. The ticket has to be
-    /// greater than those of all earlier waiters, so a quorum of seeds first reports its last ones.
+    /// Gives each new claim a *ticket*: a number that sets its place in each seed's queue of
+    /// waiters. It has to be greater than those of all earlier waiters, so this peer first requests
+    /// the greatest ticket that each seed knows, and waits for a quorum.
     ///
     /// Returns when that request is repeated, or None if all claims have tickets.
     fn take_tickets(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
@@ -712,13 +730,14 @@ impl NameClaims {
             // The wall clock orders the claims that have begun while no seed was reached.
             common.last_ticket = common.last_ticket.saturating_add(1).max(waiter.began.micros());
             let mut ticket = common.last_ticket.min(MAX_TICKET);
+            // Only tests plant this bug.
             if common.flaw == ClaimFlaw::JumpsTheLine {
                 ticket = 1;
             }
             waiter.ticket = Some(ticket);
 
-            // Only this peer's first claim stands in line. The seeds get the other tickets too,
-            // because later waiters at other peers need greater ones.
+            // Only this peer's first claim enters the queues. The other tickets are merely made
+            // known to the seeds, so that later waiters at other peers take greater ones.
             if claims_ahead > 0 {
                 let name = Arc::clone(&self.name);
                 send_to_all(cx, &ToVoter::Wait { name, ticket, stands: false });
@@ -727,21 +746,26 @@ impl NameClaims {
         None
     }
 
-    /// Requests the writes of the last holders once the name is won, and keeps the votes meanwhile.
-    /// The outcome is passed to `wait_ended`.
+    /// Requests the writes of the name's last holders, once a waiter has won the seeds' votes. The
+    /// next holder has to see those writes, so the grant waits for them. The outcome is passed to
+    /// `wait_ended`.
     fn await_writes(&mut self, cx: &mut Context, common: &Common) {
+        // None if the claim does not wait for writes.
         let data = self.next_waiter(cx.now()).and_then(|waiter| waiter.data);
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.awaits_writes()) else {
             return;
         };
 
-        // The attempt must not time out during this wait. The grace period bounds it instead.
+        // The attempt must not time out during this wait. It gives the votes back at `grace_ends`
+        // instead.
         attempt.ends = cx.now() + attempt_time(cx, self.failures);
         if attempt.won.is_some() {
             return;
         }
 
-        // The name was won just now, and the seeds' records show which writes are needed.
+        // The name was won just now. The seeds' records show which writes are needed
+        // (`inheritance`). `inherited` shows which of them are here, and is None until that is
+        // known.
         let inheritance = attempt.records.combine(cx, attempt.lease.granted_count());
         let held = HeldName { name: Arc::clone(&self.name), token: attempt.lease.token };
         let mut inherited = None;
@@ -749,15 +773,17 @@ impl NameClaims {
         if inheritance.needs_nothing() {
             inherited = Some(Inherited::default());
         } else if let Some(completed) = self.fetch.completed(&inheritance) {
-            // The waiter has fetched these writes while it stood aside.
+            // The waiter has given earlier votes back, and has fetched these writes since.
             inherited = Some(completed.clone());
         } else if let Some(data) = data
             && (data.is_required || !cx.config.delivery_wait.is_zero())
         {
             let end = self.fetch.begin(cx, held, &inheritance, data, common.is_synced);
+            // Only tests plant this bug.
             grace_ends = (common.flaw != ClaimFlaw::BlocksTheLine).then_some(end);
         } else {
-            // A claim that does not wait still has to know what it lacks, and what it passes on.
+            // A claim that does not wait still has to know what it lacks, and what the holder after
+            // it needs.
             fetch::request(cx, held, &inheritance, Patience::None);
         }
         attempt.won = Some(Won { inheritance, inherited, grace_ends });
@@ -769,8 +795,8 @@ impl NameClaims {
         let Some(attempt) = &self.attempt else { return };
         let Some(waiter) = self.next_waiter(now) else { return };
 
-        // A grant needs the end of the wait for writes, and votes that leave the holder enough
-        // time.
+        // A grant needs the end of the wait for the last holders' writes, and votes that leave the
+        // holder enough time. Only tests plant the flaw.
         let readiness = attempt.readiness(now, waiter.requires_data());
         let has_enough_time = attempt.lease.covers(now, waiter.need())
             || (common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until());
@@ -778,32 +804,35 @@ impl NameClaims {
             return self.grant(cx, common);
         }
 
-        // A try is a request without a call from the line. Seeds of earlier releases do not answer
-        // it, so it gives way once a quorum has called the waiter's ticket.
+        // Usually the seeds *call* the first waiter of their queue, which then requests the votes.
+        // A *try* requests them without a call. Seeds of earlier releases do not answer it, so it
+        // gives way to a usual attempt once a quorum has called this waiter.
         let is_needless_try = attempt.lease.is_try
-            && waiter.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some());
+            && waiter
+                .ticket
+                .is_some_and(|ticket| self.ticket.least_token_if_called(cx, ticket).is_some());
+        // A waiter that still lacks writes lets other waiters pass.
         let stands_aside = readiness == Readiness::StandsAside;
         let withdraws = stands_aside || attempt.has_failed(cx) || is_needless_try;
         if !withdraws {
             return;
         }
 
-        // The seeds' records stay as they are, so the next holder inherits what this one would
-        // have.
+        // The votes are given back without a holder's release, so the seeds' records of the last
+        // holders stay as they are.
         let Some(Attempt { lease, .. }) = self.attempt.take() else { return };
         common.releases.release(cx, &self.name, &lease, None);
 
-        // After a try, the waiter just goes on in line. After any other attempt it needs a new
-        // call.
+        // After a try, the waiter just waits for its call. Any other attempt has used its call up.
         if lease.is_try {
             return;
         }
         self.ticket.ask_anew();
 
-        // The pause after a failure is random, because seeds without lines call all waiters at
-        // once.
+        // Seeds of earlier releases call all waiters at once. A random pause keeps those from
+        // splitting the votes again.
         if !stands_aside {
-            let pause = ATTEMPT.after(self.failures) / PAUSE_SHARE;
+            let pause = ATTEMPT.after(self.failures) / PAUSE_DIVISOR;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
             self.failures = self.failures.saturating_add(1);
         }
@@ -824,15 +853,16 @@ impl NameClaims {
         };
         debug_assert!(self.held.is_none(), "a peer holds one name twice");
 
-        // An unconfirmed write that was dropped may still take effect. So the program is warned.
+        // The wait may have given up a write that the last holder's peer had not confirmed. That
+        // write may still take effect, so the program is warned as after a lost holder.
         if inherited.has_left_write_behind {
             inheritance.last_holder = LastHolder::Lost;
         }
         let last_holder = inheritance.last_holder;
 
-        // Only an ordered claim has waited for writes, so only its grant has a past, and is counted
-        // and logged if it is incomplete.
-        let is_ordered = waiter.data.is_some();
+        // Only an *ordered* claim has waited for the last holders' writes. So only its program
+        // learns which of them are here (`past`), and only its grant is logged if some are missing.
+        let is_ordered = waiter.is_ordered();
         let is_incomplete = inherited.missing().is_some();
         let past = if is_ordered { inherited.had.clone() } else { VersionVector::new() };
         if is_ordered {
@@ -858,8 +888,9 @@ impl NameClaims {
             data: HolderData::new(inheritance, inherited, is_ordered),
         };
 
-        // A holder that has not waited asks the members for their writes now. Otherwise holders
-        // that never wait would pass the same question on for ever.
+        // Only the members can show which writes a crashed holder has left. A holder that has not
+        // waited for their answers asks them now. Otherwise its release would leave that task to
+        // the next holder, and holders that never wait would pass it on for ever.
         let name = HeldName { name: Arc::clone(&self.name), token };
         if !is_ordered || cx.config.delivery_wait.is_zero() {
             held.data.ask_unasked(cx, &name);
@@ -874,14 +905,15 @@ impl NameClaims {
         reply(cx, command, Ok(token));
     }
 
-    /// Begins an attempt to get the seeds' votes if they have called this peer, and sends the
+    /// Begins an attempt to get the seeds' votes when it is this peer's turn, and sends the
     /// requests of that attempt. Returns the time of its next step, if there is one.
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         if self.held.is_some() {
             return None;
         }
 
-        // A free name needs no line. So the first claim tries for the votes once without a call.
+        // The name may be free. So the first claim *tries* once for the votes, without waiting for
+        // its turn in the seeds' queues.
         let is_first_step = std::mem::take(&mut self.is_new);
         let is_try = is_first_step && cx.own.seed_quorum() != SeedQuorum::Missing;
 
@@ -889,9 +921,10 @@ impl NameClaims {
         let command = next.command;
         let need = next.need();
         if self.attempt.is_none() {
-            // Any other attempt waits until a quorum has called its ticket. The call names the
-            // least token that those seeds accept.
-            let least = if is_try { 0 } else { self.ticket.turn(cx, next.ticket?)? };
+            // Any other attempt waits until a quorum has *called* its ticket, as the first in their
+            // queues. The call names the least token that those seeds accept.
+            let least =
+                if is_try { 0 } else { self.ticket.least_token_if_called(cx, next.ticket?)? };
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }

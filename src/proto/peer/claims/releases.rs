@@ -64,7 +64,8 @@ impl Releases {
         lease: &Lease,
         held: Option<Release>,
     ) {
-        // A release that names unconfirmed writes is kept for `amend`. It replaces an earlier one.
+        // A release may name writes that still wait for this peer's disk. It is then kept, so that
+        // `amend` can send it again once they are there. Only the last one of a name is kept.
         if let Some(release) = &held {
             let has_unconfirmed = !release.needed.unconfirmed.is_empty();
             if has_unconfirmed && self.early.len() < MAX_RELEASES {
@@ -101,9 +102,12 @@ impl Releases {
         }
     }
 
-    /// Sends a release to all seeds, and keeps it until they have acknowledged it or it expires.
+    /// Sends a release to all seeds, and keeps it for repetitions until they have acknowledged it
+    /// or it expires. `held` is what a holder leaves to the next one, and None if a waiter only
+    /// gives its votes back.
     fn open(&mut self, cx: &mut Context, key: Key, lease: Duration, held: Option<Release>) {
-        // The release of a held name also ends this peer's earlier claims of it.
+        // A holder's release also ends this peer's earlier claims of the name, so their releases
+        // need no repetition.
         if held.is_some() {
             let lowest = Key { name: Arc::clone(&key.name), token: FencingToken(0) };
             let earlier = self.open.range(lowest..key.clone());
@@ -119,14 +123,14 @@ impl Releases {
             self.remove(&first);
         }
 
-        // All releases without a quorum share one timer for repetitions.
+        // The releases that no quorum has acknowledged share one timer. The first one starts it.
         if self.unconfirmed.is_empty() {
             self.next = cx.now() + REPEAT;
         }
         self.unconfirmed.insert(key.clone());
 
-        // The release outlasts its lease, because seeds that are down count the lease anew when
-        // they start.
+        // The release is kept beyond its lease. A seed that is down counts the lease anew when it
+        // starts, and would keep the name taken for that long.
         self.expiries.set(key.clone(), cx.now() + lease + LONGEST_LEASE);
 
         let release = OpenRelease { held, lease, acknowledged: SortedSet::new() };

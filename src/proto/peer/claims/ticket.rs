@@ -101,7 +101,7 @@ impl OwnTicket {
     }
 
     /// The least token to request, if a quorum has called this ticket.
-    pub fn turn(&self, cx: &Context, ticket: Ticket) -> Option<u64> {
+    pub fn least_token_if_called(&self, cx: &Context, ticket: Ticket) -> Option<u64> {
         let turns = self.states(cx).filter_map(|(_, state)| match state {
             LineState::Turn { least } => Some(least),
             _ => None,
@@ -158,9 +158,12 @@ impl OwnTicket {
         }
     }
 
-    /// Brings this peer's place in the seeds' lines up to date, and returns the time at which that
-    /// is due again. `ticket` is that of the claim that is served next, or None if no claim needs a
-    /// place.
+    /// Brings this peer's place in each seed's *line* up to date: the queue of the waiters for this
+    /// name, in the order of their tickets. Returns the time at which that is due again. `ticket`
+    /// is that of the claim that is served next, or None if no claim needs a place.
+    ///
+    /// A peer that cannot win *steps aside*: it leaves the line, but keeps its ticket for later.
+    /// `flaw` is a bug that only tests plant.
     pub fn update(
         &mut self,
         cx: &mut Context,
@@ -209,8 +212,8 @@ impl OwnTicket {
         silences.chain(steps_aside_at).chain([repeats_at]).filter(|at| now < *at).min()
     }
 
-    /// Sets the ticket that is served next. The former one leaves the seeds' lines, unless a new
-    /// one is going to stand there instead.
+    /// Changes the ticket with which this peer stands in the seeds' queues of waiters, as when its
+    /// first claim was granted or has ended.
     fn replace_ticket(
         &mut self,
         cx: &mut Context,
@@ -224,6 +227,8 @@ impl OwnTicket {
         }
         self.ask_anew();
 
+        // A seed keeps one place for each peer, so a new ticket replaces the former one there.
+        // Without a new one, the former has to be withdrawn, or it would hold up other waiters.
         let has_successor = ticket.is_some() && stance != Stance::Aside;
         if let Some(former) = former
             && !has_successor
