@@ -68,8 +68,9 @@ impl Contacts {
         }
     }
 
-    /// Handles the result of any dial, which may show whether a contact can still have the data. A
-    /// starting replica waits for the addresses in `doubts`.
+    /// Updates `doubts` by the result of any dial. Those are the addresses that may have the data
+    /// of the network, and for whose answers a starting replica waits. At first they are the peers
+    /// that the settings name.
     pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
         let to = dial.address();
         let before = self.doubts.get(&to).copied();
@@ -78,8 +79,8 @@ impl Contacts {
             return;
         }
 
-        // A process that has refused this peer does so again after its restart. So a new replica
-        // keeps waiting for it.
+        // A process that has refused this peer and is unreachable now may only be restarting, and
+        // still have the data. So a replica that has never had data keeps waiting for it.
         let keeps_refusal = self.is_new && matches!(before, Some(Doubt::Refuses(_)));
 
         match result {
@@ -95,6 +96,7 @@ impl Contacts {
             }
             Err(OpenError::Refused(refusal)) => match refusal.reason {
                 // The peer runs, and only takes no further link. Any other refusal ends the wait.
+                // `Myself` shows that the address is this peer's own.
                 Refused::AlreadyLinked | Refused::Full => {}
                 reason => {
                     self.names_itself |= reason == Refused::Myself;

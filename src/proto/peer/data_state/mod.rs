@@ -95,7 +95,7 @@ enum Question {
     /// The question was sent at this time.
     Open(Time),
     /// The question ended at this time. It is repeated unless its answer has given a report.
-    Failed(Time),
+    Ended(Time),
     /// No process runs at the member's address, so it has no data to wait for.
     Absent,
 }
@@ -139,7 +139,7 @@ impl Starting {
     fn count_open_questions(&self, cx: &Context) -> usize {
         let open = self.questions.iter().filter(|(peer, question)| match question {
             Question::Open(asked) => cx.now() < silent_from(cx, peer, *asked),
-            Question::Failed(_) | Question::Absent => false,
+            Question::Ended(_) | Question::Absent => false,
         });
         open.count()
     }
@@ -213,8 +213,8 @@ impl DataState {
         self.starting.as_ref().is_some_and(|starting| !store.covers(&starting.abandoned))
     }
 
-    /// Why this replica is not ready, for an operator. None if it is ready. Of several causes, the
-    /// most definite one is given.
+    /// Why this replica is not ready, for an operator. None if it is ready. The first cause that
+    /// applies is given: missing writes, a silent contact, or answers that are due.
     pub fn lack(&self, cx: &Context) -> Option<Lack> {
         if self.is_ready() {
             return None;
@@ -229,8 +229,10 @@ impl DataState {
             return Some(Lack::Writes { count: missing, peer, others });
         }
 
-        // A contact that may have the data is silent.
+        // A synced replica awaits no answers.
         let Some(starting) = &self.starting else { return Some(Lack::Answer(Vec::new())) };
+
+        // A *contact*, which is a peer that the settings name, may have the data and is silent.
         let contacts = || starting.contacts.awaited(cx, false);
         if let Some((peer, _)) = contacts().find(|(_, doubt)| *doubt == Doubt::Silent) {
             return Some(Lack::Silent(peer));
@@ -288,9 +290,10 @@ impl DataState {
 
 /// The inputs.
 impl DataState {
-    /// Begins as a starting replica, with the store from the disk. Clients wait at first.
+    /// Begins the wait for the data of the network, when the peer starts with `store` from its
+    /// disk. Clients wait at first.
     pub fn start(&mut self, cx: &Context, store: &StoreState) {
-        // Only a replica that was synced has its name on the disk.
+        // A replica stores its name only once it is *synced*: has had the data of the network.
         let was_synced = !store.name().is_empty();
         self.had_writes = !store.context().is_empty();
         let is_new = cx.config.store.replicates && !was_synced && !self.had_writes;
@@ -390,8 +393,8 @@ impl DataState {
         }
     }
 
-    /// Handles the end of a question with which this starting replica has requested a member's
-    /// writes. `answer` is None if the member has not answered.
+    /// Takes a member's answer to the question which writes it has. A starting replica asks that to
+    /// learn what it has to fetch. `answer` is None if the question has failed.
     pub fn answered(
         &mut self,
         cx: &Context,
@@ -401,22 +404,26 @@ impl DataState {
     ) {
         let Some(starting) = &mut self.starting else { return };
 
-        // Even an answered question counts as failed. So the member is asked again if the answer
-        // gives no report, or once that report has ended.
+        // The member is asked again some time after this, unless a report of it counts by then or
+        // no process runs at its address.
         if starting.questions.get(&peer) != Some(&Question::Absent) {
-            starting.questions.insert(peer, Question::Failed(cx.now()));
+            starting.questions.insert(peer, Question::Ended(cx.now()));
         }
 
-        // Before version 12 a member reports no state. With seeds its answer then counts as that of
-        // a synced replica. Without seeds it reports that with its list of members.
+        // Before protocol version 12 a member does not report whether it is *synced*: has the data
+        // of the network. With seeds it is taken to be. Without seeds its list of members shows
+        // that.
         let Some(ReplicaAnswer { writes, version }) = answer else { return };
         let is_synced = !version.has(Ability::ReportsState) && cx.seeds_decide();
         let kind = if is_synced { ReportKind::Synced } else { ReportKind::Answered };
         self.add(cx, store, peer, kind, &writes);
     }
 
-    /// Handles the writes that a neighbour without seeds has sent with its list of members.
-    /// `has_caught_up` is set if that neighbour is synced. Its list is then that of the network.
+    /// Notes which `writes` a neighbour has, so that this starting replica waits for them. In a
+    /// network without seeds they arrive with that neighbour's list of members.
+    ///
+    /// `has_caught_up` is set if the neighbour is *synced*: has the data of the network. Its list
+    /// of members is then complete too.
     pub fn list_received(
         &mut self,
         cx: &Context,
@@ -428,8 +435,8 @@ impl DataState {
         let Some(starting) = &mut self.starting else { return };
         starting.has_list |= has_caught_up;
 
-        // From version 12 on, a member reports its state in a message of its own. For an earlier
-        // version the list stands for that.
+        // From protocol version 12 on, a member reports in a message of its own whether it is
+        // synced. For an earlier version `has_caught_up` takes that message's place.
         let stands_for_state = !cx.connections.has(link.conn, Ability::ReportsState);
         if stands_for_state {
             starting.set_unsynced(link.addr, !has_caught_up);
@@ -454,11 +461,12 @@ impl DataState {
         }
     }
 
-    /// Handles writes that a neighbour has announced: its whole context, or the entries that have
-    /// changed since the `earlier` one.
+    /// Notes which `writes` a neighbour has announced that it has: all of them if `is_whole`, and
+    /// else the changes since its `earlier` announcements.
     ///
-    /// A starting replica takes a whole context as that neighbour's report. A synced replica
-    /// watches whether the announced writes arrive, because it may not stay ready if they do not.
+    /// A starting replica takes a whole announcement as a *report*: writes that it has to fetch
+    /// before it is synced. A synced replica watches whether announced writes arrive, because it
+    /// may not stay ready if they do not.
     pub fn announced(
         &mut self,
         cx: &Context,
@@ -480,8 +488,8 @@ impl DataState {
         self.reports.take_ended(cx);
         self.reports.track(now, store, replica.last_part());
 
-        // A report stays until its writes have arrived. Only then do newly announced writes start
-        // the next one.
+        // One report of each neighbour is watched until its writes have arrived. Only then do newly
+        // announced writes start the next one.
         if self.reports.get(&peer).is_none_or(|report| report.missing == 0) {
             self.reports.remove(&peer);
             if !store.covers(writes) {
@@ -490,8 +498,9 @@ impl DataState {
         }
         let Some(report) = self.reports.get_mut(&peer) else { return };
 
-        // Remember all that the neighbour has. It shows later whether two members have the same
-        // missing write. Only a liar names more than a context can hold.
+        // `latest` collects all that the neighbour has, to show whether two members have the same
+        // missing write. That matters only for stalled writes, so `earlier` is added only then.
+        // Only a liar can make `latest` too large, and it then grows no further.
         let is_stalled = now.since(report.progress) >= STALL;
         if report.latest.is_sane() {
             report.latest.merge(writes);
@@ -561,9 +570,10 @@ impl DataState {
             .filter_map(|(peer, report)| Some((*peer, report.overdue?)))
             .collect();
 
-        // Stalled writes get a moment to arrive after their member has reported again, as at the
-        // end of a partition. They cease to count once that member has long been silent, because
-        // the store stays available in a partition.
+        // `first` and `last` are the times at which a member has announced writes again although
+        // the earlier ones had stalled. Those get a moment after `first`, since a partition may
+        // just have ended. They cease to count long after `last`: that silence is a partition, in
+        // which the store stays available.
         let mut stalled = Vec::new();
         let mut stalled_since = now;
         for (peer, Overdue { first, last }) in overdue {
@@ -573,20 +583,20 @@ impl DataState {
             }
         }
 
-        // A replica that stops takes no more writes.
+        // A replica that stops takes no more writes, so their absence is no fault.
         if stalled.is_empty() || cx.own.is_stopping() {
             self.is_behind = false;
             return;
         }
 
-        // A member whose data is held up shows no fault of this peer. A slow disk does not keep a
-        // member from sending.
+        // A member that reports delays of its own data explains the stall itself, and is left out.
+        // One that only reports a slow disk can still send.
         let healthy = stalled.iter().filter(|peer| !cx.slow_members.of(now, peer).is_late());
         let of_healthy: Vec<&Report> = healthy.filter_map(|peer| self.reports.get(peer)).collect();
 
-        // A write that two members have can cross a link, so the fault is probably here. If only
-        // one member reports a write, the fault may be that member's. It then counts only if there
-        // is no other member, and only for a while.
+        // A write that two members have has crossed a link, so the fault is probably here. If only
+        // one member has it, the fault may be that member's. This peer then counts as behind only
+        // in a network of two, and only for a while.
         if share_missing_write(cx, store, &of_healthy) {
             self.is_behind = true;
         } else if self.waits_until(now, stalled_since + PATIENCE) {
@@ -604,11 +614,11 @@ impl DataState {
 
 /// A starting replica.
 impl DataState {
-    /// Decides whether this starting replica is synced now, or else whether it begins to serve
-    /// clients without all the data.
+    /// Decides whether this starting replica is *synced* now: has the data of the network. If not,
+    /// decides whether it begins to serve clients without all the data.
     ///
     /// The caller has taken `starting` out of `self`. It is put back unless the replica is synced.
-    /// `ended` are the reports of members whose runs have just ended.
+    /// `ended` are the reports of members that have just left, died or restarted.
     fn check_start(
         &mut self,
         cx: &mut Context,
@@ -640,7 +650,8 @@ impl DataState {
                 cx.turn().timed_out("data of other replicas");
                 warn_of_lack(cx);
             }
-            // Clients that are served before the registration wait again after it.
+            // Before its registration this peer could not learn which members have data. So clients
+            // that are served now wait again after it.
             starting.clients =
                 if cx.own.is_registered() { Clients::Served } else { Clients::ServedForNow };
             cx.report(PeerEvent::StoreWaitEnded);
@@ -649,9 +660,8 @@ impl DataState {
         self.starting = Some(starting);
     }
 
-    /// Handles the end of the run in which a member has sent `report`: it has left, died or
-    /// restarted. This starting replica no longer waits for that report, but looks for its writes
-    /// elsewhere.
+    /// Looks elsewhere for the writes that `peer` has reported, because it has left, died or
+    /// restarted. This starting replica no longer waits for that `report`.
     fn report_ended(
         &mut self,
         cx: &Context,
@@ -664,23 +674,23 @@ impl DataState {
         let has_left = status == Some(Status::Left);
         let is_lacking = !store.covers(&report.writes);
 
-        // The member may have handed its data to one that has answered before. So those are asked
-        // again if its writes are missing here, or if it has left without a report that it was
-        // synced.
+        // A member that stops hands its data to another one, whose earlier answer does not show
+        // that. So all are asked again if this member's writes are missing here, or if it has left
+        // and its report may not have had all the data.
         if is_lacking || (has_left && report.kind != ReportKind::Synced) {
             self.reports.outdate();
         }
 
-        // Without a leave there was no hand-over. The writes are remembered, for a warning if they
-        // never arrive.
+        // A member that has crashed has handed nothing over. Its writes are remembered, for a
+        // warning if they never arrive.
         if is_lacking && !has_left {
             starting.abandoned.merge(&report.writes);
 
-            // A member that the list shows running is asked again. A peer that has no list yet
-            // knows no such member. Without seeds, silence is enough for a death, so any other
-            // member may still run and have the data.
-            let is_listed = status == Some(Status::Alive) && cx.has_seen(&peer);
-            if !is_listed && cx.peers_decide() {
+            // Without seeds, silence is enough for a death. So the member may still run and have
+            // the data, and a new replica waits for an answer from its address. That is needless if
+            // it is listed as running again, because it is then asked like any other member.
+            let runs_again = status == Some(Status::Alive) && cx.has_seen(&peer);
+            if !runs_again && cx.peers_decide() {
                 starting.contacts.await_lost(peer);
             }
         }
@@ -689,8 +699,9 @@ impl DataState {
     /// Whether this starting replica has the data of the network now. Asks other members if it has
     /// to.
     ///
-    /// It needs the writes of one synced replica, or else answers from all members that may have
-    /// the data. And it needs the writes that any other member has reported.
+    /// It needs the writes of one *synced* replica, which is one that has that data, or else
+    /// answers from all members that may have some. And it needs the writes that any other member
+    /// has reported.
     fn has_data(
         &mut self,
         cx: &mut Context,
@@ -700,7 +711,8 @@ impl DataState {
     ) -> bool {
         let replicates = cx.config.store.replicates;
         match cx.config.membership {
-            // A fixed member may never start, and is never declared dead.
+            // A member of a fixed list may never start, and is never declared dead. So a wait for
+            // it might never end.
             Membership::Fixed(_) => return true,
             // A peer without a replica needs no data. Without seeds it still needs the list of
             // members.
@@ -711,6 +723,8 @@ impl DataState {
             Membership::Voted | Membership::Open(_) => {}
         }
 
+        // Wait for the neighbours first. Without seeds they name the network that this peer joins,
+        // and their reports may make questions to other members needless.
         if self.awaits_founding(cx) || self.awaits_first_links(cx, starting) {
             return false;
         }
@@ -766,13 +780,14 @@ impl DataState {
             return true;
         }
 
-        // Writes that only one member has are set aside once they stall, after a longer wait if
-        // there is no other member.
+        // This replica does without writes that only one member has, once they stop arriving. In a
+        // network of two it waits longer, since no third member can show whose fault that is.
         let limit = if cx.members.size() <= 2 { PATIENCE } else { STALL };
         self.waits_until(cx.now(), progress + limit)
     }
 
-    /// The reports with missing writes for which a starting replica waits.
+    /// The members' reports of writes that are missing here, and for which this starting replica
+    /// waits. `has_synced_data` is set if it has all writes of a member with the network's data.
     fn awaited_reports(
         &self,
         cx: &Context,
@@ -783,13 +798,13 @@ impl DataState {
         let lacking =
             self.reports.lacking().filter(|(peer, _)| !(has_synced_data && cx.is_slow(peer)));
 
-        // A member whose disk takes no writes shows no fault of this peer, unless this peer's disk
-        // takes none either.
+        // A member whose disk takes no writes is *blocked*, and may be unable to pass writes on. So
+        // it is not waited for, unless this peer is blocked too and may be the cause itself.
         let is_blocked = |peer: &Addr| starting.blocked.contains(peer) && !cx.is_blocked;
         let of_working = lacking.clone().filter(|(peer, _)| !is_blocked(peer));
         let mut awaited: Vec<&Report> = of_working.map(|(_, report)| report).collect();
 
-        // If only such members remain, the one with the latest progress counts.
+        // If only blocked members remain, wait for the one with the most recent progress.
         if awaited.is_empty() {
             awaited.extend(lacking.map(|(_, report)| report).max_by_key(|report| report.progress));
         }
@@ -837,22 +852,24 @@ impl DataState {
         cx.peers_decide() && !starting.has_list && self.synced_reports().next().is_some()
     }
 
-    /// Asks all that may have the data: the oldest members, and without seeds this peer's contacts.
-    /// It is called while this replica has the data of no synced one, as in a new network. Returns
-    /// whether no further answer is awaited.
+    /// Asks all peers that may have data which writes they have: the oldest members, and without
+    /// seeds the *contacts* that this peer's settings name. It is called while this replica has not
+    /// got the network's data from a synced one, as in a new network. Returns whether no further
+    /// answer is awaited.
     fn have_all_answered(
         &mut self,
         cx: &mut Context,
         starting: &mut Starting,
         around: Surroundings,
     ) -> bool {
-        // If a whole fleet asked, the oldest members would be too busy to get synced.
+        // Older members ask first. If a whole fleet asked, the oldest would be too busy to get
+        // synced.
         if self.waits_for_older(cx, starting) {
             return false;
         }
 
-        // After a power cut some machines may stay away. The disk of this replica has all that it
-        // had before, so one answer is enough.
+        // After a power cut some machines may stay away. A replica that was synced before has all
+        // that it had then on its disk, so it does not wait for them once one member has answered.
         let skips_silent = starting.was_synced && self.has_any_answer();
         let have_members_answered = self.ask_oldest(cx, starting, skips_silent);
         let are_all_tried = have_members_answered
@@ -869,8 +886,8 @@ impl DataState {
         let next_call = starting.contacts.call(cx, &addresses);
         self.next_check.set_earlier(next_call);
 
-        // If only silent contacts remain after the time limit, the members count as known, although
-        // the data may be elsewhere.
+        // If only silent contacts remain after the time limit, this peer's list of members counts
+        // as complete. The replica still waits, because those contacts may have the data.
         let are_all_silent = awaited.iter().all(|(_, doubt)| *doubt == Doubt::Silent);
         if are_all_tried
             && are_all_silent
@@ -918,9 +935,9 @@ impl DataState {
         unsynced.map(|(peer, _)| *peer)
     }
 
-    /// Asks the oldest members which writes they have, because they are the most likely to have the
-    /// data. Returns whether all of them have answered or do not run. With `skips_silent`, silent
-    /// members are not waited for either.
+    /// Asks the oldest members which writes they have, so that this starting replica can fetch
+    /// them. They are the most likely to have the data. Returns whether all of them have answered
+    /// or do not run. With `skips_silent`, silent members are not waited for either.
     fn ask_oldest(
         &mut self,
         cx: &mut Context,
@@ -944,16 +961,16 @@ impl DataState {
                 Some(Question::Open(asked)) => {
                     !self.waits_until(now, silent_from(cx, &peer, asked))
                 }
-                Some(Question::Failed(_)) => true,
+                Some(Question::Ended(_)) => true,
                 None => false,
             };
             have_all_answered &= is_silent && skips_silent;
 
-            // A member is asked if it never was, and again after a pause if its question has
-            // failed.
+            // A member is asked if it never was, and again after a pause if its question has ended
+            // without a report that counts.
             let is_due = match question {
                 None => true,
-                Some(Question::Failed(at)) => !self.waits_until(now, at + ASK_AGAIN),
+                Some(Question::Ended(at)) => !self.waits_until(now, at + ASK_AGAIN),
                 Some(Question::Open(_) | Question::Absent) => false,
             };
             if is_due && !Bound::Asked.is_reached(open, ASKED_AT_ONCE) {
@@ -967,8 +984,9 @@ impl DataState {
         have_all_answered
     }
 
-    /// Whether this empty peer still waits to be found by its old network. Without seeds, it may
-    /// have lost its disk and with it all members.
+    /// Whether this peer, which has no seeds and has started with an empty store, still waits to be
+    /// dialled by its old network. It may have lost its disk, and with it the addresses of all
+    /// members. Without this wait it would found a new network, and serve an empty store.
     fn waits_to_be_found(
         &mut self,
         cx: &Context,
@@ -991,14 +1009,15 @@ impl DataState {
         self.waits_until(cx.now(), starting.started + time)
     }
 
-    /// Whether the clients of a replica that is not synced still have to wait. Mostly a time limit
-    /// ends that wait, because the store has to stay available in a partition.
+    /// Whether the clients of a replica that lacks the network's data still have to wait. Mostly a
+    /// time limit ends that wait, because the store has to stay available in a partition.
     fn holds_clients(&mut self, cx: &Context, starting: &Starting, around: Surroundings) -> bool {
         // The last time at which missing writes have arrived. None if no reported write is missing.
         let progress = self.reports.lacking().map(|(_, report)| report.progress).max();
 
-        // Without seeds, no time limit lets an empty replica serve while a peer that runs may have
-        // the data.
+        // Without seeds, an empty replica first gives its old network time to dial it. Then it
+        // holds its clients without a time limit while another peer runs, until it has fetched the
+        // writes that were reported.
         if cx.peers_decide() && !self.had_writes {
             if self.waits_to_be_found(cx, starting, around) {
                 return true;

@@ -112,9 +112,10 @@ impl Reports {
         self.present.remove(peer);
     }
 
-    /// Adds a member's report of its `writes`, and begins to track whether they arrive. A report is
-    /// ignored if its sender is neither a member nor a neighbour, or if the same run has given one
-    /// that shows as much.
+    /// Adds a member's report of the `writes` that it has, and begins to track whether they arrive
+    /// here. A report is ignored if its sender is neither a member nor a neighbour. So is a further
+    /// one of the same incarnation, unless its `kind` shows more: a busy network would otherwise
+    /// never be caught up with.
     pub fn add(
         &mut self,
         cx: &Context,
@@ -141,8 +142,8 @@ impl Reports {
             overdue: None,
         };
 
-        // A member also takes a new incarnation to refute a suspicion. If it reports the same
-        // writes, and none of them has arrived meanwhile, they stay stalled.
+        // A member also takes a new incarnation to refute a suspicion, which must not hide a stall.
+        // If it reports the same writes, and none has arrived meanwhile, the earlier times stay.
         if let Some(earlier) = self.ended.remove(&peer)
             && store.is_as_far(&report.writes, &earlier.writes)
             && store.count_missing(&earlier.writes) == earlier.missing

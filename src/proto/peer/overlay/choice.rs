@@ -29,6 +29,7 @@ pub(super) fn missing_links(cx: &Context) -> usize {
     let links = cx.config.topology.links;
     let opened =
         cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
+    // The number of older neighbours if none of them passes data on, and else None.
     let dead_ends = older_dead_ends(cx);
     let has_working_older = dead_ends.is_none();
     if opened >= links && has_working_older {
@@ -119,8 +120,8 @@ fn needs_older_neighbour(cx: &Context, own_rank: usize) -> bool {
     is_older_left && (dead_ends == 0 || has_all_links)
 }
 
-/// Counts the older neighbours, if all of them are *dead ends*: they hang, limp or take no writes.
-/// Returns None if data arrives through one of them.
+/// Counts the older neighbours, if all of them are *dead ends*: they hang, pass data on too slowly,
+/// or have disks that take no writes. Returns None if one of them works.
 ///
 /// Each peer looks for such a working neighbour. So the healthy peers are connected among
 /// themselves, however many others are broken.
@@ -132,8 +133,8 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
             continue;
         }
 
-        // A blocked disk counts only while this peer's own disk takes writes, and only up to a
-        // limit.
+        // A further link does not help a peer whose own disk takes no writes. The limit leaves room
+        // for the links of others if nearly all disks are full.
         let is_blocked = neighbour.is_blocked && !cx.is_blocked && dead_ends < MAX_BLOCKED;
         let is_dead_end =
             neighbour.is_hanging || is_blocked || may_limp(cx, peer, neighbour, dead_ends);
@@ -149,14 +150,15 @@ fn older_dead_ends(cx: &Context) -> Option<usize> {
 /// then looks for a further link. `dead_ends` is the number of older neighbours that were found
 /// broken before this one.
 fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) -> bool {
-    // This peer's own disk is slow. If all disks are slow, each peer would link to all others.
+    // A peer whose own disk is slow blames no neighbour. If all disks are slow, each peer would
+    // otherwise link to all others.
     let own = cx.slow_members.of(cx.now(), &cx.me());
     if !own.sync.is_zero() {
         return false;
     }
 
-    // A neighbour may limp without noticing it. The suspicion is worth one further link, for up to
-    // `--links` neighbours. One sign is that this peer lags while most others do not.
+    // A neighbour may limp without noticing it, so two indirect signs count too, for up to
+    // `--links` neighbours. The first is that data reaches this peer late, but not most others.
     let may_suspect = dead_ends < cx.config.topology.links;
     if !own.lag.is_zero() {
         return may_suspect && cx.lags_alone();
@@ -167,8 +169,9 @@ fn may_limp(cx: &Context, peer: &Addr, neighbour: &Neighbour, dead_ends: usize) 
         return true;
     }
 
-    // The other sign is that this neighbour answers late, while another one has reported that it is
-    // slow. A newcomer cannot tell a queue from a distance yet.
+    // The second sign is that this neighbour answers later than its distance explains, while
+    // another one has reported that it is slow. A starting peer cannot measure that yet, and
+    // assumes it.
     let answers_late = cx.is_starting || neighbour.measured.has_queue();
     may_suspect && answers_late && has_exceptionally_slow_neighbour(cx)
 }

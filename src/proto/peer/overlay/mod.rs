@@ -418,15 +418,16 @@ impl Overlay {
         self.plan_near_search(cx);
     }
 
-    /// Searches for a near link if one is needed, and closes one that is not.
+    /// Maintains the *near link*: one further link, to an older member that is much nearer than all
+    /// other older neighbours. Searches for one if it is needed, and closes one that is not.
     fn keep_near_link(&mut self, cx: &mut Context, detector: &FailureDetector) {
         if let Some(peer) = near::needless_link(cx) {
             self.unlink(cx, peer);
             return;
         }
 
-        // The candidates come in batches, and no batch comes while a probe is under way. So the
-        // loop goes on only if no member of a batch was probed.
+        // Probe one batch of candidates. `take_candidates` is empty while a probe is under way, so
+        // the loop takes a further batch only if no member of this one could be probed.
         self.near.begin(cx);
         loop {
             let batch = self.near.take_candidates();
@@ -544,8 +545,8 @@ impl Overlay {
             return;
         }
 
-        // A peer that lost all its links may have had them in one region. Picking one link
-        // uniformly at random keeps the overlay connected when hubs die.
+        // The draw prefers old members. A peer that has lost all its links draws one among all
+        // ranks alike, which keeps the overlay connected when those well-linked members die.
         let mut uniform = self.had_links && cx.neighbours.is_empty();
         for _ in 0..missing {
             // The draw borrows all of `cx`, so it advances a copy of the generator.
@@ -677,9 +678,9 @@ impl Overlay {
         let index = cx.rng.random_range(0..others.len().max(1));
         let Some(other) = others.get(index).copied() else { return };
 
-        // If an operator has named the full peer, that also names its network. So a peer of that
-        // network, which this peer does not list yet, is requested to accept the link even if the
-        // two networks differ.
+        // Without seeds, an operator joins two networks by naming a peer of the other one
+        // (`is_invited`). If that peer is full, the one that it suggests takes its place. So that
+        // one is requested to accept the link even if the two networks differ.
         let is_of_named_network = cx.peers_decide() && cx.lineage.is_invited(&full);
         if is_of_named_network && cx.members.alive(&other).is_none() {
             cx.link_to_join(other);

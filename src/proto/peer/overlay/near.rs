@@ -37,7 +37,7 @@ const PAUSE: Backoff =
 /// The pause after the start, and while the machine is busy, in ping intervals.
 const CALM: Range<f64> = 1.0..2.0;
 /// Time without a need for a search after which the pause is the initial one again.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const PAUSE_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The search for a near member.
 #[derive(Debug, Default)]
@@ -90,11 +90,12 @@ fn probe_time(cx: &Context) -> Option<Duration> {
     nearest.checked_sub(LOCAL).filter(|time| *time >= MIN_PROBE_TIME)
 }
 
-/// Older members that may be near, the most promising one last.
+/// The older members to probe in a search for a neighbour with a short round trip, the most
+/// promising one last.
 ///
-/// There are four kinds. The oldest members keep the tree shallow. Those that joined just before
-/// this peer, and those with similar addresses, are often in its region. The rest are drawn at
-/// random.
+/// There are four kinds. A link to one of the oldest members keeps the gossip tree shallow. Those
+/// that joined just before this peer, and those with similar addresses, are often in its region.
+/// The rest are drawn at random.
 fn candidates(cx: &mut Context) -> Vec<Addr> {
     // A *rank* is a position in the order of joining, and an *index* one in the order of addresses.
     // The oldest member has rank 0, and no candidates.
@@ -139,14 +140,16 @@ impl NearSearch {
         self.next_search = self.next_search.max(cx.now() + pause);
     }
 
-    /// Begins a search if one is due.
+    /// Begins a search for an older member with a short round trip, if one is due: chooses the
+    /// candidates to probe, and plans the next search.
     pub fn begin(&mut self, cx: &mut Context) {
         let is_due = self.next_search(cx).is_some_and(|at| at <= cx.now());
         if !is_due {
             return;
         }
 
-        // A busy processor looks like distance, and the probes would make it busier.
+        // The long round trips may only come from this peer's busy processor, and the probes would
+        // make it busier.
         if probe_time(cx).is_some_and(|time| cx.own_delay.explains(cx.now(), time)) {
             self.postpone(cx);
             return;
@@ -156,7 +159,7 @@ impl NearSearch {
 
         // The pause grows with each search, and is short again after a long time without a need for
         // one.
-        if cx.now().since(self.next_search) > FORGOTTEN {
+        if cx.now().since(self.next_search) > PAUSE_RESET_AFTER {
             self.searches = 0;
         }
         self.next_search = cx.now() + cx.jitter(PAUSE.after(self.searches));
